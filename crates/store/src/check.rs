@@ -73,6 +73,7 @@ pub fn txn(request: &TxnRequest, limits: Limits) -> Result<(), Error> {
     if depth(request) > TXN_DEPTH_MAX {
         return Err(Error::TooDeep);
     }
+
     ops(request, limits.txn_ops_max)?;
     Writes::of(&request.success)?;
     Writes::of(&request.failure)?;
@@ -107,9 +108,11 @@ fn depth(request: &TxnRequest) -> usize {
 fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
     let rest = ops_max.checked_sub(count).ok_or(Error::TooManyOps)?;
+
     for compare in &request.compare {
         has_key(&compare.key)?;
     }
+
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(request)) => range(request)?,
@@ -119,6 +122,7 @@ fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
             None => return Err(Error::KeyNotFound),
         }
     }
+
     Ok(())
 }
 
@@ -135,21 +139,25 @@ impl<'r> Writes<'r> {
     /// delete a key that an earlier nested transaction sets.
     fn of(ops: &'r [RequestOp]) -> Result<Self, Error> {
         let mut writes = Self::default();
+
         for op in ops {
             if let Some(Request::RequestDeleteRange(request)) = &op.request {
                 writes.removes.add(&request.key, &request.range_end);
             }
         }
+
         for op in ops {
             if let Some(Request::RequestTxn(request)) = &op.request {
                 writes.inner(request)?;
             }
         }
+
         for op in ops {
             if let Some(Request::RequestPut(request)) = &op.request {
                 writes.set(&request.key)?;
             }
         }
+
         Ok(writes)
     }
 
@@ -157,12 +165,14 @@ impl<'r> Writes<'r> {
     fn inner(&mut self, request: &'r TxnRequest) -> Result<(), Error> {
         let success = Self::of(&request.success)?;
         let failure = Self::of(&request.failure)?;
+
         for &key in &success.sets {
             self.set(key)?;
         }
         for &key in failure.sets.difference(&success.sets) {
             self.set(key)?;
         }
+
         self.removes.join(success.removes);
         self.removes.join(failure.removes);
         Ok(())
@@ -237,7 +247,8 @@ mod tests {
     }
 
     fn delete_op(key: &'static str, range_end: &'static str) -> RequestOp {
-        let (key, range_end) = (key.into(), range_end.into());
+        let key = key.into();
+        let range_end = range_end.into();
         op(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
     }
 
@@ -266,6 +277,7 @@ mod tests {
         assert_eq!(put(&PutRequest::default()), Err(Error::EmptyKey));
         assert_eq!(delete_range(&DeleteRangeRequest::default()), Err(Error::EmptyKey));
         assert_eq!(check(vec![put_op("")]), Err(Error::EmptyKey));
+
         let compare = vec![Compare::default()];
         let request = TxnRequest { compare, ..Default::default() };
         assert_eq!(txn(&request, Limits::default()), Err(Error::EmptyKey));
@@ -303,10 +315,12 @@ mod tests {
         assert_eq!(check(puts(129)), Err(Error::TooManyOps));
         assert_eq!(check(vec![txn_op(puts(127), vec![])]), Ok(()));
         assert_eq!(check(vec![txn_op(puts(128), vec![])]), Err(Error::TooManyOps));
+
         let two =
             |count| vec![txn_op(puts(count), vec![]), txn_op(vec![], puts(252).split_off(126))];
         assert_eq!(check(two(126)), Ok(()));
         assert_eq!(check(two(127)), Err(Error::TooManyOps));
+
         let compare = vec![Compare { key: "a".into(), ..Default::default() }; 129];
         let request = TxnRequest { compare, ..Default::default() };
         assert_eq!(txn(&request, Limits::default()), Err(Error::TooManyOps));
@@ -376,6 +390,7 @@ mod tests {
                 for at in (0..spans.len()).map(|at| at * order % spans.len()).filter(chosen) {
                     set.add(spans[at].0.as_bytes(), spans[at].1.as_bytes());
                 }
+
                 for key in ["a", "b", "bb", "c", "d", "e", "f", "g", "h", "hh", "z"] {
                     let within = |at: usize| match spans[at] {
                         (start, "") => key == start,

@@ -96,17 +96,21 @@ impl StateHash {
     /// hash. Two independent accumulators let the processor run the multiplications in parallel.
     fn bytes(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks::<32>();
-        let (mut left, mut right) = (self.0 ^ SEEDS[3], self.0.rotate_left(32) ^ SEEDS[4]);
+        let mut left = self.0 ^ SEEDS[3];
+        let mut right = self.0.rotate_left(32) ^ SEEDS[4];
+
         let mut block = |block: &[u8; 32]| {
             let (words, _) = block.as_chunks::<8>();
             let word = |at: usize| u64::from_le_bytes(words[at]);
             left = fold(left ^ word(0), word(1) ^ SEEDS[5]);
             right = fold(right ^ word(2), word(3) ^ SEEDS[6]);
         };
+
         blocks.iter().for_each(&mut block);
         let mut last = [0; 32];
         last[..rest.len()].copy_from_slice(rest);
         block(&last);
+
         let length = u64::try_from(bytes.len()).expect("a length fits");
         self.0 = fold(left ^ length, right ^ SEEDS[7]);
     }
@@ -121,9 +125,11 @@ pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u
     let revision = context.status.revision_to_read(revision)?;
     let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new() };
     content.hash.compact(context.status.compacted);
+
     let revisions = Revisions { after: 0, through: revision, compacted: context.status.compacted };
     let mut walk = Walk::new(revisions);
     while context.walk(&mut walk, &mut content) {}
+
     Ok(content.hash.short())
 }
 

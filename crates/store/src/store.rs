@@ -62,9 +62,11 @@ impl Store {
         let mut versions = self.shared.write();
         check_lease(&versions, request)?;
         check_ignore_flags(&versions, versions.status.revision, request)?;
+
         let mut change = Change::new(&self.shared, versions.status, &mut self.hash);
         let response = put(&mut versions, &mut change, request, reply_mode);
         change.publish(&mut versions);
+
         self.shared.activity.on_put(request);
         Ok(response)
     }
@@ -130,6 +132,7 @@ impl Store {
         if status.revision < request.revision {
             return Err(Error::FutureRevision);
         }
+
         self.compact_to(request.revision);
         Ok(CompactionResponse { header: header(status.revision) })
     }
@@ -163,6 +166,7 @@ impl Store {
         let LeasedTxn { ttl, mut txn, random } = request;
         let id = self.grant(self.free_lease_id(random), ttl, true)?.id;
         set_lease(&mut txn, id);
+
         let response = self.txn(&txn);
         let has_ended = maybe_end_unused(&mut self.shared.write(), &mut self.hash, id);
         Ok(LeasedTxnResponse { lease: if has_ended { 0 } else { id }, txn: response? })
@@ -192,6 +196,7 @@ impl Store {
                 self.shared.write().leases.counters.expired += 1;
             }
         }
+
         let checkpoints = expiry.checkpoints.iter().filter(|_| expiry.term == term);
         for &LeaseCheckpoint { id, generation, remaining } in checkpoints {
             let mut versions = self.shared.write();
@@ -202,6 +207,7 @@ impl Store {
                 versions.leases.checkpoint(id, remaining, self.hash.value());
             }
         }
+
         Ok(())
     }
 
@@ -354,12 +360,14 @@ impl Store {
         let Some(revision) = revision.filter(|revision| current < *revision) else {
             return Err(AdvanceError { current, by, max: REVISION_MAX - current });
         };
+
         self.hash.advance(revision);
         let mut versions = self.shared.write();
         versions.status.revision = revision;
         versions.history.skip_to(revision);
         versions.hash = self.hash;
         drop(versions);
+
         self.compact_to(revision);
         Ok(())
     }
@@ -377,10 +385,12 @@ impl Store {
         if LEASE_TTL_MAX < ttl {
             return Err(Error::LeaseTtlTooLarge);
         }
+
         let mut versions = self.shared.write();
         if versions.leases.table.get(id).is_some() {
             return Err(Error::LeaseExists);
         }
+
         self.hash.grant(id, ttl);
         if needs_keys {
             self.hash.needs_keys(id);
@@ -390,6 +400,7 @@ impl Store {
             id,
             Lease { ttl, remaining: ttl, generation: self.hash.value(), needs_keys, user: None },
         );
+
         let header = header(versions.status.revision);
         Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
     }

@@ -55,6 +55,7 @@ impl Reader {
         if !is_get(request) {
             return self.view().range(request);
         }
+
         self.shared.activity.ranges.add(1);
         // A single key is read without releasing the lock, so no view is needed to pin the
         // revision.

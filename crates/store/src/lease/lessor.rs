@@ -81,11 +81,13 @@ impl Lessor {
         clock: impl FnOnce() -> Duration,
         queries: &[TimerQuery],
     ) -> Option<Vec<TimerState>> {
-        let (leases, now) = (&mut self.shared.write().leases, clock());
+        let leases = &mut self.shared.write().leases;
+        let now = clock();
         if leases.term < term {
             leases.term = term;
             leases.timers = Some(Timers { start: now + self.grace, ..Timers::default() });
         }
+
         let timers = leases.timers.as_mut().filter(|_| leases.term == term)?;
         let answer = |query: &TimerQuery| {
             let state = timers.answer(&leases.table, now, *query);
@@ -99,13 +101,16 @@ impl Lessor {
     /// The caller should first process the renewals that have arrived by then.
     pub fn tick(&self, clock: impl FnOnce() -> Duration) -> Option<Duration> {
         let Leases { table, timers, .. } = &mut self.shared.write().leases;
-        let (timers, now) = (timers.as_mut()?, clock());
+        let timers = timers.as_mut()?;
+        let now = clock();
+
         while let Some(id) = timers.granted.pop_first() {
             timers.extend(id, now + seconds(table.leases[&id].ttl));
         }
         if self.has_checkpoints && timers.round_at <= now && timers.checkpoints.is_empty() {
             timers.continue_round(table, now);
         }
+
         let is_due = timers.first_due(now).is_some() || timers.inherited_due(table, now).is_some();
         (is_due || !timers.expiring.is_empty() || !timers.checkpoints.is_empty()).then_some(now)
     }
@@ -117,8 +122,10 @@ impl Lessor {
         let Leases { table, timers, term, .. } = &mut self.shared.write().leases;
         let timers = timers.as_mut()?;
         let has_more = timers.advance(table, now);
+
         let expired = |&id| ExpiredLease { id, generation: table.leases[&id].generation };
         let leases: Vec<_> = timers.expiring.iter().map(expired).collect();
+
         let checkpoint = |(&id, &remaining)| LeaseCheckpoint {
             id,
             generation: table.leases[&id].generation,
@@ -126,6 +133,7 @@ impl Lessor {
         };
         let checkpoints: Vec<_> =
             timers.checkpoints.iter().take(EXPIRY_LEASES_MAX).map(checkpoint).collect();
+
         let has_work = has_more || !leases.is_empty() || !checkpoints.is_empty();
         has_work.then_some(Expiry { term: *term, leases, checkpoints })
     }
@@ -186,6 +194,7 @@ impl Timers {
         let Some(lease) = table.get(id) else {
             return TimerState { granted_ttl: 0, ttl: -1, is_expiring: false };
         };
+
         let full = TimerState { granted_ttl: lease.ttl, ttl: lease.ttl, is_expiring: false };
         if self.expiring.contains(&id) {
             return TimerState { ttl: 0, is_expiring: true, ..full };
@@ -193,6 +202,7 @@ impl Timers {
         if self.granted.contains(&id) {
             return full;
         }
+
         if renews {
             self.extend(id, now + seconds(lease.ttl));
             if lease.remaining < lease.ttl || self.checkpoints.contains_key(&id) {
@@ -201,6 +211,7 @@ impl Timers {
             }
             return full;
         }
+
         let remaining = self.deadline(id, lease).saturating_sub(now).as_secs().cast_signed();
         TimerState { ttl: remaining.min(lease.ttl), ..full }
     }
@@ -223,6 +234,7 @@ impl Timers {
                 self.checkpoints.insert(id, remaining);
             }
         }
+
         if self.examined.is_none() {
             self.round_at = now + CHECKPOINT_INTERVAL;
         }
@@ -262,6 +274,7 @@ impl Timers {
                 return false;
             }
         }
+
         true
     }
 }

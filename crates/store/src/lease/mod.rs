@@ -106,6 +106,7 @@ impl LeaseTable {
         for (id, lease) in &leases {
             *empty.entry(Grantee::of(*id, lease.user)).or_default() += 1;
         }
+
         Self { leases: leases.into_iter().collect(), by_ttl, empty, ..Self::default() }
     }
 
@@ -125,6 +126,7 @@ impl LeaseTable {
     fn count_if_empty(&mut self, id: i64, change: i64) {
         let Some(lease) = self.get(id).filter(|_| !self.has_keys(id)) else { return };
         let grantee = Grantee::of(id, lease.user);
+
         let count = self.empty.entry(grantee).or_default();
         *count = count.checked_add_signed(change).expect("each empty lease is counted");
         if *count == 0 {
@@ -184,6 +186,7 @@ impl LeaseTable {
             self.key_bytes -= bytes;
             self.count_if_empty(from, 1);
         }
+
         if to != 0 {
             self.count_if_empty(to, -1);
             if self.keys.entry(to).or_default().insert(key) {
@@ -214,6 +217,7 @@ impl Leases {
         self.table.by_ttl.insert((lease.remaining, id));
         self.table.count_if_empty(id, 1);
         self.counters.granted += 1;
+
         if let Some(timers) = &mut self.timers {
             timers.on_granted(id);
         }
@@ -225,6 +229,7 @@ impl Leases {
         self.table.by_ttl.remove(&(lease.remaining, id));
         self.table.by_ttl.insert((remaining, id));
         *lease = Lease { remaining, generation, ..*lease };
+
         if let Some(timers) = &mut self.timers {
             timers.on_checkpoint(id);
         }
@@ -236,6 +241,7 @@ impl Leases {
         let Some(lease) = self.table.leases.remove(&id) else { return };
         self.table.by_ttl.remove(&(lease.remaining, id));
         self.counters.revoked += 1;
+
         if let Some(timers) = &mut self.timers {
             timers.on_revoked(id);
         }

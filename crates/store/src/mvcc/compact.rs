@@ -121,19 +121,23 @@ impl Compactor {
                 shared.retained.sweep();
             }
         }
+
         let has_pass = self.pass.is_some();
         if !has_pass && self.is_trimmed {
             return false;
         }
+
         let mut versions = shared.write();
         let mut removed = Removed::default();
         let steps =
             (0..STEP_UPDATES).take_while(|_| self.free(&mut versions, &mut removed)).count();
         versions.status.remove(&removed);
+
         // The history can be behind the tree, so it must be faster.
         let trimmed = versions.history.trim(2 * STEP_UPDATES);
         self.is_trimmed = versions.history.is_trimmed();
         drop(versions);
+
         shared.retained.keep_shared(removed.list);
         shared.activity.freed.add(removed.versions.unsigned_abs());
         shared.activity.read_steps.add((steps + trimmed) as u64);
@@ -151,36 +155,44 @@ impl Compactor {
     fn free(&mut self, versions: &mut Versions, removed: &mut Removed) -> bool {
         let Versions { tree, history, .. } = versions;
         let Some((floor, number)) = &mut self.pass else { return false };
+
         // A floor just after the change limits the work, even for a key with many versions.
         let mut compact = |version: &Version| {
             let revision = floor.revision.min(version.revision() + 1);
-            let (key, floor) = (version.key_bytes(), Floor { revision, ..*floor });
+            let key = version.key_bytes();
+            let floor = Floor { revision, ..*floor };
             tree.edit(key, |leaf| leaf.compact(key, floor, removed));
         };
+
         let is_needed = |tombstone: &Version| floor.tombstones_after < tombstone.revision();
         if let Some(tombstone) = self.tombstones.pop_front_if(|oldest| !is_needed(oldest)) {
             compact(&tombstone);
             return true;
         }
+
         let update = history.get(*number);
         let Some(Update { version, previous }) =
             update.filter(|update| update.version.revision() <= floor.revision)
         else {
             self.tombstones.shrink_to(2 * self.tombstones.len());
-            (self.done, self.pass) = (*floor, None);
+            self.done = *floor;
+            self.pass = None;
             return false;
         };
+
         // Only the creation of a key leaves no garbage.
         if previous.is_some() || version.is_tombstone() || version.revision() == self.done.revision
         {
             compact(version);
         }
+
         if version.revision() < floor.revision {
             removed.usage.add_update(version);
             if version.is_tombstone() && is_needed(version) {
                 self.tombstones.push_back(version.clone());
             }
         }
+
         *number += 1;
         history.release(*number, floor.revision);
         true

@@ -124,6 +124,7 @@ impl History {
             let by_position = || one.position().cmp(&other.position());
             one.revision().cmp(&other.revision()).then_with(by_position)
         });
+
         let mut history = Self { oldest: compacted, ..Self::default() };
         updates.into_iter().for_each(|update| history.push(update));
         history
@@ -151,19 +152,23 @@ impl History {
         let update = Update { version: version.clone(), previous: previous.cloned() };
         let bytes = update.bytes();
         self.push(update);
+
         let Some(mut recent) = self.recent else { return };
         recent.bytes += bytes;
         while recent.bytes_max < recent.bytes {
             let evicted = self.get(recent.first).expect("a recent change is kept");
             recent.bytes -= evicted.bytes();
-            (recent.first, recent.after) = (recent.first + 1, evicted.version.revision());
+            recent.first += 1;
+            recent.after = evicted.version.revision();
         }
         self.recent = Some(recent);
     }
 
     /// Starts to keep changes for watchers. `revision` is the current one.
     pub(crate) fn watch(&mut self, revision: i64, bytes_max: usize) {
-        let (first, after, dispatched) = (self.end, revision, revision);
+        let first = self.end;
+        let after = revision;
+        let dispatched = revision;
         self.recent = Some(Recent { first, after, bytes: 0, bytes_max, dispatched });
     }
 
@@ -193,7 +198,8 @@ impl History {
 
     /// Returns the number of the first change at or after `position`.
     pub(crate) fn find(&self, position: Position) -> u64 {
-        let (mut low, mut high) = (self.first, self.end);
+        let mut low = self.first;
+        let mut high = self.end;
         while low < high {
             let middle = low.midpoint(high);
             match self.get(middle).expect("the change exists").is_before(position) {
@@ -214,7 +220,8 @@ impl History {
         if self.floor < floor {
             self.trimmed = self.first;
         }
-        (self.released, self.floor) = (number, floor);
+        self.released = number;
+        self.floor = floor;
     }
 
     /// Compacts up to `count` released changes that watchers do not need. Returns their number.
@@ -233,17 +240,20 @@ impl History {
         if self.recent.is_some_and(|it| it.first <= number || it.dispatched < revision) {
             return None;
         }
+
         let chunk = self.chunk_of(number);
         let slot = &mut Arc::make_mut(&mut self.chunks[chunk]).0[slot_of(number)];
         self.trimmed += 1;
         if revision < self.floor {
             slot.take();
-            (self.first, self.oldest) = (number + 1, self.oldest.max(revision + 1));
+            self.first = number + 1;
+            self.oldest = self.oldest.max(revision + 1);
             self.chunks.pop_front_if(|_| slot_of(number + 1) == 0);
         } else {
             // A watcher may start at the compacted revision.
             slot.get_mut()?.previous = None;
         }
+
         Some(())
     }
 
@@ -298,6 +308,7 @@ impl Cursor {
             if position.revision < history.oldest {
                 return Err(Missing::Compacted(history.oldest));
             }
+
             let number = history.find(position);
             let chunk = history.chunks.get(history.chunk_of(number)).cloned();
             *self = Self { chunk, slot: slot_of(number), number };
@@ -307,11 +318,14 @@ impl Cursor {
 
     /// Moves past the last returned change, so that the next one needs no search.
     pub(crate) fn advance(&mut self) {
-        (self.slot, self.number) = (self.slot + 1, self.number + 1);
+        self.slot += 1;
+        self.number += 1;
     }
 
     fn current(&self) -> Option<Found<'_>> {
-        let (chunk, slot, number) = (self.chunk.as_ref()?, self.slot, self.number);
+        let chunk = self.chunk.as_ref()?;
+        let slot = self.slot;
+        let number = self.number;
         Some(Found { update: chunk.get(slot)?, chunk, slot, number })
     }
 }
@@ -333,10 +347,12 @@ mod tests {
     fn a_trim_keeps_the_undispatched_and_the_recent_changes() {
         let mut history = history(50);
         history.release(600, 600);
+
         assert_eq!(history.trim(1_000), 0);
         assert_eq!((history.on_dispatched(300), history.trim(1_000)), (300, 300));
         assert_eq!((history.on_dispatched(600), history.trim(7)), (550, 7));
         assert_eq!((history.trim(1_000), history.oldest, history.chunks.len()), (243, 551, 1));
+
         history.unwatch();
         assert_eq!((history.trim(1_000), history.oldest, history.is_trimmed()), (50, 600, true));
         assert!(history.get(599).unwrap().previous.is_none());
@@ -348,6 +364,7 @@ mod tests {
         let shared = history.chunks[0].clone();
         history.unwatch();
         history.release(10, 10);
+
         assert_eq!((history.trim(1_000), history.count_from(Position::default())), (10, 591));
         assert!(shared.get(0).is_some() && shared.get(9).unwrap().previous.is_some());
     }

@@ -125,7 +125,8 @@ impl Leaf {
             Ok(at) => {
                 let entry = &mut self.entries[at];
                 let version = make(Some(&entry.newest));
-                let (was_live, is_live) = (!entry.newest.is_tombstone(), !version.is_tombstone());
+                let was_live = !entry.newest.is_tombstone();
+                let is_live = !version.is_tombstone();
                 assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
                 self.summary.replace(Summary::of(key, &entry.newest), Summary::of(key, &version));
                 self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
@@ -146,13 +147,16 @@ impl Leaf {
         let newest = history.pop().expect("a key has a version");
         let older = (!history.is_empty()).then(|| Box::new(history.drain(..).collect()));
         let entry = Entry { newest, older };
+
         self.summary.add(Summary::of(key, &entry.newest));
         self.stale += entry.stale();
+
         if self.is_empty() {
             self.keys.reserve_exact(BYTES_MAX.min(KEYS_MAX * key.len()));
             self.ends.reserve_exact(KEYS_MAX);
             self.entries.reserve_exact(KEYS_MAX);
         }
+
         self.keys.extend_from_slice(key);
         self.ends.push(offset(self.keys.len()));
         self.entries.push(entry);
@@ -181,12 +185,14 @@ impl Leaf {
             visitor.count(self.summary.live);
             return ControlFlow::Continue(());
         }
+
         let slots = self.slots(span);
         if !visitor.counts_only() {
             // This loop lets the cache misses of the records overlap. The visits cannot do that.
             let records = slots.clone().map(|at| self.entries[at].newest.checksum());
             std::hint::black_box(records.fold(0, u32::wrapping_add));
         }
+
         for at in direction.order(slots) {
             *steps += 1;
             let Some(version) = self.entries[at].at(revision) else { continue };
@@ -196,12 +202,14 @@ impl Leaf {
                 visitor.visit(version)?;
             }
         }
+
         ControlFlow::Continue(())
     }
 
     /// Returns a copy with only the versions that are live at `revision`.
     pub(crate) fn copy_at(&self, revision: i64) -> Self {
-        let (mut copy, mut history) = (Self::default(), Vec::new());
+        let mut copy = Self::default();
+        let mut history = Vec::new();
         for version in self.entries.iter().filter_map(|entry| entry.at(revision)) {
             history.push(version.clone());
             copy.append(version.key_bytes(), &mut history);
@@ -236,12 +244,14 @@ impl Leaf {
         let Ok(at) = self.find(key) else { return };
         let entry = &mut self.entries[at];
         let unneeded = entry.unneeded(floor);
+
         for version in (0..unneeded).map(|at| entry.version(at)) {
             removed.versions += 1;
             removed.list.push(version.clone());
             removed.bytes += version.bytes();
             removed.usage.add(key, version);
         }
+
         self.stale -= unneeded;
         if !entry.remove_oldest(unneeded) {
             self.remove(at);
@@ -262,23 +272,28 @@ impl Leaf {
             *budget -= 1;
             return None;
         }
+
         let start = self.find(&from.key).unwrap_or_else(|slot| slot);
         for at in start..self.entries.len() {
-            let (key, entry) = (self.key(at), &self.entries[at]);
+            let key = self.key(at);
+            let entry = &self.entries[at];
             if *budget == 0 {
                 return Some(WalkCursor { key: key.into(), visited: 0 });
             }
+
             let needed = entry.needed(revisions);
             if needed.is_empty() {
                 *budget -= 1;
                 continue;
             }
+
             // The budget is not 0 here, so the walk never pauses between a key and its first
             // version. `visited == 0` therefore means that the visitor has not seen this key yet.
             let visited = if key == &*from.key { from.visited } else { 0 };
             if visited == 0 {
                 visitor.key(key, needed.len());
             }
+
             for at in needed.start + visited..needed.end {
                 if *budget == 0 {
                     return Some(WalkCursor { key: key.into(), visited: at - needed.start });
@@ -287,6 +302,7 @@ impl Leaf {
                 *budget = if flow.is_break() { 0 } else { *budget - 1 };
             }
         }
+
         None
     }
 
@@ -305,15 +321,18 @@ impl Leaf {
             if !span.reaches(key) {
                 return Searched::Ended;
             }
+
             let position = if key == &*from.key { from.position } else { earliest.from() };
             if *budget == 0 {
                 return Searched::Paused(SearchCursor { key: key.into(), position });
             }
+
             *budget -= 1;
             if let Some(position) = self.entries[at].changes(position, budget, earliest) {
                 return Searched::Paused(SearchCursor { key: key.into(), position });
             }
         }
+
         Searched::EndOfLeaf
     }
 
@@ -324,6 +343,7 @@ impl Leaf {
             Some(last) if last == added => self.entries.len() - 1,
             _ => self.entries.len() / 2,
         };
+
         let keys_end = self.key_start(middle);
         let mut upper = Self {
             keys: self.keys.split_off(keys_end),
@@ -335,10 +355,12 @@ impl Leaf {
         for end in &mut upper.ends {
             *end -= offset(keys_end);
         }
+
         upper.recount();
         self.recount();
         upper.shrink();
         self.shrink();
+
         upper
     }
 
@@ -353,8 +375,10 @@ impl Leaf {
             let oldest = older.as_mut().and_then(|older| older.front_mut()).unwrap_or(newest);
             *budget = budget.saturating_sub(oldest.relocate() + RELOCATION_BYTES);
         }
+
         *budget = budget.saturating_sub(self.keys.len() + RELOCATION_BYTES);
-        (self.keys, self.ends) = (self.keys.clone(), self.ends.clone());
+        self.keys = self.keys.clone();
+        self.ends = self.ends.clone();
         let mut entries = Vec::with_capacity(self.entries.len());
         entries.append(&mut self.entries);
         self.entries = entries;
@@ -363,7 +387,8 @@ impl Leaf {
 
     /// Returns the slot of `key`, or its insertion point as the error.
     pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.entries.len());
+        let mut low = 0;
+        let mut high = self.entries.len();
         while low < high {
             let middle = low.midpoint(high);
             match self.key(middle).cmp(key) {
@@ -427,12 +452,14 @@ impl Leaf {
             self.ends.reserve_exact(GROWTH);
             self.keys.reserve_exact(GROWTH * key.len());
         }
+
         let start = self.key_start(at);
         self.keys.splice(start..start, key.iter().copied());
         self.ends.insert(at, offset(start));
         for end in &mut self.ends[at..] {
             *end += offset(key.len());
         }
+
         self.entries.insert(at, Entry { newest: version, older: None });
     }
 
@@ -440,6 +467,7 @@ impl Leaf {
     fn remove(&mut self, at: usize) {
         let removed = Summary::of(self.key(at), &self.entries[at].newest);
         self.summary.replace(removed, Summary::default());
+
         let start = self.key_start(at);
         let length = self.key_end(at) - start;
         self.keys.drain(start..start + length);
@@ -447,6 +475,7 @@ impl Leaf {
         for end in &mut self.ends[at..] {
             *end -= offset(length);
         }
+
         self.entries.remove(at);
         if self.entries.len() * 2 < self.entries.capacity() {
             self.shrink();
@@ -493,6 +522,7 @@ impl Entry {
         if self.newest.revision() <= revisions.after {
             return 0..0;
         }
+
         let happened = |version: &Version| version.revision() <= revisions.through;
         let older = self.older.as_ref();
         let end = if happened(&self.newest) {
@@ -500,6 +530,7 @@ impl Entry {
         } else {
             older.map_or(0, |older| older.partition_point(happened))
         };
+
         let is_stored = |version: &Version| version.revision() <= revisions.after;
         let stored = older.map_or(0, |older| older.partition_point(is_stored));
         self.unneeded(Floor::new(revisions.compacted, revisions.after)).max(stored)..end
@@ -521,18 +552,21 @@ impl Entry {
         let count = older.map_or(0, |older| older.len()) + 1;
         let is_before = |version: &Version| version.position() < from;
         let first = older.map_or(0, |older| older.partition_point(is_before));
+
         for at in (first..count).skip_while(|at| is_before(self.version(*at))) {
             let version = self.version(at);
             let position = version.position();
             if earliest.end() <= position {
                 return None;
             }
+
             if *budget == 0 {
                 return Some(position);
             }
             *budget -= 1;
             earliest.add(version);
         }
+
         None
     }
 
@@ -547,11 +581,13 @@ impl Entry {
         let older = |at: usize| self.older.as_ref().and_then(|older| older.get(at));
         let version = |at: usize| older(at).unwrap_or(&self.newest);
         let count = 1 + self.older.as_ref().map_or(0, |older| older.len());
+
         let before_newest = self
             .older
             .as_ref()
             .map_or(0, |older| older.partition_point(|version| version.revision() < floor));
         let before = if self.newest.revision() < floor { count } else { before_newest };
+
         if before < count && version(before).revision() == floor {
             return before;
         }
@@ -568,6 +604,7 @@ impl Entry {
             assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
             return false;
         }
+
         if let Some(older) = &mut self.older {
             older.drain(..count);
             if older.len() * 4 < older.capacity() {

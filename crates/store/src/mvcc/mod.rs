@@ -115,10 +115,17 @@ pub struct Status {
 impl Shared {
     pub(crate) fn new() -> Self {
         let status = Status::empty(1, -1);
-        let (tree, hash) = (Tree::new(), StateHash::new());
-        let (history, leases, activity, pins, watches, retained) = Default::default();
+        let tree = Tree::new();
+        let hash = StateHash::new();
+        let history = History::default();
+        let leases = Leases::default();
         let versions =
             Versions { tree, status, hash, stored: 0, history, leases, replaced: BTreeMap::new() };
+
+        let activity = Activity::default();
+        let pins = Mutex::default();
+        let watches = Mutex::default();
+        let retained = Retained::default();
         Self { activity, versions: RwLock::new(versions), pins, watches, retained }
     }
 
@@ -150,6 +157,7 @@ impl Shared {
         if *count == 0 {
             pins.views.remove(&pin);
         }
+
         if pin.epoch < pins.epoch && pins.lowest(pin.epoch).is_none() {
             drop(pins);
             // Freeing a large tree is slow, so do it outside the lock.
@@ -185,12 +193,14 @@ impl Shared {
         versions.hash = hash;
         versions.stored = 0;
         let history = versions.history.replace(history);
+
         let mut pins = self.pins();
         let epoch = pins.epoch;
         if let Some(old) = old.take_if(|_| pins.lowest(epoch).is_some()) {
             versions.replaced.insert(epoch, old);
         }
         pins.epoch += 1;
+
         drop(pins);
         drop(versions);
         // Freeing a large tree is slow, so do it outside the lock.
@@ -228,18 +238,17 @@ impl Pins {
 impl Status {
     /// Returns the status of a store without versions.
     pub(crate) fn empty(revision: i64, compacted: i64) -> Self {
-        let (keys, versions, bytes, bytes_live, usage, usage_live, checksum) = Default::default();
         Self {
             revision,
             compacted,
-            keys,
-            versions,
-            bytes,
-            bytes_live,
-            usage,
-            usage_live,
+            keys: 0,
+            versions: 0,
+            bytes: 0,
+            bytes_live: 0,
+            usage: Usage::default(),
+            usage_live: 0,
             is_discarded: false,
-            checksum,
+            checksum: 0,
         }
     }
 
@@ -293,6 +302,7 @@ impl ReadContext<'_> {
             let flow = part.shared.into_iter().try_for_each(|(leaf, span)| {
                 leaf.scan(Scan { span, ..whole }, &mut part.steps, visitor)
             });
+
             self.on_steps(part.steps);
             bound = part.rest;
             if flow.is_break() || bound.is_none() {
@@ -371,6 +381,7 @@ mod tests {
         let status = shared.read().status;
         let first = shared.pin(&shared.read());
         let second = shared.pin(&shared.read());
+
         shared.replace(
             Tree::new(),
             History::default(),
@@ -382,11 +393,14 @@ mod tests {
         assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
+
         shared.unpin(first);
         shared.replace(Tree::new(), History::default(), status, hash, None);
         assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
+
         shared.replace(Tree::new(), History::default(), status, hash, None);
         assert_eq!(replaced(), [0, 1], "a tree without views is freed");
+
         shared.unpin(second);
         assert_eq!(replaced(), [1]);
         shared.unpin(later);
@@ -403,6 +417,7 @@ mod tests {
             std::panic::resume_unwind(Box::new(()))
         }));
         assert!(poison.is_err() && shared.versions.is_poisoned());
+
         shared.unpin(pin);
         assert_eq!(shared.open_views(), 0);
     }

@@ -102,7 +102,8 @@ impl Node {
 
     /// Returns the leaf for `key` with its node, and the fence of the next leaf.
     pub(super) fn find(&self, key: &[u8]) -> (&Self, &Leaf, Option<&Arc<[u8]>>) {
-        let (mut node, mut next) = (self, None);
+        let mut node = self;
+        let mut next = None;
         loop {
             match &node.body {
                 Body::Leaf(leaf) => return (node, leaf, next),
@@ -134,19 +135,23 @@ impl Node {
             }
             Body::Branch(children) => children,
         };
+
         let at = key.map_or(children.len() - 1, |key| slot(children, key));
         let before = children[at].summary;
         let upper = children[at].edit(key, change);
         self.summary.replace(before, children[at].summary);
+
         if let Some(upper) = upper {
             self.summary.add(upper.summary);
             children.insert(at + 1, upper);
         } else if children[at].summary.keys == 0 {
             children.remove(at);
         }
+
         if children.len() <= CHILDREN_MAX {
             return None;
         }
+
         let upper = Self::branch(children.split_off(children.len() / 2));
         children.shrink_to_fit();
         self.summary = children.iter().map(|child| child.summary).collect();
@@ -166,12 +171,14 @@ impl Node {
             (Next::Skip, _) | (Next::Enter, Body::Leaf(_)) => return false,
             (Next::Enter, Body::Branch(children)) => children,
         };
+
         let first = slot(children, span.start);
         let last = match span.end {
             End::One => first,
             End::Open => children.len() - 1,
             End::Before(end) => children[1..].partition_point(|child| *child.fence < *end),
         };
+
         direction.order(first..last + 1).any(|at| {
             let start = if at == first { span.start } else { &[] };
             let end = if at == last { span.end } else { End::Open };

@@ -52,6 +52,7 @@ pub(crate) fn hashed(context: ReadContext<'_>, through: i64) -> impl Iterator<It
     while !probe.has_live && context.walk(&mut walk, &mut probe) {
         probe.found.clear();
     }
+
     // etcd treats an empty set of live versions as the absence of a filter.
     let oldest = if probe.has_live { Oldest::Live } else { Oldest::Puts };
     in_order(context, Pass::new(&context, through, oldest))
@@ -60,6 +61,7 @@ pub(crate) fn hashed(context: ReadContext<'_>, through: i64) -> impl Iterator<It
 fn in_order(context: ReadContext<'_>, first: Pass) -> impl Iterator<Item = Record> {
     let versions = usize::try_from(context.status.versions).expect("the versions are in memory");
     let limit = versions.div_ceil(PASSES_MAX).max(PASS_VERSIONS_MIN);
+
     let mut next = Some(first);
     let passes = std::iter::from_fn(move || {
         let mut pass = next.take()?;
@@ -68,8 +70,10 @@ fn in_order(context: ReadContext<'_>, first: Pass) -> impl Iterator<Item = Recor
         next = pass.from.is_some().then_some(pass);
         Some(found)
     });
+
     passes.flatten().map(|version| {
-        let (metadata, is_tombstone) = (version.metadata(), version.is_tombstone());
+        let metadata = version.metadata();
+        let is_tombstone = version.is_tombstone();
         let pair = match is_tombstone {
             true => KeyValue { key: version.key(), ..KeyValue::default() },
             false => version.key_value(&metadata),
@@ -119,6 +123,7 @@ impl Pass {
                 self.found.truncate(limit);
             }
         }
+
         self.found.sort_unstable_by(order);
         std::mem::take(&mut self.found)
     }
@@ -126,7 +131,8 @@ impl Pass {
 
 impl HistoryVisitor for Pass {
     fn key(&mut self, _key: &[u8], versions: usize) {
-        (self.remaining, self.is_deleted) = (versions, false);
+        self.remaining = versions;
+        self.is_deleted = false;
     }
 
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
@@ -134,11 +140,13 @@ impl HistoryVisitor for Pass {
         self.is_deleted |= version.is_tombstone() && version.revision() == self.revisions.through;
         let is_live = self.remaining == 0 && !version.is_tombstone() && !self.is_deleted;
         self.has_live |= is_live;
+
         let is_selected = match self.oldest {
             Oldest::All => true,
             Oldest::Puts => !version.is_tombstone(),
             Oldest::Live => is_live,
         };
+
         if (is_selected || self.revisions.compacted < version.revision())
             && self.from.as_ref().is_none_or(|from| order(from, version).is_le())
             && self.end.as_ref().is_none_or(|end| order(version, end).is_lt())

@@ -81,7 +81,8 @@ impl Tree {
     /// Returns a tree that shares some leaves, for reads from the key `from` on. Returns `None` if
     /// copying the first leaf would delay the writer more than the lock does.
     pub(crate) fn excerpt(&self, from: &[u8]) -> Option<Self> {
-        let (mut leaves, mut end) = (Vec::with_capacity(EXCERPT_LEAVES), None::<&Arc<[u8]>>);
+        let mut leaves = Vec::with_capacity(EXCERPT_LEAVES);
+        let mut end = None::<&Arc<[u8]>>;
         loop {
             let (node, leaf, next) = self.root.find(end.map_or(from, |end| end));
             if !leaf.is_cheap_to_copy() {
@@ -93,6 +94,7 @@ impl Tree {
                 break;
             }
         }
+
         (!leaves.is_empty()).then(|| Self { root: Node::branch(leaves), end: end.cloned() })
     }
 
@@ -114,8 +116,10 @@ impl Tree {
         shares: bool,
         visitor: &mut impl Visitor,
     ) -> Scanned<'s> {
-        let (mut scanned, mut visited) = (Scanned::default(), 0);
+        let mut scanned = Scanned::default();
+        let mut visited = 0;
         let Scanned { shared, rest, steps } = &mut scanned;
+
         self.root.traverse(span, direction, &mut |node, span| {
             *steps += 1;
             let Summary { live, newest, .. } = node.summary;
@@ -126,6 +130,7 @@ impl Tree {
                 visitor.count(live);
                 return Next::Skip;
             }
+
             let Body::Leaf(leaf) = &node.body else { return Next::Enter };
             let is_slow = visitor.is_slow();
             let is_shared = (shares || is_slow) && leaf.is_cheap_to_copy();
@@ -135,18 +140,22 @@ impl Tree {
                 *rest = Some(leaf.edge(direction));
                 return Next::Stop;
             }
+
             if is_shared {
                 shared.push((Arc::clone(leaf), span));
                 return Next::Skip;
             }
+
             visited += 1;
             if is_slow {
                 shared.push((Arc::new(leaf.copy_at(revision)), span));
                 return Next::Skip;
             }
+
             let flow = leaf.scan(Scan { span, direction, revision }, steps, visitor);
             if flow.is_break() { Next::Stop } else { Next::Skip }
         });
+
         scanned
     }
 
@@ -162,6 +171,7 @@ impl Tree {
                 total.add(node.summary);
                 return Next::Skip;
             }
+
             if let Body::Leaf(leaf) = &node.body {
                 for key in leaf.summaries(span, direction) {
                     if total.live < live_max {
@@ -171,6 +181,7 @@ impl Tree {
             }
             Next::Enter
         });
+
         total
     }
 
@@ -192,6 +203,7 @@ impl Tree {
                 return next;
             }
         }
+
         self.end.as_deref().map(|end| WalkCursor { key: end.into(), visited: 0 })
     }
 
@@ -204,8 +216,11 @@ impl Tree {
         earliest: &mut EarliestChanges,
         steps: &mut usize,
     ) -> Option<SearchCursor> {
-        let (mut budget, mut next, mut is_ended) = (SCAN_STEP, None, false);
+        let mut budget = SCAN_STEP;
+        let mut next = None;
+        let mut is_ended = false;
         let rest = span.rest(Direction::Ascending, &from.key);
+
         self.root.traverse(rest, Direction::Ascending, &mut |node, _| {
             *steps += 1;
             if node.summary.newest < earliest.from().revision {
@@ -219,6 +234,7 @@ impl Tree {
             }
             Next::Stop
         });
+
         *steps += SCAN_STEP - budget;
         next.or_else(|| {
             let end = self.end.as_deref().filter(|end| !is_ended && span.reaches(end))?;
@@ -228,7 +244,8 @@ impl Tree {
 
     /// Relocates a bounded number of versions, starting at `from`. Returns the key to resume at.
     pub(crate) fn defragment(&mut self, from: &[u8]) -> Option<Box<[u8]>> {
-        let (mut budget, mut from) = (DEFRAGMENT_BYTES, Box::<[u8]>::from(from));
+        let mut budget = DEFRAGMENT_BYTES;
+        let mut from = Box::<[u8]>::from(from);
         while 0 < budget {
             let next = self.root.find(&from).2.map(|fence| fence[..].into());
             from = self.edit(&from, |leaf| leaf.defragment(&from, &mut budget)).or(next)?;
@@ -253,6 +270,7 @@ impl Tree {
         if let Some(upper) = self.root.edit(key, change) {
             self.root = Node::branch(vec![std::mem::take(&mut self.root), upper]);
         }
+
         while let Body::Branch(children) = &mut self.root.body
             && children.len() == 1
         {
@@ -334,6 +352,7 @@ mod tests {
         for (revision, key) in (2_000..).zip(&keys) {
             remove(&mut tree, key.as_bytes(), revision);
         }
+
         let mut removed = Removed::default();
         for key in keys.iter().map(String::as_bytes) {
             tree.edit(key, |leaf| leaf.compact(key, Floor::new(3_000, 0), &mut removed));
@@ -345,14 +364,17 @@ mod tests {
     fn a_scan_visits_few_keys_under_the_lock() {
         let mut tree = full(40);
         let part = |tree: &Tree, direction, shares| {
-            let (span, mut count) = (Span::new(b"\0", b"\0"), Count(0));
+            let span = Span::new(b"\0", b"\0");
+            let mut count = Count(0);
             let scanned = tree.scan(Scan { span, direction, revision: 2 }, shares, &mut count);
             (count.0, scanned.shared.len(), scanned.rest.unwrap().into_vec())
         };
+
         assert_eq!(part(&tree, Direction::Ascending, false), (192, 0, key(192)));
         assert_eq!(part(&tree, Direction::Ascending, true), (0, 32, key(32 * 64)));
         let end = [key(37 * 64 - 1), vec![0]].concat();
         assert_eq!(part(&tree, Direction::Descending, false), (192, 0, end));
+
         (0..2_000).for_each(|_| push(&mut tree, &key(200), 3));
         assert_eq!(part(&tree, Direction::Ascending, true), (0, 3, key(192)));
         (0..2_000).for_each(|_| push(&mut tree, &key(0), 3));
@@ -371,11 +393,14 @@ mod tests {
                 true
             }
         }
+
         let mut tree = full(3);
         (0..2_000).for_each(|_| push(&mut tree, &key(100), 3));
         remove(&mut tree, &key(101), 3);
         push(&mut tree, b"00102x", 4);
-        let (span, direction) = (Span::new(b"00070", b"\0"), Direction::Ascending);
+
+        let span = Span::new(b"00070", b"\0");
+        let direction = Direction::Ascending;
         let scan = Scan { span, direction, revision: 3 };
         let mut count = Count(0);
         for (leaf, span) in tree.scan(scan, false, &mut Slow).shared {
@@ -413,6 +438,7 @@ mod tests {
         let end = 64 * (1 + EXCERPT_LEAVES);
         assert!(excerpt.reaches(&key(end - 1)) && !excerpt.reaches(&key(end)));
         assert!(tree.excerpt(&key(end)).unwrap().reaches(b"last"));
+
         (0..2_000).for_each(|_| push(&mut tree, &key(200), 3));
         assert!(tree.excerpt(&key(192)).is_none());
         let excerpt = tree.excerpt(&key(70)).unwrap();

@@ -69,6 +69,7 @@ impl Version {
     pub(crate) fn set(revision: i64, sub: i64, key: &[u8], fields: Fields<'_>) -> Self {
         let age = revision - fields.create_revision;
         let numbers = [sub, age, fields.version, fields.lease];
+
         let mut hash = StateHash::new();
         hash.set((revision, sub), key, fields.value, fields.lease);
         Self { stamp: revision * 2, record: record(hash.short(), key, numbers, fields.value) }
@@ -141,9 +142,13 @@ impl Version {
         let mut rest = &self.record[CHECKSUM_BYTES..];
         let mut next = || take_varint(&mut rest).expect("the record is valid").cast_signed();
         let key_length = next();
-        let (sub, age, version, lease) = (next(), next(), next(), next());
+        let sub = next();
+        let age = next();
+        let version = next();
+        let lease = next();
         let key_length = usize::try_from(key_length).expect("a key length fits");
         let at = self.record.len() - rest.len();
+
         Metadata {
             create_revision: self.revision() - age,
             version,
@@ -216,6 +221,7 @@ fn record(checksum: u32, key: &[u8], numbers: [i64; 4], value: &[u8]) -> Arc<[u8
     for number in numbers {
         put_number(&mut head, &mut head_length, number);
     }
+
     let value_at = head_length + key.len();
     let mut record: Arc<[u8]> = std::iter::repeat_n(0, value_at + value.len()).collect();
     let bytes = Arc::get_mut(&mut record).expect("the record is new");
@@ -243,11 +249,13 @@ mod tests {
             let fields = Fields { create_revision: 300, version: 1 << 40, lease, value: b"value" };
             let version = Version::set(1 << 50, 129, b"key", fields);
             let metadata = version.metadata();
+
             assert_eq!(version.revision(), 1 << 50);
             assert!(!version.is_tombstone());
             assert_eq!(metadata.sub, 129);
             assert_eq!(version.key(), "key");
             assert_eq!(version.value(&metadata), b"value");
+
             let expected = KeyValue {
                 key: "key".into(),
                 create_revision: 300,

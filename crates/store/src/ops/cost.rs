@@ -86,6 +86,7 @@ impl Reader {
         let all = self.summary(span);
         let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
         let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
+
         if 0 < request.revision && (in_write || request.revision < all.newest) {
             // Any key may have been live at that revision. Even a count examines changed keys.
             let status = self.status();
@@ -95,6 +96,7 @@ impl Reader {
             let steps = seek_steps(span) + all.keys + sorted(usual.saturating_mul(all.keys));
             return Cost::of_steps(steps) + Cost::of_pairs(pairs, each.saturating_mul(pairs));
         }
+
         let examined = match is_prefix && limit < all.live {
             true => self.shared.read().tree.summary(span, direction(request), limit),
             false => all,
@@ -148,6 +150,7 @@ impl Reader {
             }
             None => Cost::default(),
         };
+
         let of_branch = |ops: &[RequestOp]| ops.iter().map(of_op).fold(Cost::default(), Add::add);
         let branch = of_branch(&request.success).combine(of_branch(&request.failure), u64::max);
         request.compare.iter().map(|compare| self.cost_of_compare(compare)).fold(branch, Add::add)
@@ -159,6 +162,7 @@ impl Reader {
         if matches!(span.end, End::One) {
             return Cost::of_steps(KEY_STEPS + operand / STEP_BYTES);
         }
+
         let all = self.summary(span);
         let bytes = all.bytes.min(operand.saturating_mul(all.live));
         Cost::of_steps(scan_steps(span, all) + bytes / STEP_BYTES)

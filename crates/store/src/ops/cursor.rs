@@ -45,8 +45,10 @@ impl RangeCursor {
         reader: &Reader,
         bytes: usize,
     ) -> Result<(RangeResponse, Option<Self>), Error> {
-        let (view, request) = (reader.view(), &self.request);
+        let view = reader.view();
+        let request = &self.request;
         let revision = view.status().revision_to_read(request.revision)?;
+
         let mut chunk = Chunk {
             keys_only: request.keys_only,
             pairs_max: if request.count_only { 0 } else { limit(request) - self.returned },
@@ -55,10 +57,12 @@ impl RangeCursor {
         };
         view.context().scan(&Span::new(&request.key, &request.range_end), revision, &mut chunk);
         self.returned += chunk.pairs.len();
+
         if let Some(key) = chunk.next_key {
             self.request.key = key;
             return Ok((RangeResponse { kvs: chunk.pairs, ..Default::default() }, Some(self)));
         }
+
         let last = RangeResponse {
             header: header(self.header_revision),
             kvs: chunk.pairs,
@@ -89,6 +93,7 @@ impl Visitor for Chunk {
             self.next_key = Some(version.key_only(&metadata).key);
             return ControlFlow::Break(());
         }
+
         let pair =
             if self.keys_only { version.key_only(&metadata) } else { version.key_value(&metadata) };
         let bytes = pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;

@@ -68,10 +68,12 @@ pub(crate) fn range(
     context.shared.activity.ranges.add(1);
     let sorting = sorting(request)?;
     let revision = context.status.revision_to_read(request.revision)?;
+
     let mut collector = Collector::new(request, sorting, size_limit);
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
     context.on_steps(collector.sorted_bytes / STEP_BYTES);
+
     collector.respond(context.status.revision)
 }
 
@@ -99,6 +101,7 @@ pub(crate) fn get<'v>(
     let revision = status.revision_to_read(request.revision)?;
     // No size limit is needed, because a single pair is no larger than the put that stored it.
     let mut collector = Collector::new(request, sorting, None);
+
     if let Some(version) = at(&request.key, revision) {
         if collector.counts_only() {
             collector.count(1);
@@ -107,6 +110,7 @@ pub(crate) fn get<'v>(
             collector.add(version);
         }
     }
+
     collector.respond(status.revision)
 }
 
@@ -162,12 +166,16 @@ impl<'r> Collector<'r> {
             (false, true) => limit.saturating_add(1),
             (false, false) => usize::MAX,
         };
+
         let pairs_left = size_limit.as_deref().map_or(usize::MAX / 2, SizeLimit::pairs_left);
         let usable = limit.min(pairs_left + 1) + 1;
         // With `keys_only`, a sort by value collects values that the response omits.
         let is_final =
             target == SortTarget::Key || (limit == usize::MAX && target != SortTarget::Value);
-        let (pairs, count, error) = (Vec::new(), 0, None);
+
+        let pairs = Vec::new();
+        let count = 0;
+        let error = None;
         Self {
             request,
             order,
@@ -188,12 +196,14 @@ impl<'r> Collector<'r> {
         if let Some(error) = self.error {
             return Err(error);
         }
+
         self.sort();
         let Self { request, target, mut pairs, count, size_limit, is_final, .. } = self;
         let more = limit(request) < pairs.len();
         pairs.truncate(limit(request));
         // A response is charged only for its pairs.
         pairs.shrink_to_fit();
+
         if request.keys_only && target == SortTarget::Value {
             for pair in &mut pairs {
                 pair.value.clear();
@@ -202,6 +212,7 @@ impl<'r> Collector<'r> {
         if let Some(size_limit) = size_limit.filter(|_| !is_final) {
             pairs.iter().try_for_each(|pair| size_limit.charge(pair))?;
         }
+
         let count = i64::try_from(count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
     }
@@ -212,20 +223,24 @@ impl<'r> Collector<'r> {
         if self.target == SortTarget::Value {
             self.sorted_bytes += version.record_bytes();
         }
+
         if !self.passes_filters(version, &metadata) || self.is_outranked(version, &metadata) {
             return;
         }
+
         // Values that are needed only for sorting are cleared afterwards.
         let pair = if self.request.keys_only && !sorts_values(self.request) {
             version.key_only(&metadata)
         } else {
             version.key_value(&metadata)
         };
+
         let is_returned = self.is_final && self.pairs.len() < limit(self.request);
         if let Some(size_limit) = self.size_limit.as_mut().filter(|_| is_returned) {
             self.error = size_limit.charge(&pair).err();
         }
         self.pairs.push(pair);
+
         if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
             self.sort();
             self.pairs.truncate(self.usable);
@@ -238,6 +253,7 @@ impl<'r> Collector<'r> {
         if !self.is_truncated {
             return false;
         }
+
         let last = &self.pairs[self.usable - 1];
         let order = match self.target {
             SortTarget::Version => metadata.version.cmp(&last.version),
@@ -259,6 +275,7 @@ impl<'r> Collector<'r> {
             SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
             SortTarget::Value => left.value.cmp(&right.value),
         };
+
         let compare: &dyn Fn(&KeyValue, &KeyValue) -> Ordering = match (self.order, target) {
             // The scan has the direction of the order.
             (_, SortTarget::Key) => return,
@@ -334,6 +351,7 @@ mod tests {
     fn collect(request: &RangeRequest, size_limit: Option<&mut SizeLimit>) -> (usize, usize) {
         let mut collector = Collector::new(request, sorting(request).unwrap(), size_limit);
         let mut peak = 0;
+
         for revision in 2..3_002 {
             let fields = Fields { create_revision: revision, version: 1, lease: 0, value: b"" };
             collector.add(&Version::set(revision, 0, &revision.to_be_bytes(), fields));
@@ -343,7 +361,8 @@ mod tests {
     }
 
     fn sorted(target: SortTarget, order: SortOrder, limit: i64) -> RangeRequest {
-        let (sort_target, sort_order) = (target.into(), order.into());
+        let sort_target = target.into();
+        let sort_order = order.into();
         RangeRequest { sort_target, sort_order, limit, ..RangeRequest::default() }
     }
 
@@ -354,6 +373,7 @@ mod tests {
         let newest = |limit| sorted(SortTarget::Mod, SortOrder::Descend, limit);
         assert_eq!(collect(&newest(5), None).1, SORT_PAIRS_MIN - 1);
         assert_eq!(collect(&newest(999), None).1, 1_999);
+
         let mut size_limit = SizeLimit::new(698 * Reader::PAIR_BYTES);
         assert_eq!(collect(&newest(5_000), Some(&mut size_limit)).1, 1_399);
     }

@@ -36,7 +36,8 @@ impl View {
     /// Visits the keys of a range in ascending order. `visit` may run under the store's lock, so it
     /// must be quick.
     pub fn summarize(&self, key: &[u8], range_end: &[u8], visit: impl FnMut(KeySummary<'_>)) {
-        let (status, context) = (self.status(), self.context());
+        let status = self.status();
+        let context = self.context();
         let all = Revisions { after: 0, through: status.revision, compacted: status.compacted };
         let span = Span::new(key, range_end);
         let mut visitor = Summarizer { span, visit, is_done: false, left: 0, history_bytes: 0 };
@@ -65,18 +66,23 @@ struct Summarizer<'a, F> {
 
 impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
     fn key(&mut self, key: &[u8], versions: usize) {
-        (self.is_done, self.left, self.history_bytes) = (!self.span.reaches(key), versions, 0);
+        self.is_done = !self.span.reaches(key);
+        self.left = versions;
+        self.history_bytes = 0;
     }
 
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
         if self.is_done {
             return ControlFlow::Break(());
         }
+
         let metadata = version.metadata();
-        let (key, value) = (version.key_in(&metadata), version.value(&metadata));
+        let key = version.key_in(&metadata);
+        let value = version.value(&metadata);
         self.left -= 1;
         let is_current = self.left == 0 && !version.is_tombstone();
         self.history_bytes += if is_current { 0 } else { key.len() + value.len() };
+
         if self.left == 0 {
             (self.visit)(KeySummary {
                 key,

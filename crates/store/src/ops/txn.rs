@@ -53,6 +53,7 @@ pub fn is_short_txn(request: &TxnRequest) -> bool {
         Some(Request::RequestDeleteRange(delete)) => delete.range_end.is_empty(),
         Some(Request::RequestTxn(_)) | None => false,
     };
+
     let TxnRequest { compare, success, failure } = request;
     compare.len().max(success.len()).max(failure.len()) <= 1
         && compare.iter().all(|compare| compare.range_end.is_empty())
@@ -68,9 +69,11 @@ pub(crate) fn read(
     if !is_read_only(request) {
         return Err(Error::WritesInRead);
     }
+
     context.shared.activity.txns.add(1);
     let plan = Plan::new(context, request);
     plan.check(context)?;
+
     let response = plan.read(context, size_limit)?;
     Ok(TxnResponse { header: header(context.status.revision), ..response })
 }
@@ -85,6 +88,7 @@ pub(crate) fn apply(
     let context = change.context(shared);
     let plan = Plan::new(&context, request);
     plan.check(&context)?;
+
     let response = plan.apply(shared, change).expect("the plan was checked");
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
@@ -122,21 +126,25 @@ impl<'r> Plan<'r> {
     /// Returns the first error in the plan. As in etcd, all puts, including nested ones, are
     /// checked before the reads.
     fn check(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        let (mut puts, mut ranges) = (Vec::new(), Vec::new());
+        let mut puts = Vec::new();
+        let mut ranges = Vec::new();
         self.for_each(&mut |step| {
             let Step::Put(request) = step else { return Ok(()) };
             check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
             check_lease(&context.shared.read(), request)
         })?;
+
         self.for_each(&mut |step| {
             let Step::Range(request) = step else { return Ok(()) };
             ranges.extend((!is_get(request) && !request.count_only).then_some(*request));
             check_range(context, request)
         })?;
+
         let limits = ranges.iter().map(|request| limit(request)).fold(0, usize::saturating_add);
         if ranges.len() < 2 || limits <= REPEATED_PAIRS_MAX {
             return Ok(());
         }
+
         self.for_each(&mut |step| {
             let Step::Put(request) = step else { return Ok(()) };
             puts.push(&request.key[..]);
@@ -198,6 +206,7 @@ impl<'r> Plan<'r> {
         for step in &self.steps {
             responses.push(ResponseOp { response: answer(step)? });
         }
+
         let header = Some(ResponseHeader::default());
         Ok(TxnResponse { header, succeeded: self.succeeded, responses })
     }
@@ -221,17 +230,22 @@ fn check_pairs(
     mut puts: Vec<&[u8]>,
 ) -> Result<(), Error> {
     puts.sort_unstable();
+
     // An earlier revision may have more keys than the current one.
     let mut keys = usize::try_from(context.status.keys).expect("the keys are in memory");
     let mut pairs = 0_usize;
+
     for request in ranges {
-        let (span, mut count) = (Span::new(&request.key, &request.range_end), Count(0));
+        let span = Span::new(&request.key, &request.range_end);
+        let mut count = Count(0);
         context.scan(&span, context.status.revision_to_read(request.revision)?, &mut count);
+
         let later = &puts[puts.partition_point(|key| *key < span.start)..];
         let added = later.partition_point(|key| span.reaches(key));
         keys = keys.max(count.0);
         pairs = pairs.saturating_add(limit(request).min(count.0 + added));
     }
+
     if keys + REPEATED_PAIRS_MAX < pairs { Err(Error::ReplyTooLarge) } else { Ok(()) }
 }
 
@@ -249,6 +263,7 @@ fn range_in_change(
         }
         Ok(_) | Err(_) => range(&context, request, None)?,
     };
+
     change.pairs_left -= response.kvs.len();
     Ok(response)
 }

@@ -87,6 +87,7 @@ impl<'c> Change<'c> {
         self.status.bytes += new.bytes();
         self.status.usage.add(new.key_bytes(), new);
         self.status.usage.add_update(new);
+
         if let Some(old) = old.filter(live) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
@@ -148,6 +149,7 @@ pub(crate) fn put(
         if request.prev_kv && reply_mode == ReplyMode::Reply {
             response.prev_kv = old.map(|(old, metadata)| old.key_value(metadata));
         }
+
         let kept = |ignore: bool| old.filter(|_| ignore);
         let value = kept(request.ignore_value)
             .map_or(&request.value[..], |(old, metadata)| old.value(metadata));
@@ -155,6 +157,7 @@ pub(crate) fn put(
             kept(request.ignore_lease).map_or(request.lease, |(_, metadata)| metadata.lease);
         let old_lease = old.map_or(0, |(_, metadata)| metadata.lease);
         change.attach(&mut versions.leases.table, &request.key, old_lease, lease);
+
         let fields = Fields {
             create_revision: old.map_or(revision, |(_, metadata)| metadata.create_revision),
             version: old.map_or(1, |(_, metadata)| metadata.version + 1),
@@ -162,11 +165,13 @@ pub(crate) fn put(
             value,
         };
         let new = Version::set(revision, sub, &request.key, fields);
+
         change.hash.set((revision, sub), &request.key, value, lease);
         change.count(newest, &new);
         versions.history.record(&new, newest);
         new
     });
+
     response
 }
 
@@ -178,18 +183,24 @@ pub(crate) fn delete_range(
 ) -> DeleteRangeResponse {
     shared.activity.deletes.add(1);
     let span = Span::new(&request.key, &request.range_end);
-    let (before, mut prev_kvs, mut batch) = (change.made, Vec::new(), DeleteBatch(Vec::new()));
+    let before = change.made;
+    let mut prev_kvs = Vec::new();
+    let mut batch = DeleteBatch(Vec::new());
+
     loop {
         // Each scan skips the keys that the earlier ones have deleted.
         let context = change.context(shared);
         context.scan(&span, context.status.revision, &mut batch);
+
         let pairs = if request.prev_kv { change.pairs_left.min(batch.0.len()) } else { 0 };
         prev_kvs.extend(batch.0[..pairs].iter().map(|old| old.key_value(&old.metadata())));
         change.pairs_left -= pairs;
+
         for step in batch.0.chunks(DELETE_STEP) {
             let mut versions = shared.write();
             step.iter().for_each(|old| delete(&mut versions, change, old.key_bytes()));
         }
+
         if batch.0.len() < DELETE_BATCH {
             let header = header(change.visible_status().revision);
             return DeleteRangeResponse { header, deleted: change.made - before, prev_kvs };
@@ -218,6 +229,7 @@ fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
     versions.tree.push(key, |newest| {
         let lease = newest.map_or(0, |old| old.metadata().lease);
         change.attach(&mut versions.leases.table, key, lease, 0);
+
         let new = Version::tombstone(revision, sub, key);
         change.hash.remove((revision, sub), key);
         change.count(newest, &new);

@@ -35,17 +35,20 @@ pub(super) struct Estimator {
 impl Estimator {
     /// Adds the next version in revision order.
     pub(super) fn add(&mut self, version: &Version, pair: &KeyValue, compacted: i64) {
-        let (key, hash) = (&pair.key, fnv1a(pair.key.iter().copied()));
+        let key = &pair.key;
+        let hash = fnv1a(pair.key.iter().copied());
         self.pair_bytes_max = self.pair_bytes_max.max(key.len() + pair.value.len());
         self.usage.add(key, version);
         if compacted <= version.revision() {
             self.usage.add_update(version);
         }
+
         let attachment = if pair.lease == 0 { 0 } else { key.len() as u64 + ATTACHMENT_BYTES };
         let replaced = match version.is_tombstone() {
             true => self.live.remove(&hash),
             false => self.live.insert(hash, [Usage::of(key, version), attachment]),
         };
+
         // An import completes the compaction that etcd has begun.
         if let Some([obsolete, _]) = replaced.filter(|_| version.revision() <= compacted) {
             self.usage.values -= obsolete;

@@ -51,7 +51,10 @@ impl Import {
     pub fn new(compacted: i64) -> Self {
         let mut hash = StateHash::new();
         hash.compact(compacted);
-        let (versions, leases, estimator) = Default::default();
+
+        let versions = Vec::new();
+        let leases = BTreeMap::new();
+        let estimator = None;
         Self { compacted, last: (1, i64::MAX), hash, versions, leases, estimator }
     }
 
@@ -87,6 +90,7 @@ impl Import {
     pub fn add(&mut self, record: &Record) -> Result<(), ImportError> {
         let Record { revision, sub, is_tombstone, ref pair } = *record;
         let position = (revision, sub);
+
         let is_valid_put = pair.mod_revision == revision
             && (1..=NUMBER_MAX).contains(&pair.version)
             && (1..=revision).contains(&pair.create_revision)
@@ -95,22 +99,26 @@ impl Import {
         if !is_in_range || pair.key.is_empty() || !(is_tombstone || is_valid_put) {
             return Err(ImportError::Invalid(revision));
         }
+
         let is_next =
             (revision, sub - 1) == self.last || (revision - 1, sub) == (self.revision(), 0);
         if self.compacted < revision && !is_next {
             return Err(ImportError::Missing(revision));
         }
+
         self.last = position;
         let version = if is_tombstone {
             self.hash.remove(position, &pair.key);
             Version::tombstone(revision, sub, &pair.key)
         } else {
             self.hash.set(position, &pair.key, &pair.value, pair.lease);
-            let (create_revision, version, lease) =
-                (pair.create_revision, pair.version, pair.lease);
+            let create_revision = pair.create_revision;
+            let version = pair.version;
+            let lease = pair.lease;
             let fields = Fields { create_revision, version, lease, value: &pair.value };
             Version::set(revision, sub, &pair.key, fields)
         };
+
         match &mut self.estimator {
             Some(estimator) => estimator.add(&version, pair, self.compacted),
             None => self.versions.push(version),
@@ -128,15 +136,19 @@ impl Import {
         let Self { compacted, hash, mut versions, leases, .. } = self;
         // The sort is stable, so the versions of each key stay in order.
         versions.sort_by(|one, other| one.key_bytes().cmp(other.key_bytes()));
-        let (mut counts, mut detached) = (Vec::new(), Vec::new());
+
+        let mut counts = Vec::new();
+        let mut detached = Vec::new();
         for history in versions.chunk_by_mut(|one, other| one.key_bytes() == other.key_bytes()) {
             let obsolete = count_obsolete(history, compacted);
             check_history(&history[obsolete..], compacted)?;
             counts.push((history.len(), obsolete));
             detached.extend(history.last_mut().and_then(|newest| maybe_detach(newest, &leases)));
         }
+
         let revisions = Revisions { after: 0, through, compacted };
-        let (mut counts, mut versions) = (counts.into_iter(), versions.into_iter());
+        let mut counts = counts.into_iter();
+        let mut versions = versions.into_iter();
         let preamble = Preamble { revisions, hash, checksum: None };
         let leases: Vec<_> = leases.into_iter().collect();
         let mut pages = Pages::boxed(&preamble, &leases, move |page: &mut Page| {
@@ -147,6 +159,7 @@ impl Import {
             }
             Ok(true)
         });
+
         let mut store = Store::new();
         store.restore(&mut pages)?;
         Ok((store, detached))
@@ -179,11 +192,13 @@ fn check_history(history: &[Version], compacted: i64) -> Result<(), ImportError>
             None if at == 0 && version.revision() <= compacted => true,
             None => next == Some((version.revision(), 1)),
         };
+
         if !follows {
             return Err(ImportError::Gap(version.revision()));
         }
         last = next;
     }
+
     Ok(())
 }
 
@@ -193,7 +208,9 @@ fn maybe_detach(newest: &mut Version, leases: &BTreeMap<i64, Lease>) -> Option<B
     if metadata.lease == 0 || leases.contains_key(&metadata.lease) {
         return None;
     }
-    let (create_revision, version) = (metadata.create_revision, metadata.version);
+
+    let create_revision = metadata.create_revision;
+    let version = metadata.version;
     let fields = Fields { create_revision, version, lease: 0, value: newest.value(&metadata) };
     *newest = Version::set(newest.revision(), metadata.sub, newest.key_bytes(), fields);
     Some(newest.key())

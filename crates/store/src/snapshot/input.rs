@@ -43,6 +43,7 @@ impl<R: Read> Input<R> {
         if self.end - self.start < length {
             self.fill(length)?;
         }
+
         let start = self.start;
         self.start += length;
         Ok(&self.buffer[start..self.start])
@@ -89,6 +90,7 @@ impl<R: Read> Input<R> {
         self.before += count(self.start);
         self.end -= self.start;
         self.start = 0;
+
         while self.end < length {
             if self.end == self.buffer.len() {
                 self.buffer.resize(self.buffer.len() * 2, 0);
@@ -100,6 +102,7 @@ impl<R: Read> Input<R> {
                 Err(error) => return Err(error.into()),
             }
         }
+
         Ok(())
     }
 }
@@ -140,6 +143,7 @@ mod tests {
         let error = input.take(usize::MAX / 2);
         assert!(matches!(error, Err(RestoreError::Truncated { at: 196_608 })), "{error:?}");
         assert_eq!(input.buffer.len(), 4 * BUFFER_BYTES);
+
         let mut source = &bytes[..];
         let mut input = Input::new(&mut source);
         assert!(input.take(bytes.len()).is_ok_and(|consumed| consumed == bytes));

@@ -49,17 +49,22 @@ where
     let mut last = Delta::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
     let mut leases = LeaseTable::new(std::mem::take(&mut last.leases));
     let is_head = last.preamble.revisions.after == last.preamble.revisions.through;
+
     let deltas = deltas.into_iter();
     let deltas = deltas.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
     let mut merge = Merge::new(deltas.collect(), last)?;
+
     let Preamble { revisions, hash, checksum } = merge.preamble;
     let Revisions { after, through: revision, compacted } = revisions;
     if after != 0 {
         return Err(RestoreError::Mismatch("the first delta is missing"));
     }
+
     // Sizes are recomputed, because the memory layout is not part of the format.
     let mut status = Status::empty(revision, compacted);
-    let (mut tree, mut updates) = (Tree::new(), Vec::new());
+    let mut tree = Tree::new();
+    let mut updates = Vec::new();
+
     while merge.advance(|version| version)? {
         let mut previous = None::<&Version>;
         for version in &merge.history {
@@ -72,6 +77,7 @@ where
             }
             previous = Some(version);
         }
+
         if let Some(live) = merge.history.last().filter(|newest| !newest.is_tombstone()) {
             status.keys += 1;
             status.checksum ^= merge.checksum;
@@ -79,11 +85,14 @@ where
             status.usage_live += Usage::of(&merge.key, live);
             attach(&mut leases, live)?;
         }
+
         tree.append(&merge.key, &mut merge.history);
     }
+
     if checksum.is_some_and(|checksum| checksum != status.checksum) {
         return Err(RestoreError::Mismatch("the checksum of the live keys is wrong"));
     }
+
     let history = History::new(compacted, updates);
     Ok(Loaded { tree, history, status, hash, leases, stored: if is_head { revision } else { 0 } })
 }
@@ -117,6 +126,7 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
     pub(super) fn new(deltas: Vec<Delta<I>>, last: Delta<I>) -> Result<Self, RestoreError> {
         let mut preamble = last.preamble;
         preamble.revisions.after = deltas.first().unwrap_or(&last).preamble.revisions.after;
+
         let mut covered = preamble.revisions.after;
         let mut cursors = BinaryHeap::new();
         for delta in deltas.into_iter().chain([last]) {
@@ -126,13 +136,16 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
             if !is_next || preamble.revisions.compacted < compacted {
                 return Err(RestoreError::Mismatch("a delta is missing or out of order"));
             }
-            let (keys, versions) = Default::default();
+
+            let keys = Vec::new();
+            let versions = vec::IntoIter::default();
             let mut cursor = Cursor { batches: delta.batches, after: covered, keys, versions };
             if cursor.fill()? {
                 cursors.push(Box::new(cursor));
             }
             covered = through;
         }
+
         Ok(Self { preamble, key: Vec::new(), history: Vec::new(), checksum: 0, cursors })
     }
 
@@ -156,7 +169,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
 
     fn collect_history(&mut self, share: &impl Fn(Version) -> Version) -> Result<(), RestoreError> {
         let Revisions { after, compacted, .. } = self.preamble.revisions;
-        let (mut last, mut bytes) = (None::<Header>, 0);
+        let mut last = None::<Header>;
+        let mut bytes = 0;
         while let Some(Decoded { header, checksum, version, .. }) = self.next_version()? {
             if header.revision <= compacted && last.is_none_or(|last| last.revision < compacted) {
                 // This version supersedes the earlier ones at every readable revision.
@@ -164,13 +178,16 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
             } else if (after == 0 || last.is_some()) && !header.follows(last) {
                 return Err(RestoreError::Mismatch("the history of a key has a gap"));
             }
-            (last, self.checksum) = (Some(header), checksum);
+
+            last = Some(header);
+            self.checksum = checksum;
             let is_deleted = version.is_tombstone() && header.revision < compacted;
             if !is_deleted || 0 < after {
                 bytes += version.bytes();
                 self.history.push(if bytes <= COPIED_BYTES_MAX { version } else { share(version) });
             }
         }
+
         Ok(())
     }
 
@@ -178,6 +195,7 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
     fn next_version(&mut self) -> Result<Option<Decoded>, RestoreError> {
         let cursor = self.cursors.peek_mut().filter(|cursor| cursor.key() == self.key);
         let Some(mut cursor) = cursor else { return Ok(None) };
+
         let version = cursor.versions.next();
         let has_more = cursor.fill();
         if !matches!(has_more, Ok(true)) {
@@ -202,7 +220,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Cursor<I> {
         while self.versions.as_slice().is_empty() {
             let Some(mut batch) = self.batches.next().transpose()? else { return Ok(false) };
             batch.versions.retain(|decoded| self.after < decoded.header.revision);
-            (self.keys, self.versions) = (batch.keys, batch.versions.into_iter());
+            self.keys = batch.keys;
+            self.versions = batch.versions.into_iter();
         }
         Ok(true)
     }

@@ -27,16 +27,26 @@ impl<R: Read> Delta<Decoder<R>> {
     pub fn open(source: R) -> Result<Self, RestoreError> {
         let mut input = Input::new(source);
         check_format(&mut input)?;
+
         let through = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
         let compacted = fixed(&mut input, -1..=through, "the compacted revision is out of range")?;
         let hash = StateHash::from_value(u64::from_le_bytes(input.array()?));
         let after = fixed(&mut input, 0..=through, "the first revision is out of range")?;
         let checksum = if after == 0 { None } else { Some(u32::from_le_bytes(input.array()?)) };
         let leases = read_leases(&mut input)?;
+
         let revisions = Revisions { after, through, compacted };
-        let (key, unread, last, keys, versions, live, is_ended) = Default::default();
-        let batches =
-            Decoder { input, revisions, key, unread, last, keys, versions, live, is_ended };
+        let batches = Decoder {
+            input,
+            revisions,
+            key: None,
+            unread: 0,
+            last: None,
+            keys: 0,
+            versions: 0,
+            live: 0,
+            is_ended: false,
+        };
         Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches, leases })
     }
 }
@@ -101,6 +111,7 @@ impl<R: Read> Iterator for Decoder<R> {
         if self.is_ended {
             return None;
         }
+
         let mut batch = Batch::default();
         let end = self.input.consumed() + BATCH_BYTES;
         while !self.is_ended && self.input.consumed() < end {
@@ -109,6 +120,7 @@ impl<R: Read> Iterator for Decoder<R> {
                 return Some(Err(error));
             }
         }
+
         Some(Ok(batch))
     }
 }
@@ -146,7 +158,8 @@ impl<R: Read> Decoder<R> {
         let key = match self.key.take_if(|_| 0 < self.unread) {
             Some(key) => key,
             None => {
-                (self.unread, self.last) = (self.input.number()?, None);
+                self.unread = self.input.number()?;
+                self.last = None;
                 if self.unread == 0 {
                     return self.end();
                 }
@@ -154,8 +167,10 @@ impl<R: Read> Decoder<R> {
                 self.next_key()?
             }
         };
+
         let start = batch.keys.len();
         batch.keys.extend_from_slice(&key);
+
         while 0 < self.unread && self.input.consumed() < end {
             let header = match self.last {
                 None => self.first()?,
@@ -168,11 +183,13 @@ impl<R: Read> Decoder<R> {
                 checksum: version.checksum(),
                 version,
             });
+
             self.last = Some(header);
             self.unread -= 1;
             self.versions += 1;
             self.live += u64::from(self.unread == 0 && header.generation.is_some());
         }
+
         self.key = Some(key);
         Ok(())
     }
@@ -183,8 +200,10 @@ impl<R: Read> Decoder<R> {
         if KEY_BYTES_MAX < length {
             return Err(self.input.damaged("a key is longer than any request"));
         }
+
         let bytes = self.input.take(length)?;
         let is_next = self.key.as_deref().is_none_or(|last| last < bytes);
+
         let mut key = self.key.take().unwrap_or_default();
         key.clear();
         key.extend_from_slice(bytes);
@@ -197,12 +216,14 @@ impl<R: Read> Decoder<R> {
         let Revisions { after, through: current, compacted } = self.revisions;
         let (since, is_tombstone) = self.stamp()?;
         let header = self.position(0, since)?;
+
         if is_tombstone {
             if after == 0 && header.revision != compacted {
                 return Err(self.input.damaged("a key begins with a tombstone"));
             }
             return Ok(header);
         }
+
         let again = self.number(0..=NUMBER_MAX - 1, "a key was set too often")?;
         let age = if again == 0 {
             0
@@ -211,10 +232,12 @@ impl<R: Read> Decoder<R> {
         } else {
             self.number(0..=current, "a key was created too early")?
         };
+
         let create_revision = header.revision - age;
         if create_revision < FIRST_REVISION {
             return Err(self.input.damaged("a key was created too early"));
         }
+
         Ok(Header {
             generation: Some(Generation { create_revision, version: again + 1 }),
             ..header
@@ -228,12 +251,14 @@ impl<R: Read> Decoder<R> {
         if header.revision == last.revision && header.sub <= last.sub {
             return Err(self.input.damaged("versions are out of order"));
         }
+
         let compacted = self.revisions.compacted;
         if header.revision < compacted
             || (header.revision == compacted && last.revision < compacted)
         {
             return Err(self.input.damaged("a version cannot be read at any revision"));
         }
+
         let generation = match (last.generation, is_tombstone) {
             (Some(_), true) => None,
             (None, true) => return Err(self.input.damaged("a key is removed twice")),
@@ -272,6 +297,7 @@ impl<R: Read> Decoder<R> {
         let Some(Generation { create_revision, version }) = generation else {
             return Ok(Version::tombstone(revision, sub, key));
         };
+
         let lease = self.input.number()?.cast_signed();
         let length = self.length()?;
         let value = self.input.take(length)?;
@@ -282,6 +308,7 @@ impl<R: Read> Decoder<R> {
     /// Verifies the totals in the end marker.
     fn end(&mut self) -> Result<(), RestoreError> {
         self.is_ended = true;
+
         for expected in [self.keys, self.versions, self.live] {
             if self.input.number()? != expected {
                 return Err(self.input.damaged("the end marker has wrong totals"));
@@ -324,6 +351,7 @@ fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, Restor
         if id == 0 || leases.last().is_some_and(|(last, _)| id <= *last) {
             return Err(input.damaged("a lease id is invalid or out of order"));
         }
+
         let ttl = fixed(input, 1..=LEASE_TTL_MAX, "a time to live is out of range")?;
         let generation = u64::from_le_bytes(input.array()?);
         let kind = input.number()?;
@@ -331,11 +359,14 @@ fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, Restor
             0 => ttl,
             _ => fixed(input, 1..=ttl - 1, "a remaining time is out of range")?,
         };
+
         let user = u32::try_from((kind & !super::HAS_CHECKPOINT) >> 1)
             .map_err(|_| input.damaged("a lease has no valid user"))?;
-        let (needs_keys, user) = (kind & 1 == 1, user.try_into().ok());
+        let needs_keys = kind & 1 == 1;
+        let user = user.try_into().ok();
         leases.push((id, Lease { ttl, remaining, generation, needs_keys, user }));
     }
+
     Ok(leases)
 }
 

@@ -86,6 +86,7 @@ impl Snapshot {
         while self.view.context().walk(&mut walk, &mut page) {
             page.write_to(out)?;
         }
+
         page.end();
         page.write_to(out)
     }
@@ -111,14 +112,17 @@ impl Snapshot {
         earlier: Vec<Box<dyn Read + Send>>,
         stored: i64,
     ) -> io::Result<Box<dyn Read + Send>> {
-        let (changes, view) = (self.encode(&self.preamble(stored)), self.view);
+        let changes = self.encode(&self.preamble(stored));
+        let view = self.view;
         if earlier.is_empty() {
             return Ok(changes);
         }
+
         let earlier = earlier.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
         let mut merge = Merge::new(earlier, Delta::open(changes)?)?;
         let preamble = merge.preamble;
         let mut written = 0;
+
         Ok(Pages::boxed(&preamble, &[], move |page: &mut Page| {
             if written == merge.history.len() {
                 if !merge.advance(|version| view.context().share(version))? {
@@ -127,12 +131,14 @@ impl Snapshot {
                 written = 0;
                 page.key(&merge.key, merge.history.len());
             }
+
             for version in &merge.history[written..] {
                 written += 1;
                 if page.version(version).is_break() {
                     break;
                 }
             }
+
             page.copy_value();
             Ok(true)
         }))
@@ -149,7 +155,8 @@ impl Snapshot {
     }
 
     fn encode(&self, preamble: &Preamble) -> Box<dyn Read + Send> {
-        let (mut walk, view) = (Walk::new(preamble.revisions), Arc::clone(&self.view));
+        let mut walk = Walk::new(preamble.revisions);
+        let view = Arc::clone(&self.view);
         Pages::boxed(preamble, &[], move |page: &mut Page| {
             let has_more = view.context().walk(&mut walk, page);
             page.copy_value();
@@ -196,6 +203,7 @@ impl<F: FnMut(&mut Page) -> io::Result<bool>> Read for Pages<F> {
                 self.fill = None;
             }
         }
+
         let count = (&self.page.bytes[self.read..]).read(buffer)?;
         self.read += count;
         Ok(count)
@@ -236,11 +244,13 @@ impl Page {
         if after != 0 {
             bytes.extend(preamble.checksum.expect("a later delta has a checksum").to_le_bytes());
         }
+
         put_number(&mut bytes, count(leases.len()));
         for (id, lease) in leases {
             bytes.extend(id.to_le_bytes());
             bytes.extend(lease.ttl.to_le_bytes());
             bytes.extend(lease.generation.to_le_bytes());
+
             let user = lease.user.map_or(0, |user| u64::from(user.get()));
             let checkpoint = if lease.remaining < lease.ttl { super::HAS_CHECKPOINT } else { 0 };
             put_number(&mut bytes, checkpoint | user << 1 | u64::from(lease.needs_keys));
@@ -248,6 +258,7 @@ impl Page {
                 bytes.extend(lease.remaining.to_le_bytes());
             }
         }
+
         Self { bytes, ..Self::default() }
     }
 
@@ -292,9 +303,11 @@ impl Page {
         let kind = u64::from(version.is_tombstone());
         put_number(&mut self.bytes, since.cast_unsigned() << 1 | kind);
         put_number(&mut self.bytes, metadata.sub.cast_unsigned());
+
         let generation =
             (!version.is_tombstone()).then_some((metadata.create_revision, metadata.version));
         self.last = Some(Last { revision: version.revision(), generation });
+
         let Some(generation) = generation else { return };
         match last.map(|last| last.generation) {
             None => self.generation(version.revision(), generation),
@@ -328,6 +341,7 @@ impl HistoryVisitor for Page {
         self.versions += 1;
         let metadata = version.metadata();
         self.header(version, &metadata);
+
         if !version.is_tombstone() {
             let value = version.value(&metadata);
             put_number(&mut self.bytes, count(value.len()));
@@ -337,6 +351,7 @@ impl HistoryVisitor for Page {
             }
             self.bytes.extend_from_slice(value);
         }
+
         if self.bytes.len() < PAGE_BYTES {
             ControlFlow::Continue(())
         } else {

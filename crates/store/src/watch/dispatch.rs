@@ -34,18 +34,24 @@ impl Watches {
         if self.streams.is_empty() {
             return Default::default();
         }
+
         let versions = shared.read();
-        let (published, is_discarded) = (versions.status.revision, versions.history.is_discarded());
+        let published = versions.status.revision;
+        let is_discarded = versions.history.is_discarded();
         drop(versions);
+
         if std::mem::replace(&mut self.hub.is_paused, is_discarded) && !is_discarded {
             let streams = self.streams.values_mut();
             self.hub.round.wakers.extend(streams.filter_map(|stream| stream.waker.take()));
         }
+
         if !self.hub.is_dispatching() {
             self.hub.round.through = published;
         }
+
         let budget_max = TURNS_PER_STEP * self.hub.limits.turn_events_max;
-        let (mut cursor, mut budget) = (Cursor::default(), budget_max);
+        let mut cursor = Cursor::default();
+        let mut budget = budget_max;
         while 0 < budget && self.hub.is_dispatching() && !self.hub.is_paused {
             budget -= 1;
             self.advance(shared, &mut cursor, &mut budget);
@@ -57,6 +63,7 @@ impl Watches {
         let history = &mut shared.write().history;
         hub.recent_after = history.on_dispatched(hub.head);
         let is_trimming = history.trim(TRIMMED_MAX) == TRIMMED_MAX;
+
         let has_more = is_trimming || (hub.head < published && !hub.is_paused);
         let wakers =
             if hub.is_dispatching() { Vec::new() } else { std::mem::take(&mut hub.round.wakers) };
@@ -66,14 +73,17 @@ impl Watches {
     /// Passes one change to its watchers, or completes a revision.
     fn advance(&mut self, shared: &Shared, cursor: &mut Cursor, budget: &mut usize) {
         let Self { hub, streams, .. } = self;
-        let (revision, Round { through, sub, after, wakers }) = (hub.head + 1, &mut hub.round);
+        let revision = hub.head + 1;
+        let Round { through, sub, after, wakers } = &mut hub.round;
         let mut on_change = |(number, id), revision, hit| {
             let stream = streams.get_mut(&number).expect("a waiting watcher has a stream");
             stream.on_change(id, revision, hit, wakers)
         };
+
         let head = match cursor.seek(shared, Position { revision, sub: *sub }) {
             Ok(Some(found)) if found.update.version.revision() == revision => {
-                let (version, mut leaving) = (&found.update.version, Vec::new());
+                let version = &found.update.version;
+                let mut leaving = Vec::new();
                 let hit = version.position();
                 let mut visit = |entry: &Entry| {
                     leaving.extend(
@@ -82,6 +92,7 @@ impl Watches {
                 };
                 let flow =
                     hub.index.visit((version.key_bytes(), after.as_ref()), budget, &mut visit);
+
                 *after = flow.break_value().cloned();
                 leaving.iter().for_each(|entry| hub.index.remove(entry));
                 if after.is_none() {
@@ -106,12 +117,17 @@ impl Watches {
                 return;
             }
         };
+
         match hub.waiting.first().copied().filter(|(next, _)| *next <= head) {
             Some((next, watcher)) => {
                 hub.waiting.pop_first();
                 on_change(watcher, next, None);
             }
-            None => (hub.head, *sub, *after) = (head, 0, None),
+            None => {
+                hub.head = head;
+                *sub = 0;
+                *after = None;
+            }
         }
     }
 }

@@ -103,7 +103,8 @@ impl Event {
 
     /// Returns both pairs and the length of the encoded message.
     fn parts(&self) -> (Pair<'_>, Option<Pair<'_>>, usize) {
-        let (pair, previous) = (Pair::of(&self.version), self.previous.as_ref().map(Pair::of));
+        let pair = Pair::of(&self.version);
+        let previous = self.previous.as_ref().map(Pair::of);
         let length = number_len(self.is_delete().into())
             + field_len(pair.length)
             + previous.as_ref().map_or(0, |previous| field_len(previous.length));
@@ -126,6 +127,7 @@ impl Cache {
         if CACHED_BYTES_MAX < found.update.bytes() {
             return None;
         }
+
         let slot = usize::try_from(found.number % CACHED_EVENTS).expect("a slot fits");
         if self.0.len() <= slot {
             self.0.resize(slot + 1, None);
@@ -203,8 +205,10 @@ impl Events {
             && found.chunk.is_one_revision()
             && !self.has_before(position.revision);
         event.encodings = cache.filter(|_| !shares).and_then(|cache| cache.get(found, position));
+
         self.len += 1;
         self.encoded_len += event.encoded_len();
+
         if shares {
             return self.share(filter, found);
         }
@@ -214,9 +218,12 @@ impl Events {
 
     fn share(&mut self, filter: &Arc<Filter>, Found { chunk, slot, number, .. }: Found<'_>) {
         let rest = self.rest.get_or_insert_with(|| {
-            let (filter, chunks, last) = (filter.clone(), VecDeque::new(), VecDeque::new());
+            let filter = filter.clone();
+            let chunks = VecDeque::new();
+            let last = VecDeque::new();
             Box::new(Rest { filter, chunks, slot, last_number: 0, last })
         });
+
         // A compaction may copy a chunk, so its address does not identify it.
         let first_number = number - slot as u64;
         if rest.chunks.is_empty() || rest.last_number != first_number {
@@ -266,6 +273,7 @@ impl Rest {
             self.chunks.pop_front();
             self.slot = 0;
         }
+
         self.last.pop_front()
     }
 }
@@ -342,12 +350,14 @@ mod tests {
             let request = WatchCreateRequest { key: "k".into(), prev_kv, ..Default::default() };
             stream.create(&request).unwrap();
         }
+
         for length in [100, 100, CACHED_BYTES_MAX] {
             let value = vec![7; length].into();
             let put = PutRequest { key: "k".into(), value, ..Default::default() };
             store.put(&put, ReplyMode::NoReply).unwrap();
         }
         store.reader().dispatch();
+
         let lists = [(); 3].map(|()| match stream.step(Waker::noop()) {
             WatchStep::Send(Notification::Events { events, .. }) => Vec::from_iter(events),
             WatchStep::Send(_) | WatchStep::Again | WatchStep::Idle => panic!("expected events"),

@@ -39,7 +39,9 @@ impl Index {
             node.children[usize::from(node.entry.order() < entry.order())].insert(entry);
             return self.balance();
         }
-        let (farthest, children) = (entry.filter.clone(), Default::default());
+
+        let farthest = entry.filter.clone();
+        let children = [Self::default(), Self::default()];
         self.0 = Some(Box::new(Node { entry, farthest, height: 1, children }));
     }
 
@@ -62,6 +64,7 @@ impl Index {
             self.balance();
             return Some(first);
         }
+
         let Node { entry, children: [_, upper], .. } = *self.0.take()?;
         *self = upper;
         Some(entry)
@@ -79,11 +82,13 @@ impl Index {
         let Some(node) = self.0.as_ref().filter(|node| ends_after(&node.farthest)) else {
             return ControlFlow::Continue(());
         };
+
         *budget = budget.saturating_sub(1);
         let is_due = after.is_none_or(|after| after.order() < node.entry.order());
         if is_due {
             node.children[0].visit((key, after), budget, visit)?;
         }
+
         if key < node.entry.order().0 {
             return ControlFlow::Continue(());
         }
@@ -93,6 +98,7 @@ impl Index {
                 return ControlFlow::Break(&node.entry);
             }
         }
+
         node.children[1].visit((key, after.filter(|_| !is_due)), budget, visit)
     }
 
@@ -107,6 +113,7 @@ impl Index {
         if heights[0].abs_diff(heights[1]) < 2 {
             return node.summarize();
         }
+
         let side = usize::from(heights[0] < heights[1]);
         let child = node.children[side].0.as_ref().expect("the higher side has a node");
         if child.children[side].height() < child.children[1 - side].height() {
@@ -180,17 +187,23 @@ mod tests {
             key in key(),
             budget in 1_usize..20,
         ) {
-            let (mut index, mut kept, mut removed) = (Index::default(), Vec::new(), Vec::new());
+            let mut index = Index::default();
+            let mut kept = Vec::new();
+            let mut removed = Vec::new();
             for (id, (key, end, stays)) in (0..).zip(ranges) {
-                let (key, range_end) = (key.into(), end.into());
+                let key = key.into();
+                let range_end = end.into();
                 let request = WatchCreateRequest { key, range_end, ..Default::default() };
                 let entry = Entry { filter: Arc::new(Filter::new(&request, 0)), watcher: (0, id) };
                 index.insert(entry.clone());
                 if stays { kept.push(entry) } else { removed.push(entry) }
             }
+
             removed.iter().chain(&removed).for_each(|entry| index.remove(entry));
             prop_assert!(is_balanced(&index));
-            let (mut visited, mut after) = (Vec::new(), None);
+
+            let mut visited = Vec::new();
+            let mut after = None;
             let mut visit = |entry: &Entry| visited.push(entry.watcher);
             while let Some(last) =
                 index.visit((&key, after), &mut { budget }, &mut visit).break_value()
@@ -198,6 +211,7 @@ mod tests {
                 after = Some(last);
             }
             visited.sort_unstable();
+
             let matching = kept.iter().filter(|entry| entry.filter.span().has(&key));
             prop_assert_eq!(visited, Vec::from_iter(matching.map(|entry| entry.watcher)));
             prop_assert_eq!(std::iter::from_fn(|| index.pop_first()).count(), kept.len());

@@ -178,8 +178,10 @@ impl WatchStream {
             let mut versions = shared.write();
             let revision = versions.status.revision;
             versions.history.watch(revision, watches.hub.limits.recent_bytes_max);
-            (watches.hub.head, watches.hub.recent_after) = (revision, revision);
+            watches.hub.head = revision;
+            watches.hub.recent_after = revision;
         }
+
         watches.streams_opened += 1;
         let number = watches.streams_opened;
         watches.streams.insert(number, Stream::new(number));
@@ -250,9 +252,11 @@ impl WatchStream {
         let helps = watches.hub.is_dispatching()
             || watches.streams[&self.number].awaits_dispatch(&watches.hub);
         let wakers = if helps { watches.dispatch(&self.shared).1 } else { Vec::new() };
+
         let Watches { hub, streams, .. } = &mut *watches;
         let step = streams.get_mut(&self.number).expect(IS_OPEN).step(hub, &self.shared, waker);
         drop(watches);
+
         wakers.into_iter().for_each(Waker::wake);
         step
     }
@@ -266,6 +270,7 @@ impl WatchStream {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         while self.with(|stream, hub| stream.close(hub, CLOSE_STEP)) {}
+
         let Watches { hub, streams, .. } = &mut *self.shared.watches();
         streams.remove(&self.number);
         if streams.is_empty() {

@@ -56,10 +56,12 @@ impl Read {
             }
             Some(Search::Running(..)) | None => self.scan(hub, shared, scope, hits),
         };
+
         if self.events.has_before(self.position.revision) {
             self.events.truncate(self.position.revision);
             self.position.sub = 0;
         }
+
         let is_kept = !self.is_dense && hub.searches.len() < SEARCHES_MAX;
         if let Some(search) = search.filter(|search| is_kept && search.is_useful(self.position)) {
             hub.searches.insert(scope.watcher, search);
@@ -73,12 +75,14 @@ impl Read {
     }
 
     fn search(&self, hub: &mut Hub, shared: &Shared, scope: Scope<'_>) -> Option<Search> {
-        let (span, limit) = (scope.filter.span(), hub.limits.turn_events_max);
+        let span = scope.filter.span();
+        let limit = hub.limits.turn_events_max;
         let search = hub.searches.remove(&scope.watcher).or_else(|| {
             let is_far = || (limit as u64) < shared.read().history.count_from(self.position);
             (!self.is_dense && is_far())
                 .then(|| Search::new(&span, self.position, scope.end, limit))
         })?;
+
         let steps = limit.div_ceil(EVENTS_PER_SEARCH_STEP);
         search.run(shared, (&span, self.position.revision), steps)
     }
@@ -92,17 +96,22 @@ impl Read {
     ) -> Result<(), Missing> {
         let start = self.position;
         let mut hits = hits.map(|hits| hits[hits.partition_point(|hit| *hit < start)..].iter());
-        let (mut cursor, mut scanned, mut matches) = (Cursor::default(), 0, 0);
+        let mut cursor = Cursor::default();
+        let mut scanned = 0;
+        let mut matches = 0;
+
         loop {
             let wanted = hits.as_mut().map_or(self.position, |hits| *hits.next().unwrap_or(&end));
             let found = if wanted < end { cursor.seek(shared, wanted)? } else { None };
             let position = found.map_or(end, |found| found.update.version.position().min(end));
             self.position = position;
+
             let has_earlier = self.events.has_before(position.revision);
             let is_over = position == end
                 || scanned == hub.limits.turn_events_max
                 || (has_earlier && self.events.is_shared());
             let Some(found) = found.filter(|_| !is_over) else { break };
+
             scanned += 1;
             if filter.selects(found.update) {
                 if filter.lacks_previous(found.update) {
@@ -115,9 +124,11 @@ impl Read {
                     break;
                 }
             }
+
             self.position = position.successor();
             cursor.advance();
         }
+
         shared.activity.read_steps.add(scanned as u64);
         self.is_dense = hits.is_none() && scanned <= SCANNED_PER_MATCH_MAX * matches;
         Ok(())

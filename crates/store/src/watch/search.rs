@@ -37,16 +37,19 @@ impl Search {
             if revision < versions.status.compacted || versions.history.is_discarded() {
                 return None;
             }
+
             let mut visited = 0;
             let next = versions.tree.changes(&cursor, span, &mut earliest, &mut visited);
             drop(versions);
             shared.activity.read_steps.add(visited as u64);
+
             let end = earliest.covered();
             self = match next {
                 Some(next) => Self::Running(next, earliest),
                 None => Self::Finished(earliest.found.into_sorted_vec(), end),
             };
         }
+
         Some(self)
     }
 
@@ -122,14 +125,17 @@ mod tests {
         for number in 0..=255 {
             tree.push(&[number], |_| Version::tombstone(2, number.into(), &[number]));
         }
+
         let step = |revision, end: &[u8]| {
-            let (from, found) = (Position::start_of(revision), BinaryHeap::new());
+            let from = Position::start_of(revision);
+            let found = BinaryHeap::new();
             let mut earliest =
                 EarliestChanges { from, end: Position::start_of(9), limit: 999, found };
             let cursor = SearchCursor { key: [10].into(), position: from };
             let next = tree.changes(&cursor, &Span::new(&[10], end), &mut earliest, &mut 0);
             (next.map(|next| next.key[0]), earliest.found.len())
         };
+
         assert_eq!(step(2, &[0]), (Some(74), 64));
         assert_eq!(step(2, &[70]), (None, 60));
         assert_eq!(step(3, &[0]), (None, 0), "the leaves without new changes are skipped");

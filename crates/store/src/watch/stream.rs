@@ -152,13 +152,16 @@ impl Stream {
         if matches!(filter.span().end, End::Before(end) if end <= &filter.key[..]) {
             return Err(WatchError::EmptyRange);
         }
+
         let id = self.choose_id(request.watch_id)?;
         self.bytes += watcher_bytes(&filter.key, &filter.range_end);
         self.start_max = self.start_max.max(filter.start);
         self.progress_min = status.revision;
+
         let next = if filter.start == 0 { status.revision + 1 } else { filter.start };
         let watcher = Watcher { filter, next, hits: None, is_dense: false, has_sent: false };
         self.watchers.insert(id, watcher);
+
         self.postpone_progress();
         self.schedule(hub, id);
         Ok(id)
@@ -169,6 +172,7 @@ impl Stream {
             let is_free = !self.watchers.contains_key(&requested);
             return is_free.then_some(requested).ok_or(WatchError::DuplicateId);
         }
+
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
         }
@@ -182,6 +186,7 @@ impl Stream {
             self.read.take_if(|_| self.turns.front() == Some(&Turn::Watcher(id)));
             self.turns.retain(|turn| *turn != Turn::Watcher(id));
         }
+
         self.remove(hub, id);
         true
     }
@@ -225,6 +230,7 @@ impl Stream {
             self.turns.push_back(Turn::Watcher(id));
             wakers.extend(self.waker.take());
         }
+
         match (&mut watcher.hits, hit) {
             (Some(hits), Some(hit)) if hits.len() < HITS_MAX => hits.push(hit),
             (hits, _) => *hits = None,
@@ -249,6 +255,7 @@ impl Stream {
         if revision < self.progress_min {
             return Vec::new();
         }
+
         let progress = |(&id, watcher): (&i64, &mut Watcher)| {
             let is_due = !std::mem::take(&mut watcher.has_sent) && watcher.filter.progress_notify;
             (is_due && watcher.is_synced() && watcher.filter.start <= revision)
@@ -264,6 +271,7 @@ impl Stream {
             self.barrier = Some(hub.head);
             self.turns.push_back(Turn::Progress);
         }
+
         let notification = match self.turns.pop_front_if(|_| !hub.is_paused) {
             Some(Turn::Watcher(id)) => self.serve(hub, shared, id),
             Some(Turn::Progress) => self.answer_progress(),
@@ -299,11 +307,13 @@ impl Stream {
     fn serve(&mut self, hub: &mut Hub, shared: &Shared, id: i64) -> Option<Notification> {
         let Watcher { filter, next, hits, is_dense, has_sent } =
             self.watchers.get_mut(&id).expect(EXISTS);
-        let (events, position) = (Events::default(), Position::start_of(*next));
+        let events = Events::default();
+        let position = Position::start_of(*next);
         let mut read =
             self.read.take().map_or(Read { events, position, is_dense: *is_dense }, |read| *read);
         let end = Position::start_of(self.barrier.unwrap_or(hub.head) + 1).max(position);
         let scope = Scope { watcher: (self.number, id), filter, end };
+
         let result = match *next < filter.compacted {
             true => Err(Missing::Compacted(filter.compacted)),
             false => read.run(hub, shared, scope, hits.as_deref()),
@@ -317,24 +327,31 @@ impl Stream {
                 return Some(Notification::Compacted { id, compacted });
             }
         }
+
         if !read.is_complete() {
             self.read = Some(Box::new(read));
             self.turns.push_front(Turn::Watcher(id));
             return None;
         }
+
         let Read { events, position, .. } = read;
-        (*next, *is_dense) = (position.revision, read.is_dense);
+        *next = position.revision;
+        *is_dense = read.is_dense;
         hits.iter_mut().for_each(|hits| hits.retain(|hit| position <= *hit));
+
         let has_events = 0 < events.len();
         *has_sent |= has_events;
         hub.events_sent += events.len() as u64;
-        let (revision, allows_fragments) = (*next - 1, filter.fragment);
+        let revision = *next - 1;
+        let allows_fragments = filter.fragment;
+
         if position == end || hub.recent_after <= revision {
             self.replaying.remove(&id);
         } else if self.replaying.insert(id) {
             self.postpone_progress();
         }
         self.schedule(hub, id);
+
         has_events.then_some(Notification::Events { id, revision, events, allows_fragments })
     }
 
@@ -348,7 +365,8 @@ impl Stream {
         // A compaction may be ahead of the dispatch. Only a turn cancels a watcher that it passed.
         let is_compacted = watcher.next < watcher.filter.compacted;
         if hub.head < watcher.next && watcher.hits.is_none() && !is_compacted {
-            (watcher.hits, watcher.is_dense) = (Some(Vec::new()), false);
+            watcher.hits = Some(Vec::new());
+            watcher.is_dense = false;
             // During a round, the index may already have been searched for the next changes.
             if hub.head + 1 < watcher.next || hub.is_dispatching() {
                 hub.waiting.insert((watcher.next, (self.number, id)));
@@ -409,6 +427,7 @@ mod tests {
         let mut stream = Store::new().reader().watch();
         let request = WatchCreateRequest { key: "a".into(), ..Default::default() };
         let (id, _) = stream.create(&request).unwrap();
+
         for (number, revision) in (0..=HITS_MAX).zip(2..) {
             let hit = Some(Position::start_of(revision));
             let leaves = stream.with(|it, _| it.on_change(id, revision, hit, &mut Vec::new()));

@@ -106,7 +106,9 @@ fn a_defragmentation_moves_each_unshared_value_in_bounded_steps() {
     let addresses = || -> Vec<_> {
         fixture.range(range("k", "l")).kvs.iter().map(|pair| pair.value.as_ptr()).collect()
     };
-    let (before, content, status) = (addresses(), bytes(&fixture.store), fixture.store.status());
+    let before = addresses();
+    let content = bytes(&fixture.store);
+    let status = fixture.store.status();
     let _shared = fixture.get("k0");
     let steps =
         std::iter::successors(Some(Box::<[u8]>::default()), |from| fixture.reader.defragment(from));

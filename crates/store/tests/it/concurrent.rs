@@ -22,7 +22,8 @@ fn a_view_never_shows_half_a_transaction() {
     thread::scope(|scope| {
         let readers: Vec<_> = (0..2)
             .map(|_| {
-                let (reader, done) = (store.reader(), &done);
+                let reader = store.reader();
+                let done = &done;
                 scope.spawn(move || watch(&reader, done))
             })
             .collect();
@@ -52,7 +53,8 @@ fn the_reported_revision_is_readable() {
     let mut store = Store::new();
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let (reader, done_too) = (store.reader(), &done);
+        let reader = store.reader();
+        let done_too = &done;
         let watching = scope.spawn(move || {
             let mut last = 0;
             while !done_too.load(Ordering::Relaxed) {
@@ -115,7 +117,8 @@ fn commands(round: usize) -> Vec<Command> {
     let puts = TxnRequest { success: (0..KEYS).map(put).collect(), ..Default::default() };
     let mut commands = vec![Command::Txn(puts)];
     if round.is_multiple_of(3) {
-        let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+        let key = Bytes::from_static(b"\0");
+        let range_end = Bytes::from_static(b"\0");
         commands.push(Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
     }
     if round.is_multiple_of(2) {
@@ -129,7 +132,8 @@ fn commands(round: usize) -> Vec<Command> {
 }
 
 fn all(revision: i64) -> RangeRequest {
-    let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+    let key = Bytes::from_static(b"\0");
+    let range_end = Bytes::from_static(b"\0");
     RangeRequest { key, range_end, revision, ..Default::default() }
 }
 

@@ -123,12 +123,14 @@ pub(crate) fn next(reader: &Reader, stream: &mut WatchStream) -> Option<Notifica
 
 /// Returns the events of one watcher. Checks their encoding, and that no revision is split.
 pub(crate) fn read_events(reader: &Reader, stream: &mut WatchStream) -> Vec<mvccpb::Event> {
-    let (mut all, mut through) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut through = 0;
     while let Some(notification) = next(reader, stream) {
         let Notification::Events { revision, events, .. } = notification else {
             panic!("expected events, but received {notification:?}");
         };
-        let (count, encoded_len) = (events.len(), events.encoded_len());
+        let count = events.len();
+        let encoded_len = events.encoded_len();
         let events = Vec::from_iter(events);
         assert!(events.iter().all(|event| (through + 1..=revision).contains(&event.revision())));
         through = revision;
@@ -144,7 +146,8 @@ pub(crate) fn read_events(reader: &Reader, stream: &mut WatchStream) -> Vec<mvcc
 }
 
 pub(crate) fn watcher(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
-    let (key, range_end) = (bytes(key), bytes(range_end));
+    let key = bytes(key);
+    let range_end = bytes(range_end);
     WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }
 

@@ -121,6 +121,7 @@ fn the_capacity_follows_the_number_of_keys() {
     assert_eq!(capacities(&leaf(17, &[2])), [24, 24, 96]);
     assert_eq!(capacities(&with_lengths(&[10, 10])), [64, 64, 640], "a restore allocates once");
     assert_eq!(capacities(&with_lengths(&[2_000]))[2], BYTES_MAX);
+
     let mut leaf = leaf(16, &[2]);
     (0..8).for_each(|_| leaf.remove(0));
     assert_eq!(capacities(&leaf), [16, 16, 64]);
@@ -146,13 +147,15 @@ fn the_counters_follow_every_change() {
         (&[2, -3, 4], (3, 6, 4)),
         (&[-3], (0, 3, 3)),
     ] {
-        let (pushed, mut appended) = (leaf(3, revisions), Leaf::default());
+        let pushed = leaf(3, revisions);
+        let mut appended = Leaf::default();
         for (at, entry) in pushed.entries.iter().enumerate() {
             let history = (0..revisions.len()).map(|at| entry.version(at).clone());
             appended.append(&key(at), &mut history.collect());
         }
         assert_eq!([&pushed, &appended].map(counters), [expected; 2]);
     }
+
     let mut leaf = leaf(3, &[2, 3, 4]);
     compact(&mut leaf, 3, Floor::new(3, 0));
     assert_eq!(counters(&leaf), (3, 3, 4));
@@ -167,11 +170,13 @@ fn a_long_history_makes_a_leaf_expensive_to_copy() {
 #[test]
 fn a_scan_examines_each_key_unless_it_counts_the_whole_leaf() {
     let scan = |start: &[u8], end: &[u8], revision, counts_only| {
-        let (mut steps, mut recorder) = (0, Recorder { counts_only, ..Recorder::default() });
+        let mut steps = 0;
+        let mut recorder = Recorder { counts_only, ..Recorder::default() };
         let scan = Scan { span: Span::new(start, end), direction: Direction::Ascending, revision };
         assert!(leaf(8, &[2, 3]).scan(scan, &mut steps, &mut recorder).is_continue());
         (steps, recorder.revisions.len(), recorder.counts)
     };
+
     assert_eq!(scan(b"", b"\0", 3, false), (8, 8, vec![]));
     assert_eq!(scan(b"", b"\0", 3, true), (0, 0, vec![8]));
     assert_eq!(scan(b"0006", b"\0", 3, true), (2, 0, vec![1; 2]));
@@ -192,10 +197,11 @@ fn a_walk_charges_each_version_and_each_skipped_key() {
     let leaf = leaf(4, &[2, 3, 4]);
     let cursor = |number, visited| WalkCursor { key: key(number).into(), visited };
     let walk = |from: WalkCursor, after, through, mut budget| {
-        let (revisions, mut seen) =
-            (Revisions { after, through, compacted: -1 }, Recorder::default());
+        let revisions = Revisions { after, through, compacted: -1 };
+        let mut seen = Recorder::default();
         (leaf.walk(&from, &revisions, &mut budget, &mut seen), budget, seen.keys, seen.revisions)
     };
+
     assert_eq!(walk(cursor(0, 0), 4, 9, 9), (None, 8, vec![], vec![]), "no key has changed");
     assert_eq!(walk(cursor(0, 0), 0, 1, 9), (None, 5, vec![], vec![]));
     assert_eq!(walk(cursor(0, 0), 0, 1, 2), (Some(cursor(2, 0)), 0, vec![], vec![]));

@@ -51,7 +51,8 @@ fn a_replay_costs_its_events() {
             fixture.put(&format!("old/{round:07}"), "");
             fill(&mut fixture, &format!("other/{round}/"), size / 50);
         }
-        let (revision, all) = (fixture.reader.revision(), 2 * size + 100);
+        let revision = fixture.reader.revision();
+        let all = 2 * size + 100;
         [
             ("one key", replay(&mut fixture, ("hot", ""), 1, 50)),
             ("a quiet prefix", replay(&mut fixture, ("old/", "old0"), start, 50)),
@@ -92,7 +93,8 @@ fn a_dispatch_costs_the_matching_watchers() {
         let mut fixture = Fixture::new();
         let mut stream = fixture.reader.watch();
         for number in 0..size {
-            let (lower, upper) = (format!("app/a{number}"), format!("app/z{number}"));
+            let lower = format!("app/a{number}");
+            let upper = format!("app/z{number}");
             for (key, end) in [(&*lower, "app/c"), (&upper, "\0"), (&upper, ""), ("", "app/c")] {
                 stream.create(&watcher(key, end, 0)).unwrap();
             }

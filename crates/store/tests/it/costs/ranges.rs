@@ -52,7 +52,8 @@ fn created(key: &str, result: CompareResult) -> Compare {
 
 /// Runs the requests with which Go's `Mutex` waits for a lock, and then gives up.
 fn mutex(fixture: &mut Fixture, at: &str) {
-    let (key, one) = (format!("l/{at}x"), RangeRequest { limit: 1, ..range("l/", "l0") });
+    let key = format!("l/{at}x");
+    let one = RangeRequest { limit: 1, ..range("l/", "l0") };
     let owner = op(sorted(SortTarget::Create, SortOrder::Ascend, one.clone()));
     let claim = TxnRequest {
         compare: vec![created(&key, CompareResult::Equal)],
@@ -135,7 +136,8 @@ fn the_estimated_steps_are_close_to_the_real_ones() {
         TxnRequest { compare: vec![all; 8], ..txn(vec![]) },
         txn(vec![op(delete("j", "m"))]),
     ] {
-        let (estimate, before) = (fixture.reader.cost_of_txn(&request).steps, steps(&fixture));
+        let estimate = fixture.reader.cost_of_txn(&request).steps;
+        let before = steps(&fixture);
         fixture.txn(request.clone()).unwrap();
         let real = steps(&fixture) - before;
         assert!(real <= 3 * estimate && estimate <= 3 * real, "{estimate}, {real}: {request:?}");
@@ -150,7 +152,8 @@ fn the_estimate_includes_reads_of_the_revision_before_a_deletion() {
     let mut ops = vec![op(delete("k/", "k0"))];
     ops.resize(120, count);
     let request = txn(ops);
-    let (estimate, before) = (fixture.reader.cost_of_txn(&request).steps, steps(&fixture));
+    let estimate = fixture.reader.cost_of_txn(&request).steps;
+    let before = steps(&fixture);
     fixture.txn(request).unwrap();
     let real = steps(&fixture) - before;
     assert!(real <= 2 * estimate && estimate <= 2 * real, "{estimate}, {real}");
@@ -165,7 +168,8 @@ fn the_estimated_size_is_that_of_the_returned_pairs() {
     let last = sorted(SortTarget::Key, SortOrder::Descend, first.clone());
     let names = RangeRequest { keys_only: true, ..first.clone() };
     for request in [first, last, names, wide("5", 0), range("k/", "")] {
-        let (cost, response) = (fixture.reader.cost_of_range(&request), fixture.range(request));
+        let cost = fixture.reader.cost_of_range(&request);
+        let response = fixture.range(request);
         assert_eq!(cost.pairs, response.kvs.len() as u64);
         let real = response.encoded_len() as u64;
         assert!((real..real + 40 * cost.pairs).contains(&cost.bytes), "{cost:?}, {real}");

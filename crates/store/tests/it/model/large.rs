@@ -55,12 +55,14 @@ proptest! {
     fn the_summaries_match_the_model(
         rounds in prop::collection::vec((command(), prop::array::uniform3(read())), 10),
     ) {
-        let (mut fixture, mut model) = (Fixture::new(), Model::new());
+        let mut fixture = Fixture::new();
+        let mut model = Model::new();
         let first = fill(0, KEYS * 2 / 3, 1_013);
         prop_assert_eq!(fixture.apply(&first), model.apply(&first));
         for (round, (command, reads)) in rounds.into_iter().enumerate() {
             if round == 6 {
-                let (mut bytes, mut store) = (Vec::new(), Store::new());
+                let mut bytes = Vec::new();
+                let mut store = Store::new();
                 fixture.store.snapshot().write_to(&mut bytes).unwrap();
                 store.restore(&mut &bytes[..]).unwrap();
                 fixture = Fixture::of(store);

@@ -98,7 +98,8 @@ proptest! {
         let mut model = Model::new();
         let mut image = Image::new(key.clone(), range_end.clone());
         let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
-        let (reader, mut stream) = (store.reader(), store.reader().watch());
+        let reader = store.reader();
+        let mut stream = store.reader().watch();
         stream.create(&request).unwrap();
 let mut plain = reader.watch();
 plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap();
@@ -153,7 +154,8 @@ plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap()
         steps in steps(),
         bit in any::<usize>(),
     ) {
-        let (mut one, mut other) = (Store::new(), Store::new());
+        let mut one = Store::new();
+        let mut other = Store::new();
         for step in steps {
             let Step::Apply(command) = step else { continue };
             let command = command.damaged(bit).unwrap_or(command);
@@ -177,7 +179,8 @@ fn check_all_history(
 ) -> Result<(), TestCaseError> {
     for revision in model.compacted() - 1..=model.revision() + 1 {
         let everything = Bytes::from_static(b"\0");
-        let (key, range_end) = (everything.clone(), everything);
+        let key = everything.clone();
+        let range_end = everything;
         let request = RangeRequest { key, range_end, revision, ..Default::default() };
         prop_assert_eq!(range(&request), model.range(&request));
     }

@@ -58,7 +58,8 @@ impl Model {
             Command::DeleteRange(request) => {
                 let mut work = self.work();
                 let response = work.delete(request);
-                let (map, changed) = (work.map, work.changed);
+                let map = work.map;
+                let changed = work.changed;
                 self.finish(map, changed);
                 Reply::DeleteRange(Ok(response))
             }
@@ -81,7 +82,8 @@ impl Model {
         let mut work = self.work();
         let mut response = work.txn(request, &mut path.iter())?;
         response.header = head(work.revision());
-        let (map, changed) = (work.map, work.changed);
+        let map = work.map;
+        let changed = work.changed;
         self.finish(map, changed);
         Ok(response)
     }
@@ -101,7 +103,8 @@ impl Model {
         }
         let mut work = self.work();
         let response = work.put(request);
-        let (map, changed) = (work.map, work.changed);
+        let map = work.map;
+        let changed = work.changed;
         self.finish(map, changed);
         Ok(response)
     }
@@ -112,7 +115,8 @@ impl Model {
     }
 
     fn grant(&mut self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
-        let (LeaseGrantRequest { id, ttl }, header) = (request, head(self.revision()));
+        let LeaseGrantRequest { id, ttl } = request;
+        let header = head(self.revision());
         let response = LeaseGrantResponse { header, id, ttl, error: String::new() };
         self.leases.insert(id).then_some(response).ok_or(Error::LeaseExists)
     }

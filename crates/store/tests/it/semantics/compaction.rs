@@ -91,8 +91,8 @@ fn a_key_with_a_long_history_is_removed_in_steps_too() {
 
 #[test]
 fn the_hash_depends_on_the_compacted_revision_and_not_on_what_was_removed() {
-    let (mut one, mut other) =
-        (Fixture::with(&[("a", "1"), ("a", "2")]), Fixture::with(&[("a", "1"), ("a", "2")]));
+    let mut one = Fixture::with(&[("a", "1"), ("a", "2")]);
+    let mut other = Fixture::with(&[("a", "1"), ("a", "2")]);
     let view = other.reader.view();
     let compact = Command::Compact(CompactionRequest { revision: 3, physical: true });
     compact.apply(&mut one.store, ReplyMode::NoReply);

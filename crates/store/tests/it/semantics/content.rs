@@ -24,7 +24,8 @@ fn populate() -> Fixture {
 
 #[test]
 fn equal_histories_have_equal_hashes_at_every_revision() {
-    let (one, mut other) = (populate(), populate());
+    let one = populate();
+    let mut other = populate();
     let now = one.reader.revision();
     // Later changes do not affect the hash of an earlier revision.
     other.put("later", "1");
@@ -58,7 +59,8 @@ fn every_difference_affects_the_hash() {
 
 #[test]
 fn physical_compaction_does_not_affect_the_hash() {
-    let (mut lazy, mut eager) = (populate(), populate());
+    let mut lazy = populate();
+    let mut eager = populate();
     let view = lazy.reader.view();
     for (fixture, physical) in [(&mut lazy, false), (&mut eager, true)] {
         fixture.apply(&Command::Compact(CompactionRequest { revision: 250, physical }));
@@ -84,13 +86,15 @@ fn a_revision_that_cannot_be_read_has_no_hash() {
 fn a_snapshot_by_a_reader_is_that_of_the_writer() {
     let mut fixture = populate();
     fixture.compact(50).unwrap();
-    let (of_reader, of_writer) = (fixture.reader.snapshot(), fixture.store.snapshot());
+    let of_reader = fixture.reader.snapshot();
+    let of_writer = fixture.store.snapshot();
     assert_eq!(of_reader.state_hash(), fixture.store.state_hash());
     let mut written = [Vec::new(), Vec::new()];
     of_reader.write_to(&mut written[0]).unwrap();
     of_writer.write_to(&mut written[1]).unwrap();
     assert_eq!(written[0], written[1]);
-    let (estimate, bytes) = (of_reader.bytes_estimate(), written[0].len());
+    let estimate = of_reader.bytes_estimate();
+    let bytes = written[0].len();
     let bytes = u64::try_from(bytes).unwrap();
     assert!(bytes / 2 < estimate && estimate < bytes * 2, "{estimate} of {bytes}");
 }

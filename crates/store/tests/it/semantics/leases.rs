@@ -95,7 +95,9 @@ fn an_expiry_spares_a_new_lease_with_the_same_id() {
 
 #[test]
 fn many_restored_leases_expire_in_bounded_batches() {
-    let (mut original, mut fixture, mut bytes) = (Fixture::new(), Fixture::new(), Vec::new());
+    let mut original = Fixture::new();
+    let mut fixture = Fixture::new();
+    let mut bytes = Vec::new();
     (1..=3000).for_each(|id| grant(&mut original, id, 5));
     original.store.snapshot().write_to(&mut bytes).unwrap();
     fixture.store.restore(&mut &bytes[..]).unwrap();
@@ -276,7 +278,8 @@ fn a_write_that_sets_no_key_leaves_no_lease() {
 
 #[test]
 fn only_leases_without_keys_count_against_their_grantee() {
-    let (mut fixture, user) = (Fixture::new(), 300.try_into().unwrap());
+    let mut fixture = Fixture::new();
+    let user = 300.try_into().unwrap();
     let other = 1 << Grantee::SUFFIX_BITS;
     let assert_counts = |fixture: &Fixture, expected: [u64; 3]| {
         let grantees = [Grantee::of(1, None), Grantee::of(other, None), Grantee::User(user)];

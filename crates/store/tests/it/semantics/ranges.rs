@@ -153,7 +153,8 @@ fn a_limit_returns_the_beginning_of_a_long_sorted_range() {
 
 #[test]
 fn any_filter_makes_the_sort_precede_the_limit() {
-    let (fixture, plain) = (letters(), sorted(SortTarget::Create, SortOrder::None));
+    let fixture = letters();
+    let plain = sorted(SortTarget::Create, SortOrder::None);
     assert!(!has_filter(&plain));
     for request in [
         RangeRequest { min_mod_revision: 1, ..plain.clone() },
@@ -173,7 +174,8 @@ fn a_limited_response_keeps_no_memory_for_the_pairs_that_it_omits() {
     for key in 0..48 {
         fixture.put(&format!("k{key}"), "");
     }
-    let (key, range_end) = ("k".into(), "l".into());
+    let key = "k".into();
+    let range_end = "l".into();
     let request = RangeRequest {
         key,
         range_end,

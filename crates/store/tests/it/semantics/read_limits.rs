@@ -96,7 +96,8 @@ fn the_chunks_of_a_cursor_equal_one_range_despite_later_writes() {
     for request in limits.into_iter().chain(others) {
         let mut fixture = three_of_many();
         let expected = fixture.store.reader().range(&request).unwrap();
-        let (mut cursor, mut pairs) = (RangeCursor::new(&fixture.reader, request), Vec::new());
+        let mut cursor = RangeCursor::new(&fixture.reader, request);
+        let mut pairs = Vec::new();
         let mut last = loop {
             let (mut chunk, rest) = cursor.read(&fixture.reader, 3 * PAIR).unwrap();
             assert!(chunk.kvs.len() <= 4);

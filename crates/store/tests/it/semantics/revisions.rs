@@ -70,7 +70,8 @@ fn a_historical_read_reports_the_current_revision() {
 
 #[test]
 fn a_reply_that_nobody_wants_is_not_built_and_the_change_is_the_same() {
-    let (mut leader, mut peer) = (Fixture::new(), Fixture::new());
+    let mut leader = Fixture::new();
+    let mut peer = Fixture::new();
     for command in [
         Command::Put(put("a", "1")),
         Command::Txn(txn(vec![op(range("a", "")), op(put("a", "2"))])),

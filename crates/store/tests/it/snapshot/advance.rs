@@ -34,7 +34,8 @@ fn advancing_keeps_live_keys_and_compacts_history() {
 
 #[test]
 fn members_that_are_moved_alike_are_equal() {
-    let (mut one, mut other) = (populate(), populate());
+    let mut one = populate();
+    let mut other = populate();
     let before = one.store.state_hash();
     one.store.advance(7).unwrap();
     assert_ne!(one.store.state_hash(), before);

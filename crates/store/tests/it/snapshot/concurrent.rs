@@ -95,7 +95,8 @@ fn a_snapshot_excludes_concurrent_changes() {
 #[test]
 fn another_thread_may_write_it() {
     let mut fixture = large();
-    let (quiet, snapshot) = (bytes(&fixture.store), fixture.store.snapshot());
+    let quiet = bytes(&fixture.store);
+    let snapshot = fixture.store.snapshot();
     let writing = thread::spawn(move || written(&snapshot));
     for number in 0..2_000 {
         fixture.put(&format!("{number:05}"), "later");
@@ -111,7 +112,8 @@ fn another_thread_may_write_it() {
 #[test]
 fn a_restore_does_not_affect_open_snapshots() {
     let mut fixture = large();
-    let (before, snapshot) = (bytes(&fixture.store), fixture.store.snapshot());
+    let before = bytes(&fixture.store);
+    let snapshot = fixture.store.snapshot();
     let other = bytes(&Fixture::with(&[("a", "1"), ("b", "1")]).store);
     fixture.store.restore(&mut &other[..]).unwrap();
     let between = fixture.store.snapshot();

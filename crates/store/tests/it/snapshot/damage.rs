@@ -50,7 +50,8 @@ fn every_damaged_byte_is_an_error_or_another_store() {
     let snapshot = bytes(&small().store);
     let mut fixture = Fixture::with(&[("here", "before")]);
     let before = state(&fixture.store);
-    let (mut rejected, mut accepted) = (0, 0);
+    let mut rejected = 0;
+    let mut accepted = 0;
     for at in 0..snapshot.len() {
         let was = snapshot[at];
         let flipped = (0..8).map(|bit| was ^ 1 << bit);

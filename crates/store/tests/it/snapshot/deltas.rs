@@ -23,7 +23,8 @@ fn end(deltas: &Deltas) -> i64 {
 
 /// Appends a delta, into which up to `merged` deltas are merged.
 fn extend(deltas: &mut Deltas, snapshot: Snapshot, merged: usize) {
-    let (stored, revision) = (end(deltas), snapshot.view().revision());
+    let stored = end(deltas);
+    let revision = snapshot.view().revision();
     let earlier = readers(deltas.split_off(deltas.len().saturating_sub(merged)));
     let mut bytes = Vec::new();
     snapshot.into_delta(earlier, stored).unwrap().read_to_end(&mut bytes).unwrap();
@@ -62,8 +63,10 @@ proptest! {
                 *captured = Some(fixture.store.checkpoint(end(deltas)));
                 continue;
             };
-            let (head, expected) = (snapshot.head(), written(&snapshot));
-            let (compacted, base) = (snapshot.view().status().compacted, snapshot.base());
+            let head = snapshot.head();
+            let expected = written(&snapshot);
+            let compacted = snapshot.view().status().compacted;
+            let base = snapshot.base();
             extend(deltas, snapshot, merged.saturating_sub(3));
             if let Some(mut base) = base.filter(|_| deltas[0].0 <= compacted) {
                 let mut content = Vec::new();
@@ -89,7 +92,8 @@ proptest! {
 
 #[test]
 fn a_compacted_tombstone_is_retained_until_a_delta_has_it() {
-    let (mut fixture, mut deltas) = (Fixture::with(&[("gone", "1")]), Deltas::new());
+    let mut fixture = Fixture::with(&[("gone", "1")]);
+    let mut deltas = Deltas::new();
     checkpoint(&mut fixture, &mut deltas);
     fixture.delete("gone", "");
     let revision = fixture.put("kept", "2");
@@ -107,7 +111,8 @@ fn a_compacted_tombstone_is_retained_until_a_delta_has_it() {
 
 #[test]
 fn a_delta_has_only_the_changes_and_none_may_be_missing() {
-    let (mut fixture, mut deltas) = (Fixture::new(), Deltas::new());
+    let mut fixture = Fixture::new();
+    let mut deltas = Deltas::new();
     for key in ["a", "b", "a"] {
         fixture.put(key, &"v".repeat(100_000));
         checkpoint(&mut fixture, &mut deltas);
@@ -126,7 +131,8 @@ fn a_delta_has_only_the_changes_and_none_may_be_missing() {
 #[test]
 fn deltas_of_different_histories_are_rejected() {
     for diverged in [[("a", "1"), ("c", "1")], [("a", "wrong"), ("b", "1")]] {
-        let (mut correct, mut deltas) = (Fixture::with(&[("a", "1"), ("b", "1")]), Deltas::new());
+        let mut correct = Fixture::with(&[("a", "1"), ("b", "1")]);
+        let mut deltas = Deltas::new();
         checkpoint(&mut Fixture::with(&diverged), &mut deltas);
         correct.put("b", "2");
         checkpoint(&mut correct, &mut deltas);
@@ -137,7 +143,8 @@ fn deltas_of_different_histories_are_rejected() {
 
 #[test]
 fn a_merged_later_delta_keeps_its_compacted_tombstones() {
-    let (mut fixture, mut deltas) = (Fixture::with(&[("gone", "1")]), Deltas::new());
+    let mut fixture = Fixture::with(&[("gone", "1")]);
+    let mut deltas = Deltas::new();
     checkpoint(&mut fixture, &mut deltas);
     fixture.delete("gone", "");
     checkpoint(&mut fixture, &mut deltas);
@@ -163,7 +170,8 @@ fn a_delta_has_no_version_from_before_its_first_revision() {
 
 #[test]
 fn a_delta_can_be_decoded_ahead_in_bounded_batches() {
-    let (mut fixture, mut deltas) = (Fixture::new(), Deltas::new());
+    let mut fixture = Fixture::new();
+    let mut deltas = Deltas::new();
     for key in 0..10 {
         fixture.put(&key.to_string(), &"v".repeat(100_000));
     }
@@ -173,16 +181,19 @@ fn a_delta_can_be_decoded_ahead_in_bounded_batches() {
     let batches: Vec<_> = decoder.collect();
     assert_eq!((delta.compacted(), batches.len()), (5, 4));
     let (delta, ()) = delta.replace(batches.into_iter());
-    let (head, mut store) = (fixture.store.snapshot().head(), Store::new());
+    let head = fixture.store.snapshot().head();
+    let mut store = Store::new();
     store.replace(quorate_store::load(vec![delta], &mut &head[..]).unwrap());
     assert!(bytes(&store) == bytes(&fixture.store));
 }
 
 #[test]
 fn a_store_that_was_restored_from_deltas_can_continue_them() {
-    let (mut fixture, mut deltas) = (Fixture::with(&[("gone", "1")]), Deltas::new());
+    let mut fixture = Fixture::with(&[("gone", "1")]);
+    let mut deltas = Deltas::new();
     checkpoint(&mut fixture, &mut deltas);
-    let (head, whole) = (fixture.store.snapshot().head(), bytes(&fixture.store));
+    let head = fixture.store.snapshot().head();
+    let whole = bytes(&fixture.store);
     for (earlier, last, can_continue) in [(deltas, head, true), (Deltas::new(), whole, false)] {
         let mut copy = Fixture::new();
         copy.store.restore_deltas(readers(earlier), &mut &last[..]).unwrap();
@@ -203,7 +214,8 @@ fn overlapping_deltas_are_merged_unless_a_later_one_is_whole_or_less_compacted()
     };
     let first = vec![(3, after(&fixture, 0))];
     fixture.put("a", "3");
-    let (later, whole) = (after(&fixture, 2), after(&fixture, 0));
+    let later = after(&fixture, 2);
+    let whole = after(&fixture, 0);
     assert_eq!(load(first.clone(), &later).unwrap(), whole);
     assert!(matches!(load(first, &whole), Err(RestoreError::Mismatch(_))));
     fixture.compact(3).unwrap();
@@ -227,7 +239,8 @@ fn a_version_must_continue_its_key_in_the_earlier_delta() {
 
 #[test]
 fn a_long_history_of_one_key_is_decoded_and_merged_in_parts() {
-    let (mut fixture, mut deltas) = (Fixture::with(&[("a", "")]), Deltas::new());
+    let mut fixture = Fixture::with(&[("a", "")]);
+    let mut deltas = Deltas::new();
     checkpoint(&mut fixture, &mut deltas);
     for merged in [0, 1] {
         for _ in 0..10 {

@@ -14,7 +14,8 @@ fn no_read_sees_a_discarded_store_until_a_restore_succeeds() {
     let mut fixture = Fixture::with(&[("a", "1")]);
     fixture.store.discard();
     restore(&mut fixture.store, &snapshot[..snapshot.len() - 1]).unwrap_err();
-    let (reader, view) = (&fixture.reader, fixture.reader.view());
+    let reader = &fixture.reader;
+    let view = fixture.reader.view();
     let errors = [
         reader.range(&range("a", "")).err(),
         reader.range(&range("a", "z")).err(),

@@ -7,7 +7,8 @@ use quorate_store::{Import, ImportError, Record, Store};
 type Change = (&'static str, i64, i64, i64, i64);
 
 fn record((key, revision, sub, create_revision, version): Change) -> Record {
-    let (key, mod_revision) = (key.into(), revision);
+    let key = key.into();
+    let mod_revision = revision;
     let pair = KeyValue { key, create_revision, mod_revision, version, ..KeyValue::default() };
     Record { revision, sub, is_tombstone: version == 0, pair }
 }

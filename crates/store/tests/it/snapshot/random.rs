@@ -23,7 +23,8 @@ proptest! {
         first in steps(),
         second in steps(),
     ) {
-        let (mut original, mut views) = (Store::new(), Vec::new());
+        let mut original = Store::new();
+        let mut views = Vec::new();
         // This store applies the same commands, but has no views that delay compaction.
         let mut tidy = Store::new();
         for step in first {
@@ -32,7 +33,8 @@ proptest! {
             }
             do_step(&mut original, &mut views, step);
         }
-        let (mut copy, mut old_views) = (Store::new(), Vec::new());
+        let mut copy = Store::new();
+        let mut old_views = Vec::new();
         for step in before {
             do_step(&mut copy, &mut old_views, step);
         }

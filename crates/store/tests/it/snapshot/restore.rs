@@ -79,7 +79,9 @@ fn members_write_equal_bytes_whatever_they_have_removed() {
         fixture.delete("0100", "0200");
         fixture.put("0150", "3");
     };
-    let (mut held, mut swept, mut half) = (Fixture::new(), Fixture::new(), Fixture::new());
+    let mut held = Fixture::new();
+    let mut swept = Fixture::new();
+    let mut half = Fixture::new();
     for fixture in [&mut held, &mut swept, &mut half] {
         populate(fixture);
     }
