@@ -65,10 +65,12 @@ pub fn append(request: &AppendRequest) -> Result<(), Error> {
     if request.messages.len() > MESSAGES_MAX {
         return Err(Error::TooManyMessages);
     }
+
     let is_large = |message: &bytes::Bytes| message.len() > MESSAGE_BYTES_MAX;
     if request.messages.iter().any(is_large) {
         return Err(Error::MessageTooLarge);
     }
+
     Ok(())
 }
 
@@ -124,6 +126,7 @@ impl ReplyBudget {
         else {
             return false;
         };
+
         *self = Self { messages_left, bytes_left, ..*self };
         true
     }
@@ -160,6 +163,7 @@ mod tests {
         assert_eq!(appended(&[1, MESSAGE_BYTES_MAX + 1]), Err(Error::MessageTooLarge));
         assert_eq!(appended(&[0; MESSAGES_MAX]), Ok(()));
         assert_eq!(appended(&[0; MESSAGES_MAX + 1]), Err(Error::TooManyMessages));
+
         let nameless = AppendRequest { topic: String::new(), messages: vec!["m".into()] };
         assert_eq!(append(&nameless), Err(Error::EmptyName));
     }
@@ -167,8 +171,10 @@ mod tests {
     #[test]
     fn the_largest_message_fits_into_a_reply() {
         assert!(ReplyBudget::new(0).try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
+
         let mut two = ReplyBudget::new(2);
         assert!(two.try_reserve(b"") && two.try_reserve(b"") && !two.try_reserve(b""));
+
         let mut full = ReplyBudget::new(u32::MAX);
         assert!(full.try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
         assert!(!full.try_reserve(&vec![0; REPLY_BYTES_MAX - MESSAGE_BYTES_MAX]));
@@ -180,8 +186,10 @@ mod tests {
         let body = vec![7; REPLY_BYTES_MAX - MESSAGE_OVERHEAD];
         let messages = vec![to_proto(u64::MAX, &body)];
         assert!(quorate_proto::v1::TakeResponse { messages }.encoded_len() <= REPLY_BYTES_MAX);
+
         let mut message = to_proto(0, b"");
-        (message.delivery, message.delivery_count) = (u64::MAX, u32::MAX);
+        message.delivery = u64::MAX;
+        message.delivery_count = u32::MAX;
         assert_eq!(message.encoded_len(), DELIVERY_OVERHEAD);
     }
 }

@@ -43,7 +43,9 @@ impl State {
         if self.in_flight.len() >= IN_FLIGHT_MAX && topic.length() > 0 {
             return Err(Error::TooManyInFlight);
         }
-        let (created, ack_within_ms) = (topic.created, request.ack_within_ms);
+
+        let created = topic.created;
+        let ack_within_ms = request.ack_within_ms;
         let mut budget = ReplyBudget::for_deliveries(request.max);
         let mut messages = Vec::new();
         while self.in_flight.len() < IN_FLIGHT_MAX
@@ -56,6 +58,7 @@ impl State {
             self.put_in_flight(delivery, InFlight { created, ack_within_ms, message });
             messages.push(Message { id, body, delivery, delivery_count: count });
         }
+
         Ok(TakeResponse { messages })
     }
 
@@ -70,10 +73,12 @@ impl State {
     pub(crate) fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
         check::ack(request)?;
         let created = self.topic(&request.topic)?.created;
+
         let is_known = |delivery: &u64| {
             self.in_flight.get(delivery).is_some_and(|held| held.created == created)
         };
         let (known, unknown): (Vec<_>, _) = request.deliveries.iter().copied().partition(is_known);
+
         for delivery in known {
             // The request may list a delivery twice.
             if self.remove_in_flight(delivery).is_some() {
@@ -81,6 +86,7 @@ impl State {
                 self.change_at(created, |topic, _| topic.in_flight -= 1);
             }
         }
+
         Ok(AckResponse { unknown })
     }
 
@@ -97,6 +103,7 @@ impl State {
                 *moved.entry(topic.name.clone()).or_default() += 1;
             });
         }
+
         moved
     }
 

@@ -156,6 +156,7 @@ mod tests {
             assert!(hashes.insert(after(|hash| hash.append(1, 1, &message))));
             message[bit / 8] ^= 1 << (bit % 8);
         }
+
         let one = after(|hash| (hash.append(1, 1, b"a"), hash.append(1, 1, b"b")).0);
         let other = after(|hash| (hash.append(1, 1, b"b"), hash.append(1, 1, b"a")).0);
         assert_ne!(one, other);

@@ -61,6 +61,7 @@ impl Messages {
         self.largest = number(message.len()).max(if self.count == 0 { 0 } else { self.largest });
         self.count += 1;
         self.bytes += number(message.len());
+
         // `get_mut` fails if a snapshot shares the chunk.
         let last = self.chunks.back_mut().and_then(Arc::get_mut);
         match last.filter(|chunk| chunk.can_fit(message.len())) {
@@ -69,6 +70,7 @@ impl Messages {
                 if let Some(full) = self.chunks.back_mut().and_then(Arc::get_mut) {
                     full.bytes.shrink_to_fit();
                 }
+
                 let mut chunk = Chunk::default();
                 chunk.push(message);
                 self.chunks.push_back(Arc::new(chunk));
@@ -83,9 +85,11 @@ impl Messages {
     /// Removes the first message, if there is one.
     pub(crate) fn drop_front(&mut self) {
         let Some(chunk) = self.chunks.front() else { return };
+
         self.count -= 1;
         self.bytes -= number(chunk.at(self.taken).len());
         self.taken += 1;
+
         if self.taken == chunk.ends.len() {
             self.chunks.pop_front();
             self.taken = 0;
@@ -110,6 +114,7 @@ impl Chunk {
             let growth = self.bytes.len().min(CHUNK_BYTES - self.bytes.len());
             self.bytes.reserve_exact(growth.max(message.len()));
         }
+
         self.bytes.extend_from_slice(message);
         self.ends.push(self.bytes.len());
     }
@@ -144,6 +149,7 @@ mod tests {
         for (length, byte) in lengths.iter().zip(1..) {
             messages.push(&vec![byte; *length]);
         }
+
         let expected: Vec<_> =
             lengths.iter().zip(1..).map(|(length, byte)| vec![byte; *length]).collect();
         for left in (0..=lengths.len()).rev() {
@@ -154,6 +160,7 @@ mod tests {
             assert_eq!(messages.front(), expected.first().map(Vec::as_slice));
             messages.drop_front();
         }
+
         assert!(messages.chunks.is_empty());
     }
 
@@ -173,6 +180,7 @@ mod tests {
             while messages.chunks.len() < 10 {
                 messages.push(&vec![7; length]);
             }
+
             let capacity: usize = messages.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum();
             assert!(number(capacity) <= messages.bytes() / 8 * 9, "{length}: {capacity}");
         }
@@ -183,11 +191,13 @@ mod tests {
         let mut messages = Messages::default();
         messages.push(b"1");
         messages.push(b"2");
+
         let shared = messages.clone();
         messages.push(b"3");
         messages.drop_front();
         assert_eq!(all(&shared), [b"1", b"2"]);
         assert_eq!(all(&messages), [b"2", b"3"]);
+
         drop(shared);
         messages.push(b"4");
         assert_eq!(messages.chunks.len(), 2, "the last chunk is reused once it is unshared");

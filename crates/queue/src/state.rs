@@ -85,7 +85,8 @@ impl Default for State {
 impl State {
     /// Creates an empty state whose first topic will have the creation number `next`.
     pub(crate) fn begin(next: u64, hash: StateHash) -> Self {
-        let (names, topics) = (BTreeMap::new(), BTreeMap::new());
+        let names = BTreeMap::new();
+        let topics = BTreeMap::new();
         Self {
             names,
             topics,
@@ -154,6 +155,7 @@ impl State {
         self.status.messages += topic.length();
         self.status.bytes += topic.bytes();
         self.consumed_bytes += topic.messages.consumed_bytes();
+
         self.names.insert(topic.name.clone(), topic.created);
         self.topics.insert(topic.created, topic);
     }
@@ -161,15 +163,18 @@ impl State {
     pub(crate) fn remove(&mut self, name: &str) -> Result<Topic, Error> {
         let created = self.names.remove(name).ok_or(Error::NotFound)?;
         let topic = self.topics.remove(&created).expect(BOTH);
+
         self.status.topics -= 1;
         self.status.messages -= topic.length();
         self.status.bytes -= topic.bytes();
         self.consumed_bytes -= topic.messages.consumed_bytes();
+
         if topic.in_flight > 0 {
             for (_, held) in self.in_flight.extract_if(.., |_, held| held.created == created) {
                 self.in_flight_bytes -= number(held.message.body.len());
             }
         }
+
         Ok(topic)
     }
 
@@ -193,7 +198,9 @@ impl State {
         self.status.messages -= topic.length();
         self.status.bytes -= topic.bytes();
         self.consumed_bytes -= topic.messages.consumed_bytes();
+
         let outcome = change(topic, &mut self.hash);
+
         self.status.messages += topic.length();
         self.status.bytes += topic.bytes();
         self.consumed_bytes += topic.messages.consumed_bytes();
@@ -244,6 +251,7 @@ impl Topic {
             self.returned_bytes -= number(message.body.len());
             return message.count;
         }
+
         self.messages.drop_front();
         self.first += 1;
         0

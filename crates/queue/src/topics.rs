@@ -59,6 +59,7 @@ impl Topics {
     /// Fails if the name is invalid or in use, or if there are too many topics.
     pub fn create(&mut self, request: &CreateTopicRequest) -> Result<CreateTopicResponse, Error> {
         check::name(&request.topic)?;
+
         let mut state = self.shared.write();
         if state.has(&request.topic) {
             return Err(Error::Exists);
@@ -66,6 +67,7 @@ impl Topics {
         if state.count() >= TOPICS_MAX {
             return Err(Error::TooManyTopics);
         }
+
         let created = state.next;
         state.next += 1;
         state.hash.create(created, &request.topic);
@@ -83,6 +85,7 @@ impl Topics {
         let deleted = topic.length() + topic.in_flight;
         state.hash.delete(topic.created, deleted);
         drop(state);
+
         if let Some(observer) = &self.observer {
             observer.deleted(&request.topic);
         }
@@ -95,6 +98,7 @@ impl Topics {
     /// Fails if the topic does not exist, or if the request exceeds a limit.
     pub fn append(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
         check::append(request)?;
+
         let first_id = self.shared.write().change(&request.topic, |topic, hash| {
             let first_id = topic.first + topic.messages.count();
             for (id, message) in (first_id..).zip(&request.messages) {
@@ -103,6 +107,7 @@ impl Topics {
             }
             first_id
         })?;
+
         if let Some(observer) = &self.observer {
             observer.appended(&request.topic, request.messages.len());
         }
@@ -121,6 +126,7 @@ impl Topics {
         if request.ack_within_ms > 0 {
             return self.deliver(request);
         }
+
         let mut messages = Vec::new();
         let mut budget = ReplyBudget::new(request.max);
         self.shared.write().change(&request.topic, |topic, hash| {
@@ -134,6 +140,7 @@ impl Topics {
                 topic.drop_front();
             }
         })?;
+
         Ok(TakeResponse { messages })
     }
 
@@ -206,6 +213,7 @@ impl Topics {
         let old = std::mem::replace(&mut *self.shared.write(), loaded.into_state());
         // Freeing many messages is slow, so do it outside the lock.
         drop(old);
+
         if let Some(observer) = &self.observer {
             observer.replaced();
         }
@@ -226,6 +234,7 @@ impl Topics {
         {
             observer.delivered();
         }
+
         Ok(response)
     }
 }
@@ -274,6 +283,7 @@ impl Reader {
         if state.is_discarded {
             return Err(Error::Discarded);
         }
+
         let topic = state.topic(topic)?;
         let mut budget = ReplyBudget::new(max);
         let shown = topic.iter().take_while(|(_, message)| budget.try_reserve(message));
@@ -286,6 +296,7 @@ impl Reader {
     pub fn take_size_max(&self, topic: &str, max: u32) -> (u64, u64) {
         let state = self.shared.read();
         let Ok(topic) = state.topic(topic) else { return (0, 0) };
+
         let count = u64::from(max).clamp(1, number(check::MESSAGES_MAX)).min(topic.length());
         let bytes = topic.returned_bytes + topic.messages.bytes_max(count);
         (count, bytes.min(number(check::REPLY_BYTES_MAX)))

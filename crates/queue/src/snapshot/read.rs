@@ -47,14 +47,17 @@ pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
     if version != VERSION {
         return Err(RestoreError::Incompatible { found: version });
     }
+
     let length = u64::from_le_bytes(array(source)?);
     let mut input = Input { source: BufReader::new(source.take(length)), buffer: Vec::new() };
+
     let hash = StateHash::from_value(input.any_number()?);
     let next = input.number("the next creation number is out of range")?;
     let count = input.number("the number of topics is out of range")?;
     if usize::try_from(count).map_or(true, |count| count > TOPICS_MAX) {
         return Err(damaged("there are too many topics"));
     }
+
     let mut state = State::begin(next, hash);
     let mut last = 0;
     for _ in 0..count {
@@ -65,6 +68,7 @@ pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
         last = topic.created;
         state.insert(topic);
     }
+
     input.unacknowledged(&mut state)?;
     input.end()?;
     Ok(Loaded { state })
@@ -83,6 +87,7 @@ impl Input<'_> {
         let first = self.number("a message ID is out of range")?;
         let count = self.number("the number of messages is out of range")?;
         let bytes = self.number("the total message size is out of range")?;
+
         let length = u16::from_le_bytes(array(&mut self.source)?);
         self.fill(usize::from(length))?;
         let name = str::from_utf8(&self.buffer).map_err(|_| damaged("a name is not UTF-8"))?;
@@ -92,6 +97,7 @@ impl Input<'_> {
         if first == 0 {
             return Err(damaged("a message ID is out of range"));
         }
+
         let mut topic = Topic { first, ..Topic::new(created, name) };
         for _ in 0..count {
             topic.messages.push(self.body()?);
@@ -99,6 +105,7 @@ impl Input<'_> {
         if topic.messages.bytes() != bytes {
             return Err(damaged("the messages do not match their declared size"));
         }
+
         Ok(topic)
     }
 
@@ -106,20 +113,27 @@ impl Input<'_> {
     fn unacknowledged(&mut self, state: &mut State) -> Result<(), RestoreError> {
         const BAD_DELIVERY: &str = "a delivery number is out of range or out of order";
         state.last_delivery = self.number(BAD_DELIVERY)?;
-        let (mut seen, mut previous) = (BTreeSet::new(), 0);
+
+        let mut seen = BTreeSet::new();
+        let mut previous = 0;
         for _ in 0..self.any_number()? {
-            let (created, delivery) = (self.any_number()?, self.any_number()?);
-            let (ack_within_ms, id) = (self.any_number()?, self.any_number()?);
+            let created = self.any_number()?;
+            let delivery = self.any_number()?;
+            let ack_within_ms = self.any_number()?;
+            let id = self.any_number()?;
             let count = u32::from_le_bytes(array(&mut self.source)?);
             let message = Delivered { id, count, body: Bytes::copy_from_slice(self.body()?) };
+
             let is_taken = |topic: &Topic| (1..topic.first).contains(&id);
             if !state.topic_at(created).is_some_and(is_taken) || !seen.insert((created, id)) {
                 return Err(damaged("an unacknowledged message is unknown or duplicated"));
             }
+
             if (delivery, ack_within_ms) == (0, 0) {
                 state.change_at(created, |topic, _| topic.put_back(message));
                 continue;
             }
+
             if delivery <= previous || state.last_delivery < delivery {
                 return Err(damaged(BAD_DELIVERY));
             }
@@ -129,9 +143,11 @@ impl Input<'_> {
             if state.in_flight.len() >= IN_FLIGHT_MAX {
                 return Err(damaged("too many messages are in flight"));
             }
+
             previous = delivery;
             state.put_in_flight(delivery, InFlight { created, ack_within_ms, message });
         }
+
         Ok(())
     }
 
@@ -142,6 +158,7 @@ impl Input<'_> {
         if length > MESSAGE_BYTES_MAX {
             return Err(damaged("a message is too large"));
         }
+
         self.fill(length)?;
         Ok(&self.buffer)
     }
@@ -151,6 +168,7 @@ impl Input<'_> {
         if array(&mut self.source)? != END {
             return Err(damaged("there is no end marker after the last topic"));
         }
+
         match array::<1>(&mut self.source) {
             Ok(_) => Err(damaged("there is data after the end marker")),
             // The snapshot is complete if exactly the declared length has been read.

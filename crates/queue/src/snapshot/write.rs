@@ -52,6 +52,7 @@ impl Snapshot {
             let messages = LENGTH_BYTES * topic.messages.count() + topic.messages.bytes();
             TOPIC_BYTES + number(topic.name.len()) + messages
         };
+
         let bodies = self.unacknowledged().map(|(_, message)| number(message.body.len()));
         let records: u64 = bodies.map(|body| UNACKNOWLEDGED_BYTES + LENGTH_BYTES + body).sum();
         let acks = ACKS_HEAD_BYTES + records;
@@ -79,23 +80,30 @@ impl Snapshot {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         page.extend(MAGIC);
         page.extend(VERSION.to_le_bytes());
+
         let count = number(self.state.count());
-        let (hash, next) = (self.state.hash.value(), self.state.next);
+        let hash = self.state.hash.value();
+        let next = self.state.next;
         for number in [self.content_bytes(), hash, next, count] {
             page.extend(number.to_le_bytes());
         }
+
         for topic in self.state.topics() {
-            let (count, bytes) = (topic.messages.count(), topic.messages.bytes());
+            let count = topic.messages.count();
+            let bytes = topic.messages.bytes();
             for number in [topic.created, topic.first, count, bytes] {
                 page.extend(number.to_le_bytes());
             }
+
             let length = u16::try_from(topic.name.len()).expect("names are short");
             page.extend(length.to_le_bytes());
             page.extend(topic.name.as_bytes());
+
             for message in topic.messages.iter() {
                 write_body(out, &mut page, message)?;
             }
         }
+
         page.extend(self.state.last_delivery.to_le_bytes());
         page.extend(number(self.unacknowledged().count()).to_le_bytes());
         for (numbers, message) in self.unacknowledged() {
@@ -103,6 +111,7 @@ impl Snapshot {
             page.extend(message.count.to_le_bytes());
             write_body(out, &mut page, &message.body)?;
         }
+
         page.extend(END);
         out.write_all(&page)
     }
@@ -114,6 +123,7 @@ fn write_body(out: &mut dyn Write, page: &mut Vec<u8>, body: &[u8]) -> io::Resul
         out.write_all(page)?;
         page.clear();
     }
+
     let length = u32::try_from(body.len()).expect("messages are bounded");
     page.extend(length.to_le_bytes());
     page.extend(body);

@@ -133,7 +133,8 @@ impl Model {
     fn peek(&mut self, name: &str, max: u32, overhead: usize) -> Result<Vec<Message>, Error> {
         let max = usize::try_from(max).unwrap().max(1);
         let (_, messages) = self.find(name)?;
-        let (mut shown, mut bytes) = (Vec::new(), 0);
+        let mut shown = Vec::new();
+        let mut bytes = 0;
         for message in messages.iter().take(max) {
             bytes += message.body.len() + overhead;
             if bytes > REPLY_BYTES_MAX {
@@ -221,7 +222,8 @@ proptest! {
     fn replies_match_the_model(
         commands in prop::collection::vec((command(), 0_u8..8), 1..80),
     ) {
-        let (mut topics, mut follower) = (Topics::new(), Topics::new());
+let mut topics = Topics::new();
+let mut follower = Topics::new();
         let mut model = Model::default();
         let mut held: Vec<(Snapshot, Vec<u8>)> = Vec::new();
         for (command, what) in commands {
@@ -269,7 +271,8 @@ proptest! {
         commands in prop::collection::vec(command(), 1..10),
         bit in any::<usize>(),
     ) {
-        let (mut one, mut other) = (Topics::new(), Topics::new());
+let mut one = Topics::new();
+let mut other = Topics::new();
         for command in commands {
             let command = command.damaged(bit).unwrap_or(command);
             let reply = command.apply(&mut one, ReplyMode::Reply);

@@ -85,7 +85,8 @@ fn only_an_unused_queue_is_untouched() {
 #[test]
 fn every_damaged_byte_is_an_error_or_makes_other_topics() {
     let valid = bytes(&with_acks());
-    let (mut rejected, mut accepted) = (0, 0);
+    let mut rejected = 0;
+    let mut accepted = 0;
     for at in 8..valid.len() {
         let was = valid[at];
         let flipped = (0..8).map(|bit| was ^ 1 << bit);
@@ -145,7 +146,8 @@ fn another_format_is_distinguished_from_damage() {
 #[test]
 fn inconsistent_fields_are_rejected() {
     let valid = bytes(&small());
-    let (head, topic) = (8 + 4 + 8, 24);
+    let head = 8 + 4 + 8;
+    let topic = 24;
     // Each case has an offset, the value to write there, and part of the expected error.
     for (at, value, part) in [
         (head + 8, 2, "topics are out of order"),
