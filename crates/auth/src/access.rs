@@ -77,6 +77,7 @@ impl View {
         if !self.is_enabled || matches!(access, Access::Public) {
             return Ok(());
         }
+
         let Identity { user: name, revision } = identity.ok_or(Error::UserEmpty)?;
         let Some(user) = self.user(name) else {
             let is_management =
@@ -86,6 +87,7 @@ impl View {
         if *revision < self.revision_min(user) {
             return Err(Error::OldRevision);
         }
+
         let rights = Rights { view: self, name, user, lease_key: &lease_key };
         if user.is_admin() || rights.has(access) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
@@ -156,6 +158,7 @@ impl Rights<'_> {
         let needed = if range_end == [0] { End::Open } else { End::Before(range_end) };
         // A watch may omit its key, and then begins at the lowest key.
         let mut next = if key.is_empty() { &[0] } else { key };
+
         loop {
             match self.end_after(mode, next) {
                 None => return false,
@@ -177,6 +180,7 @@ impl Rights<'_> {
                 Some(End::Open) => break,
             }
         }
+
         true
     }
 

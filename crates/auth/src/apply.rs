@@ -43,8 +43,10 @@ impl View {
         require(!name.is_empty(), Error::UserEmpty)?;
         require(self.user(name).is_none(), Error::UserExists)?;
         self.check_usage()?;
+
         self.last_number = self.last_number.checked_add(1).ok_or(Error::Full)?;
-        let (password_revision, number) = (self.revision + 1, self.last_number);
+        let password_revision = self.revision + 1;
+        let number = self.last_number;
         self.put_user(
             name,
             User { password_hash, password_revision, roles: BTreeSet::new(), number },
@@ -70,6 +72,7 @@ impl View {
     pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> Reply {
         let mut user = self.user(name).cloned().ok_or(Error::UserNotFound)?;
         require(role == ROOT || self.roles.get(role).is_some(), Error::RoleNotFound)?;
+
         if user.roles.insert(role.to_owned()) {
             self.check_usage()?;
             self.put_user(name, user);
@@ -81,6 +84,7 @@ impl View {
         require(!self.is_enabled || (name, role) != (ROOT, ROOT), Error::InvalidManagement)?;
         let mut user = self.user(name).cloned().ok_or(Error::UserNotFound)?;
         require(user.roles.remove(role), Error::RoleNotGranted)?;
+
         self.put_user(name, user);
         Ok(())
     }
@@ -89,6 +93,7 @@ impl View {
         require(!role.is_empty(), Error::RoleEmpty)?;
         require(self.roles.get(role).is_none(), Error::RoleExists)?;
         self.check_usage()?;
+
         self.put_role(role, Vec::new());
         Ok(())
     }
@@ -96,12 +101,14 @@ impl View {
     pub(crate) fn delete_role(&mut self, role: &str) -> Reply {
         require(!self.is_enabled || role != ROOT, Error::InvalidManagement)?;
         self.roles.remove(role).ok_or(Error::RoleNotFound)?;
+
         let holders = self.users().filter(|(_, user)| user.roles.contains(role));
         let holders: Vec<_> = holders.map(|(name, user)| (name.to_owned(), user.clone())).collect();
         for (name, mut user) in holders {
             user.roles.remove(role);
             self.users.put(&name, user);
         }
+
         self.revision += 1;
         Ok(())
     }
@@ -109,6 +116,7 @@ impl View {
     pub(crate) fn grant_permission(&mut self, role: &str, granted: Option<Permission>) -> Reply {
         let granted = granted.ok_or(Error::PermissionNotGiven)?;
         require(interval(&granted).is_some(), Error::InvalidManagement)?;
+
         let mut permissions = self.roles.get(role).ok_or(Error::RoleNotFound)?.permissions.clone();
         // etcd replaces only the first permission of a key, so a reduction can have no effect.
         let count = permissions.len();
@@ -117,6 +125,7 @@ impl View {
         if permissions.len() == count {
             self.check_usage()?;
         }
+
         permissions.push(granted);
         self.put_role(role, permissions);
         Ok(())
@@ -127,6 +136,7 @@ impl View {
         let count = permissions.len();
         permissions.retain(|known| known.key != key || known.range_end != range_end);
         require(permissions.len() < count, Error::PermissionNotGranted)?;
+
         self.put_role(role, permissions);
         Ok(())
     }
@@ -141,6 +151,7 @@ impl View {
         if !self.is_untouched() {
             return Ok(());
         }
+
         self.add_user(ROOT, Some(password_hash))?;
         self.add_role(ROOT)?;
         self.grant_role(ROOT, ROOT)?;
@@ -153,9 +164,11 @@ impl View {
         if self.resets.contains(&fingerprint) {
             return Ok(false);
         }
+
         let root = self.user(ROOT).cloned().ok_or(Error::RootUserNotFound)?;
         self.resets.insert(0, fingerprint);
         self.resets.truncate(RESETS_MAX);
+
         let password_hash = Some(password_hash);
         self.put_user(ROOT, User { password_hash, password_revision: self.revision + 1, ..root });
         Ok(true)

@@ -75,6 +75,7 @@ impl From<Command> for AuthCommand {
         let none = Self::default();
         let hashed =
             |hash: &[u8]| Self { hash: Some(Bytes::copy_from_slice(hash)), ..Self::default() };
+
         let (kind, fields) = match command {
             Command::Enable => (Kind::Enable, none),
             Command::Disable => (Kind::Disable, none),
@@ -112,6 +113,7 @@ impl From<Command> for AuthCommand {
                 (Kind::ResetRoot, hashed(password_hash.as_bytes()))
             }
         };
+
         Self { kind: kind.into(), ..fields }
     }
 }
@@ -129,6 +131,7 @@ impl TryFrom<&AuthCommand> for Command {
         });
         let password = hash.as_deref().map(PasswordHash::from_bcrypt).ok_or(Error::Malformed);
         let token = TokenHash::try_from(&*hash.unwrap_or_default()).map_err(|_| Error::Malformed);
+
         Ok(match command.kind() {
             Kind::Enable => Self::Enable,
             Kind::Disable => Self::Disable,

@@ -112,6 +112,7 @@ impl Auth {
     fn update<T>(&mut self, change: impl FnOnce(&mut Arc<View>, Option<&dyn Observer>) -> T) -> T {
         let mut view = self.reader.0.view.write().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut view, self.observer.as_deref());
+
         self.reader.0.is_enabled.store(view.is_enabled, Ordering::Release);
         self.usage = view.usage();
         self.has_been_enabled = view.is_enabled || view.disabled_revision != 0;
@@ -122,6 +123,7 @@ impl Auth {
 fn apply(view: &mut Arc<View>, command: Command, observer: Option<&dyn Observer>) -> Reply {
     let edit = Arc::make_mut;
     let invalidate = |user: &str| observer.inspect(|observer| observer.on_user_invalidated(user));
+
     match command {
         Command::Enable => edit(view).enable()?,
         Command::Disable => {
@@ -161,5 +163,6 @@ fn apply(view: &mut Arc<View>, command: Command, observer: Option<&dyn Observer>
             }
         }
     }
+
     Ok(())
 }

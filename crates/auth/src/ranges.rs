@@ -21,6 +21,7 @@ impl Ranges {
         let kinds = [kind, Type::Readwrite].map(i32::from);
         let allowed = permissions.iter().filter(|one| kinds.contains(&one.perm_type));
         let mut intervals: Vec<_> = allowed.filter_map(interval).collect();
+
         intervals.sort();
         intervals.dedup_by(|(begin, end), (_, last_end)| {
             let is_joined = End::Before(begin.clone()) <= *last_end;
@@ -29,6 +30,7 @@ impl Ranges {
             }
             is_joined
         });
+
         Self(intervals)
     }
 
@@ -59,5 +61,6 @@ pub(crate) fn interval(permission: &Permission) -> Option<(Bytes, End<Bytes>)> {
         [0] => End::Open,
         _ => End::Before(range_end.clone()),
     };
+
     (!key.is_empty() && End::Before(key.clone()) < end).then(|| (key.clone(), end))
 }

@@ -78,6 +78,7 @@ impl View {
         records.revision = records.revision.max(1);
         let count = records.users.len();
         let last_number = count.try_into().map_err(|_| RestoreError("there are too many users"))?;
+
         Self::load(Stored {
             numbers: (1..=last_number).collect(),
             password_revisions: vec![records.revision; count],
@@ -113,6 +114,7 @@ impl View {
         let Stored { records, numbers, password_revisions, last_number, disabled_revision, .. } =
             stored;
         let Records { is_enabled, revision, users, roles } = records;
+
         let require =
             |condition: bool, problem| condition.then_some(()).ok_or(RestoreError(problem));
         let oldest = password_revisions.iter().copied().fold(disabled_revision.max(1), u64::max);
@@ -120,6 +122,7 @@ impl View {
         let valid: BTreeSet<_> = numbers.iter().filter(|number| **number <= last_number).collect();
         let counts = [valid.len(), numbers.len(), password_revisions.len()];
         require(counts == [users.len(); 3], "a user has no valid number or revision")?;
+
         let resets = stored.resets;
         let mut view = Self {
             is_enabled,
@@ -129,10 +132,12 @@ impl View {
             resets,
             ..Self::default()
         };
+
         for role in roles {
             let previous = view.roles.put(name(&role.name)?, Role::new(role.key_permission));
             require(previous.is_none(), "two roles have the same name")?;
         }
+
         let details = numbers.into_iter().zip(password_revisions);
         for (user, (number, password_revision)) in users.iter().zip(details) {
             let has_password = user.options.is_none_or(|options| !options.no_password);
@@ -142,6 +147,7 @@ impl View {
             let previous = view.users.put(name(&user.name)?, loaded);
             require(previous.is_none(), "two users have the same name")?;
         }
+
         require(!is_enabled || view.check_root().is_ok(), "the user root or its role is missing")?;
         Ok(view)
     }

@@ -80,9 +80,11 @@ impl View {
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
         let found = self.roles.get(role).ok_or(Error::RoleNotFound)?;
         if role == ROOT {
-            let (key, range_end) = (Bytes::new(), Bytes::from_static(&[0]));
+            let key = Bytes::new();
+            let range_end = Bytes::from_static(&[0]);
             return Ok(vec![Permission { perm_type: Type::Readwrite.into(), key, range_end }]);
         }
+
         Ok(found.permissions.clone())
     }
 
@@ -94,6 +96,7 @@ impl View {
         if !self.is_enabled {
             return Err(Error::NotEnabled);
         }
+
         let user = self.user(user).ok_or(Error::AuthFailed)?;
         user.password_hash.as_ref().ok_or(Error::NoPasswordUser)
     }
@@ -121,9 +124,11 @@ impl View {
         if self.is_untouched() {
             return 0;
         }
+
         let Self { is_enabled, revision, disabled_revision, last_number, resets, users, roles } =
             self;
-        let (is_enabled, last_number) = (u64::from(*is_enabled), u64::from(*last_number));
+        let is_enabled = u64::from(*is_enabled);
+        let last_number = u64::from(*last_number);
         let words =
             [is_enabled, *revision, *disabled_revision, last_number, users.hash, roles.hash];
         hash(&words.iter().chain(resets).flat_map(|word| word.to_le_bytes()).collect::<Vec<_>>())

@@ -16,7 +16,10 @@ fn hash(letter: &str) -> PasswordHash {
 fn command(line: &'static str) -> Command {
     let mut words = line.split(' ');
     let [verb, name, second, third, kind] = [(); 5].map(|()| words.next().unwrap_or_default());
-    let (user, role, key, range_end) = (name.into(), name.into(), second.into(), third.into());
+    let user = name.into();
+    let role = name.into();
+    let key = second.into();
+    let range_end = third.into();
     match verb {
         "enable" => Command::Enable,
         "disable" => Command::Disable,
@@ -48,7 +51,8 @@ fn run(steps: &[(&'static str, Result<u64, Error>)]) -> Auth {
     let mut auth = Auth::new();
     let mut hashes = BTreeSet::from([0]);
     for (line, expected) in steps {
-        let (command, before) = (command(line), auth.view());
+        let command = command(line);
+        let before = auth.view();
         assert_eq!(Command::try_from(&AuthCommand::from(command.clone())).as_ref(), Ok(&command));
         assert_eq!(auth.apply(command).map(|()| auth.view().revision()), *expected, "{line}");
         let view = auth.view();

@@ -73,7 +73,8 @@ impl Model {
 
     /// Returns a key, a range end, and the keys between them. An empty range would touch nothing.
     fn range(&mut self) -> (Bytes, Bytes, u64) {
-        let (start, end) = (self.key(), self.key());
+        let start = self.key();
+        let end = self.key();
         let (end, set) = if end[..] == [0] {
             (end, self.set(|key| start <= key))
         } else if start < end {
@@ -121,7 +122,8 @@ impl Model {
                 })
             }
             1 => {
-                let (key, (lease, attached)) = (self.key(), self.lease());
+                let key = self.key();
+                let (lease, attached) = self.lease();
                 self.touched.written |= attached;
                 let prev_kv = self.write(self.set(|other| key == other));
                 Request::RequestPut(PutRequest { key, lease, prev_kv, ..Default::default() })
@@ -153,7 +155,8 @@ impl Model {
     fn change(&mut self) -> Vec<Command> {
         self.leases = [1, 4].map(|count| (0..count).map(|_| self.key()).collect());
         let name = ROLES[self.below(ROLES.len())];
-        let (role, user) = (name.to_owned(), USER.to_owned());
+        let role = name.to_owned();
+        let user = USER.to_owned();
         if self.granted_roles.insert(name) {
             return vec![Command::UserGrantRole { user, role }];
         }
@@ -197,7 +200,8 @@ impl Model {
 
 #[test]
 fn a_request_is_allowed_exactly_if_every_touched_key_is() {
-    let (mut auth, mut model) = (Auth::new(), Model::new());
+    let mut auth = Auth::new();
+    let mut model = Model::new();
     auth.apply(Command::Bootstrap { password_hash: PasswordHash::from_bcrypt(b"") }).unwrap();
     auth.apply(Command::UserAdd { user: USER.into(), password_hash: None }).unwrap();
     for role in ROLES {
@@ -209,7 +213,8 @@ fn a_request_is_allowed_exactly_if_every_touched_key_is() {
         if number % 25 == 0 {
             model.change().into_iter().for_each(|command| auth.apply(command).unwrap());
         }
-        let (request, (lease, attached)) = (model.request(3), model.lease());
+        let request = model.request(3);
+        let (lease, attached) = model.lease();
         let touched = std::mem::take(&mut model.touched);
         let (access, touched) = match (model.below(20), &request) {
             (0, _) => (Access::WriteLease(lease), Sets { read: 0, written: attached }),
