@@ -107,6 +107,7 @@ impl Client {
             }
             async move { kv(channel).range(request).await }
         };
+
         self.pool.read(read).await
     }
 
@@ -260,10 +261,12 @@ impl Client {
             let mut request = tonic::Request::new(SnapshotRequest {});
             let format = MetadataValue::from_static(format);
             request.metadata_mut().insert("quorate-snapshot-format", format);
+
             let mut chunks = MaintenanceClient::new(channel).snapshot(request).await?.into_inner();
             // The rejection of a token may arrive instead of the first chunk.
             Ok(Response::new((chunks.message().await?, chunks)))
         };
+
         let (first, chunks) = self.pool.read_at(endpoint, ask).await?;
         let chunk_timeout = self.pool.options.request_timeout;
         Ok(SnapshotStream { endpoint: endpoint.clone(), first, chunks, chunk_timeout })
@@ -367,11 +370,13 @@ pub(crate) async fn count(channel: Channel, key: Bytes) -> Result<Response<Range
 async fn fetch(mut channel: Channel, path: &str) -> Result<Response<Bytes>, Status> {
     let request = Request::get(path).body(Body::empty());
     let request = request.map_err(|error| Status::invalid_argument(format!("{path}: {error}")))?;
+
     let broken = |error| Status::from_error(Box::new(error));
     poll_fn(|context| channel.poll_ready(context)).await.map_err(broken)?;
     let (head, body) = channel.call(request).await.map_err(broken)?.into_parts();
     let body = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await;
     let body = body.map_err(Status::from_error)?.to_bytes();
+
     let problem = || {
         let start: String = String::from_utf8_lossy(&body).chars().take(300).collect();
         format!("{path} returned {}: {}", head.status, start.replace(char::is_control, " ").trim())
@@ -473,8 +478,8 @@ impl Options {
     /// works while users are disabled. This option replaces [`Self::token`].
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        let (name, password) = (name.into(), password.into());
-        self.credentials = Some(Credentials::Password { name, password });
+        self.credentials =
+            Some(Credentials::Password { name: name.into(), password: password.into() });
         self
     }
 
@@ -519,6 +524,7 @@ impl SnapshotStream {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
+
         let chunk = timeout(self.chunk_timeout, self.chunks.message()).await.unwrap_or_else(|_| {
             let text = format!("no data received within {:?}", self.chunk_timeout);
             Err(Status::deadline_exceeded(text))

@@ -89,16 +89,19 @@ impl FromStr for Endpoint {
         if text.is_empty() {
             return Err(fail("it is empty", EXAMPLE));
         }
+
         // In `unix:2379`, the first word is the name of a host.
         let is_host = text.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         if !is_host && let Ok(Url { is_tls, address: Address::Unix(_) }) = Url::parse(text) {
             return Ok(Self { text: text.into(), authority: text.into(), is_tls, is_unix: true });
         }
+
         if let Some((_, rest)) = text.rsplit_once('@') {
             let fix = "remove everything up to and including the @";
             // The text may contain a password.
             return Err(EndpointError::new(&format!("…@{rest}"), "it contains a user name", fix));
         }
+
         let (authority, is_tls) = match text.split_once("://") {
             None => (text, false),
             Some(("http", rest)) => (rest, false),
@@ -110,6 +113,7 @@ impl FromStr for Endpoint {
         if authority.contains(['/', '?', '#']) {
             return Err(fail("it has a path", "use only the host and the port"));
         }
+
         check_authority(authority).map_err(|(cause, fix)| fail(cause, &fix))?;
         Ok(Self { text: text.to_owned(), authority: authority.to_owned(), is_tls, is_unix: false })
     }
@@ -121,6 +125,7 @@ fn check_authority(authority: &str) -> Result<(), (&'static str, String)> {
         Some((host, port)) if !host.ends_with(':') && !port.ends_with(']') => (host, port),
         Some(_) | None => return Err(("it has no port", format!("use {authority}:2379"))),
     };
+
     if host.is_empty() {
         return Err(("it has no host", format!("use 127.0.0.1:{port}")));
     }
@@ -131,6 +136,7 @@ fn check_authority(authority: &str) -> Result<(), (&'static str, String)> {
     if port.parse::<NonZeroU16>().is_err() {
         return Err(("its port is not a number from 1 to 65535", format!("use {host}:2379")));
     }
+
     // The transport decides which characters are valid in a host.
     tonic::transport::Endpoint::from_shared(format!("http://{authority}"))
         .map(|_| ())
@@ -198,6 +204,7 @@ mod tests {
             rejected("n1:http"),
             "endpoint \"n1:http\": its port is not a number from 1 to 65535; use n1:2379"
         );
+
         for bad in ["n1:0", "n1:70000", "tcp://n1:1", "n1:1/v3", "a@n1:1", "n 1:1", "n1:1,n2:1"] {
             assert!(bad.parse::<Endpoint>().is_err(), "{bad} was accepted");
         }

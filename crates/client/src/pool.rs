@@ -1,7 +1,6 @@
 //! The connection pool: one connection per member, opened on demand.
 
 use std::error::Error;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -55,12 +54,14 @@ impl Pool {
                 slots.push(Slot::new(endpoint.or_tls(is_tls), &mut options.tls)?);
             }
         }
+
         let first = &slots.first().ok_or_else(EndpointError::none)?.endpoint;
         // A mixed list is valid, because a cluster moves to TLS one member at a time.
         if is_tls && !slots.iter().any(|slot| slot.endpoint.is_tls()) {
             let fix = "use https://, or remove the TLS settings";
             return Err(first.error("it selects clear text, but TLS is configured", fix));
         }
+
         let login = options.credentials.take().map(Login::new);
         Ok(Self { slots, options, current: AtomicUsize::new(0), sessions: Sessions::new(), login })
     }
@@ -74,6 +75,7 @@ impl Pool {
             let fix = "enable TLS on that member, or add this URL to the endpoints";
             return Err(endpoint.error("it would receive the credentials in clear text", fix));
         }
+
         Slot::new(endpoint, &mut self.options.tls.clone())
     }
 
@@ -91,6 +93,7 @@ impl Pool {
             Choice::Sticky => self.current.load(Ordering::Relaxed),
             Choice::RoundRobin => self.current.fetch_add(1, Ordering::Relaxed),
         };
+
         let (before, from) = self.slots.split_at(first % self.slots.len());
         from.iter().chain(before).collect()
     }
@@ -113,7 +116,7 @@ pub(crate) struct Slot {
     pub(crate) login_lock: LoginLock,
     connector: Connector,
     /// The time and cause of the last TLS failure, which concurrent requests share.
-    tls_failure: std::sync::Mutex<Option<(Instant, String)>>,
+    tls_failure: parking_lot::Mutex<Option<(Instant, String)>>,
     state: Mutex<State>,
 }
 
@@ -158,13 +161,13 @@ impl Slot {
             *tls =
                 Some(loaded.map_err(|error| endpoint.error(error.to_string(), "set a CA file"))?);
         }
-        let (login_lock, tls_failure, state) = Default::default();
+
         Ok(Self {
             endpoint,
-            login_lock,
+            login_lock: LoginLock::default(),
             connector: Connector::new(tls.clone()),
-            tls_failure,
-            state,
+            tls_failure: parking_lot::Mutex::default(),
+            state: Mutex::default(),
         })
     }
 
@@ -181,6 +184,7 @@ impl Slot {
         if let Some(channel) = &state.channel {
             return Ok((channel.clone(), state.session_support));
         }
+
         state.check(started_at)?;
         let channel = connect(self, timeout).await.map_err(|cause| state.fail(cause))?;
         state.channel = Some(channel.clone());
@@ -205,17 +209,19 @@ impl Slot {
             };
             state.session_support = index.map_or(SessionSupport::Absent, SessionSupport::Present);
         }
+
         Ok(state.session_support)
     }
 
     /// Returns the cause of a TLS failure after `since`. In TLS 1.3, a member refuses a certificate
     /// after the handshake, so a request may see only a closed connection.
     pub(crate) fn tls_failure(&self, since: Instant) -> Option<String> {
-        let mut last = self.tls_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.tls_failure.lock();
         if let Some(cause) = self.connector.take_failure() {
             *last = Some((Instant::now(), cause));
             self.forget();
         }
+
         last.as_ref().filter(|(when, _)| *when >= since).map(|(_, cause)| cause.clone())
     }
 
@@ -241,6 +247,7 @@ async fn connect(slot: &Slot, timeout: Duration) -> Result<Channel, String> {
         .keep_alive_while_idle(true)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let connection = transport.connect_with_connector(slot.connector.clone().at(url.address));
+
     // `connect_timeout` above limits each connect, including automatic reconnects. The timeout
     // below also covers the first HTTP/2 handshake.
     match tokio::time::timeout(timeout, connection).await {
@@ -260,10 +267,12 @@ async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u6
         Ok(Err(error)) => error,
         Err(_) => return Err(unconnected(&format!("no answer within {timeout:?}"))),
     };
+
     // If the status wraps a source error, the server did not send it: the connection broke.
     if error.source().is_some() || is_token_error(error.message()) || BUSY.contains(&error.code()) {
         return Err(error);
     }
+
     // Other servers may lack or forbid the status call, and have no sessions.
     Ok(session::index(error.metadata()))
 }
@@ -305,6 +314,7 @@ mod tests {
     fn sticky_keeps_the_endpoint_that_answered() {
         let pool = pool(&["a:1", "b:1", "c:1"], Choice::Sticky);
         assert_eq!(order(&pool), ["a:1", "b:1", "c:1"]);
+
         pool.answered(pool.order()[1]);
         assert_eq!(order(&pool), ["b:1", "c:1", "a:1"]);
         assert_eq!(order(&pool), ["b:1", "c:1", "a:1"]);
@@ -314,6 +324,7 @@ mod tests {
     fn round_robin_gives_each_its_turn() {
         let pool = pool(&["a:1", "b:1"], Choice::RoundRobin);
         assert_eq!(order(&pool), ["a:1", "b:1"]);
+
         pool.answered(pool.order()[0]);
         assert_eq!(order(&pool), ["a:1", "b:1"]);
         assert_eq!(order(&pool), ["b:1", "a:1"]);
@@ -322,11 +333,13 @@ mod tests {
     #[test]
     fn a_discovered_url_receives_no_credentials_in_clear_text() {
         let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
-        let (plain, secure) = (Options::new(), Options::new().tls(tls.unwrap()));
+        let plain = Options::new();
+        let secure = Options::new().tls(tls.unwrap());
         let url = |options: Options, url: &str| {
             let pool = Pool::new(vec!["a:1".parse().unwrap()], options).unwrap();
             pool.discovered(&url.parse().unwrap()).ok().map(|slot| slot.endpoint.url())
         };
+
         assert_eq!(url(secure.clone().token("t"), "b:1").unwrap(), "https://b:1");
         assert_eq!(url(secure.clone().token("t"), "http://127.0.0.1:1"), None);
         assert_eq!(url(plain.clone().user("u", "p"), "http://b:1"), None);

@@ -169,6 +169,7 @@ impl Client {
             let TakeRequest { topic, max, ack_within_ms } = take.clone();
             queue(channel).take_wait(TakeWaitRequest { topic, max, wait_ms, ack_within_ms }).await
         };
+
         Ok(self.pool.write_held(hold, call).await?.messages)
     }
 

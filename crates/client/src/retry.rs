@@ -81,6 +81,7 @@ fn classify(kind: Kind, status: &Status) -> FailureKind {
     if is_connect_error(status) {
         return FailureKind::NeverSent;
     }
+
     // If the status wraps a source error, the server did not send it: the connection broke.
     let is_local = std::error::Error::source(status).is_some();
     match (kind, is_local) {
@@ -102,6 +103,7 @@ fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
     if is_connect_error(status) {
         return FailureKind::NeverSent;
     }
+
     match session::outcome(status) {
         Some(SessionOutcome::Expired) if may_be_applied => FailureKind::Unknown,
         Some(SessionOutcome::Expired) => FailureKind::Renew,
@@ -223,6 +225,7 @@ impl Pool {
         // The endpoints whose latest attempt failed because of TLS.
         let mut refused: Vec<Attempt> = Vec::new();
         let mut is_second_round = false;
+
         loop {
             for slot in &slots {
                 attempts.push(self.read_at_slot(slot, &request));
@@ -234,6 +237,7 @@ impl Pool {
                         let Error::NotConnected { attempts } = error else { return Err(error) };
                         refused.extend(attempts);
                     }
+
                     if refused.len() == slots.len() {
                         if is_second_round {
                             return Err(Error::NotConnected { attempts: refused });
@@ -243,6 +247,7 @@ impl Pool {
                         refused.clear();
                     }
                 }
+
                 sleep_until(next_at).await;
             }
         }
@@ -271,8 +276,10 @@ impl<'a> RetryState<'a> {
 
     /// Tries one endpoint after another, until the request has a final result or its time is over.
     async fn run<T, C: Call<T>>(mut self, request: impl Fn(Channel) -> C) -> Result<T, Error> {
-        let (slots, deadline) = (self.pool.order(), self.deadline);
+        let slots = self.pool.order();
+        let deadline = self.deadline;
         let mut backoff = BACKOFF_MIN;
+
         loop {
             for (position, slot) in slots.iter().enumerate() {
                 let is_last = position + 1 == slots.len();
@@ -283,15 +290,18 @@ impl<'a> RetryState<'a> {
                     return Err(self.into_error());
                 }
             }
+
             if self.unconnected.iter().filter(|it| it.is_tls_failure).count() == slots.len() {
                 self.unanswered.take_if(|error| !error.is_outcome_unknown());
                 return Err(self.into_error());
             }
+
             let wake = Instant::now() + backoff;
             // If no endpoint is reachable, fail without waiting for the deadline.
             if self.unanswered.is_none() || wake >= deadline {
                 return Err(self.into_error());
             }
+
             sleep_until(wake).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
             self.unconnected.clear();
@@ -312,6 +322,7 @@ impl<'a> RetryState<'a> {
             Ok(Err(status)) => return self.not_connected(slot, started_at, text(&status)),
             Err(_) => return self.not_connected(slot, started_at, self.out_of_time()),
         };
+
         for _ in 0..RENEWALS_MAX {
             let supports_sessions = match self.prepare(slot, &mut channel, support, is_last).await {
                 Ok(supports_sessions) => supports_sessions,
@@ -324,6 +335,7 @@ impl<'a> RetryState<'a> {
                 // This member has no sessions, so it could apply the write a second time.
                 return None;
             }
+
             let numbered = self.ticket.as_mut().filter(|_| supports_sessions);
             let may_retry = self.kind == Kind::Read || numbered.is_some();
             let header = numbered.map(|ticket| ticket.header(&self.pool.sessions));
@@ -340,6 +352,7 @@ impl<'a> RetryState<'a> {
                     return self.unanswered(slot, may_retry);
                 }
             };
+
             let failure = match (self.kind, may_retry) {
                 (Kind::Write, true) => classify_in_session(self.may_be_applied, &status),
                 (Kind::Read | Kind::Write, _) => classify(self.kind, &status),
@@ -347,6 +360,7 @@ impl<'a> RetryState<'a> {
             if failure != FailureKind::Renew {
                 return self.failed(slot, started_at, &status, failure);
             }
+
             if let (Some(ticket), Some(index)) =
                 (&mut self.ticket, session::index(status.metadata()))
             {
@@ -355,6 +369,7 @@ impl<'a> RetryState<'a> {
             }
             self.record_no_answer(slot, &status);
         }
+
         None
     }
 
@@ -373,6 +388,7 @@ impl<'a> RetryState<'a> {
                 Status::unavailable(format!("the login failed: {}", self.out_of_time()))
             })??;
         }
+
         // The probe also reveals a refused certificate, before the write is sent.
         let needs_probe =
             self.ticket.is_some() || (self.kind == Kind::Write && slot.endpoint.is_tls());
@@ -381,6 +397,7 @@ impl<'a> RetryState<'a> {
             let probe = timeout_at(self.deadline, probe).await;
             support = probe.map_err(|_| unconnected(&self.out_of_time()))??;
         }
+
         let SessionSupport::Present(index) = support else { return Ok(false) };
         self.pool.sessions.learn(index);
         Ok(true)
@@ -394,6 +411,7 @@ impl<'a> RetryState<'a> {
         if is_final || !login.is_some_and(|login| login.discard(channel)) {
             return false;
         }
+
         self.has_discarded_token = true;
         self.record_no_answer(slot, status);
         true
@@ -402,8 +420,11 @@ impl<'a> RetryState<'a> {
     /// Records a retryable error, unless it would hide the unknown outcome of an earlier attempt.
     fn record_no_answer(&mut self, slot: &Slot, status: &Status) {
         if !self.may_be_applied {
-            let (endpoint, code) = (slot.endpoint.clone(), status.code());
-            self.unanswered = Some(Error::NoAnswer { endpoint, code, message: text(status) });
+            self.unanswered = Some(Error::NoAnswer {
+                endpoint: slot.endpoint.clone(),
+                code: status.code(),
+                message: text(status),
+            });
         }
     }
 
@@ -438,12 +459,14 @@ impl<'a> RetryState<'a> {
             std::error::Error::source(status).and_then(|_| slot.tls_failure(started_at));
         let tls_failure = tls_failure.map(Status::unavailable);
         let status = tls_failure.as_ref().unwrap_or(status);
+
         // Only a reply from the log settles an earlier attempt, and a denial hides that reply.
         let is_unsettled = is_denial(status.code(), status.message())
             || (failure == FailureKind::Rejected && session::outcome(status).is_none());
         if self.may_be_applied && is_unsettled {
             return Some(Err(outcome_unknown(slot, status)));
         }
+
         match failure {
             FailureKind::NeverSent => self.not_connected(slot, started_at, text(status)),
             FailureKind::TryNext if tls_failure.is_some() => {
@@ -460,8 +483,11 @@ impl<'a> RetryState<'a> {
             }
             FailureKind::Rejected => {
                 self.pool.answered(slot);
-                let (endpoint, code) = (slot.endpoint.clone(), status.code());
-                Some(Err(Error::Rejected { endpoint, code, message: text(status) }))
+                Some(Err(Error::Rejected {
+                    endpoint: slot.endpoint.clone(),
+                    code: status.code(),
+                    message: text(status),
+                }))
             }
             FailureKind::Unknown => Some(Err(outcome_unknown(slot, status))),
         }
@@ -469,7 +495,8 @@ impl<'a> RetryState<'a> {
 
     fn not_connected<T>(&mut self, slot: &Slot, started_at: Instant, cause: String) -> Option<T> {
         let tls_failure = slot.tls_failure(started_at);
-        let (is_tls_failure, cause) = (tls_failure.is_some(), tls_failure.unwrap_or(cause));
+        let is_tls_failure = tls_failure.is_some();
+        let cause = tls_failure.unwrap_or(cause);
         self.unconnected.push(Attempt { endpoint: slot.endpoint.clone(), cause, is_tls_failure });
         None
     }
@@ -484,8 +511,11 @@ impl<'a> RetryState<'a> {
 }
 
 fn outcome_unknown(slot: &Slot, status: &Status) -> Error {
-    let (endpoint, code) = (slot.endpoint.clone(), status.code());
-    Error::OutcomeUnknown { endpoint, code, message: text(status) }
+    Error::OutcomeUnknown {
+        endpoint: slot.endpoint.clone(),
+        code: status.code(),
+        message: text(status),
+    }
 }
 
 #[cfg(test)]
@@ -514,6 +544,7 @@ mod tests {
         );
         assert_eq!(classify(broken()), FailureKind::TryNext);
         assert_eq!(classify(unconnected()), FailureKind::NeverSent);
+
         let compacted = "etcdserver: mvcc: required revision has been compacted";
         assert_eq!(classify(Status::out_of_range(compacted)), FailureKind::Rejected);
     }
@@ -557,11 +588,13 @@ mod tests {
             assert_eq!(classify(session_status("went-back")), FailureKind::Rejected);
             assert_eq!(classify(session_status("reply-too-large")), FailureKind::Unknown);
         }
+
         // A busy member rejects a write without proposing it, so an earlier attempt may still have
         // been applied.
         let busy = || Status::unknown("etcdserver: too many requests");
         assert_eq!(classify_in_session(false, &busy()), FailureKind::Rejected);
         assert_eq!(classify_in_session(true, &busy()), FailureKind::RetryInSession);
+
         assert_eq!(classify_in_session(false, &session_status("full")), FailureKind::Rejected);
         assert_eq!(classify_in_session(true, &session_status("full")), FailureKind::RetryInSession);
         assert_eq!(classify_in_session(false, &session_status("expired")), FailureKind::Renew);

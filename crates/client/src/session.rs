@@ -10,9 +10,10 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::codegen::http::HeaderValue;
 use tonic::metadata::MetadataMap;
@@ -57,18 +58,20 @@ impl Sessions {
 
     /// Allocates the sequence number for a new request.
     pub(crate) fn ticket(&self) -> Ticket {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.span() >= SPAN_MAX {
             *current = Session::begin();
         }
         let session = Arc::clone(&current);
         drop(current);
-        let mut numbers = session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut numbers = session.numbers.lock();
         numbers.last += 1;
         let sequence = numbers.last;
         numbers.in_flight.insert(sequence);
         let acknowledged = numbers.in_flight.first().map_or(0, |lowest| lowest - 1);
         drop(numbers);
+
         Ticket { session, sequence, acknowledged, since: None }
     }
 
@@ -85,7 +88,7 @@ impl Session {
 
     /// Returns the distance between the newest sequence and the oldest one in flight.
     fn span(&self) -> u64 {
-        let numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        let numbers = self.numbers.lock();
         numbers.in_flight.first().map_or(0, |lowest| numbers.last - lowest)
     }
 }
@@ -107,6 +110,7 @@ impl Ticket {
         let Self { session, sequence, acknowledged, .. } = self;
         let value = format!("{}-{sequence}-{acknowledged}-{since}", session.name);
         let mut value = HeaderValue::try_from(value).expect("digits are ASCII");
+
         // The value is unique, so keep it out of the HPACK table, where it would evict useful
         // headers.
         value.set_sensitive(true);
@@ -122,8 +126,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut numbers = self.session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        numbers.in_flight.remove(&self.sequence);
+        self.session.numbers.lock().in_flight.remove(&self.sequence);
     }
 }
 
@@ -182,9 +185,11 @@ mod tests {
         let two = sessions.ticket();
         assert_eq!(acknowledged(&one), (1, 0));
         assert_eq!(acknowledged(&two), (2, 0));
+
         drop(two);
         let three = sessions.ticket();
         assert_eq!(acknowledged(&three), (3, 0));
+
         drop(one);
         assert_eq!(acknowledged(&sessions.ticket()), (4, 2));
         drop(three);
@@ -198,6 +203,7 @@ mod tests {
         for _ in 0..SPAN_MAX {
             sessions.ticket();
         }
+
         let other = sessions.ticket();
         assert_eq!(acknowledged(&other), (1, 0));
         assert_ne!(other.session.name, slow.session.name);
@@ -210,11 +216,13 @@ mod tests {
         let mut ticket = sessions.ticket();
         let mut header = || ticket.header(&sessions).to_str().unwrap().to_owned();
         let first = header();
+
         sessions.learn(9);
         sessions.learn(8);
         assert_eq!(header(), first);
         let client = first.strip_suffix("-1-0-7").unwrap();
         assert_eq!(client.len(), 32);
+
         ticket.renew();
         assert_eq!(ticket.header(&sessions), format!("{client}-1-0-9"));
     }

@@ -4,9 +4,10 @@
 //! so a frozen member cannot delay a failover.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -68,30 +69,34 @@ impl Login {
         channel: &mut Channel,
         lock: &LoginLock,
     ) -> Result<(), Status> {
-        channel.token = self.token().clone();
+        channel.token = self.token.lock().clone();
         if channel.token.is_some() {
             return Ok(());
         }
+
         let started_at = Instant::now();
         let mut failed = lock.lock().await;
-        channel.token = self.token().clone();
+        channel.token = self.token.lock().clone();
         if channel.token.is_some() {
             return Ok(());
         }
         if let Some((_, status)) = failed.as_ref().filter(|(when, _)| *when > started_at) {
             return Err(status.clone());
         }
+
         // The box keeps the futures of all requests small.
         let token = Box::pin(self.request_token(channel.clone())).await;
         let token = token.inspect_err(|status| *failed = Some((Instant::now(), status.clone())))?;
         channel.token = Some(token);
-        self.token().clone_from(&channel.token);
+        self.token.lock().clone_from(&channel.token);
         Ok(())
     }
 
     /// Discards the token of a channel. Returns false if no login can replace it.
     pub(crate) fn discard(&self, channel: &Channel) -> bool {
-        self.token().take_if(|now| channel.token.as_ref().is_some_and(|it| Arc::ptr_eq(it, now)));
+        let is_same =
+            |now: &mut Token| channel.token.as_ref().is_some_and(|it| Arc::ptr_eq(it, now));
+        self.token.lock().take_if(is_same);
         matches!(self.credentials, Credentials::Password { .. })
     }
 
@@ -116,16 +121,13 @@ impl Login {
                 }
             }
         };
+
         let mut token = HeaderValue::try_from(text.trim()).map_err(|_| {
             Status::unauthenticated("the token contains a control character; copy it again")
         })?;
         // This also hides the token from `Debug`.
         token.set_sensitive(true);
         Ok(Arc::new(Some(token)))
-    }
-
-    fn token(&self) -> MutexGuard<'_, Option<Token>> {
-        self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -172,6 +174,7 @@ impl Service<Request<Body>> for Channel {
         if let Some(header) = &self.session {
             request.headers_mut().insert(session::REQUEST, header.clone());
         }
+
         self.transport.call(request)
     }
 }
@@ -206,6 +209,7 @@ mod tests {
         let status = |text| cancel_status(&format!("rpc error: code = Any desc = {text}"));
         assert_eq!(status(DENIED).code(), Code::PermissionDenied);
         assert!(is_token_error(status(OLD_REVISION).message()));
+
         let other = cancel_status("mvcc: watcher range is empty");
         assert!(!is_denial(other.code(), other.message()));
     }

@@ -81,9 +81,11 @@ impl Election {
     pub async fn observe(&self) -> Result<Observer, Error> {
         let Lock { client, prefix, .. } = &self.lock;
         let found = client.get(prefix.clone(), RangeOptions::new().prefix()).await?;
+
         let next = found.header.unwrap_or_default().revision.saturating_add(1);
         let options = WatchOptions::new().prefix().start_revision(next);
         let watch = client.watch(prefix.clone(), options).await?;
+
         let candidates = found.kvs.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
         Ok(Observer { election: self.clone(), watch, candidates, reported: None })
     }
@@ -112,6 +114,7 @@ impl Leadership {
         let options = PutOptions::new().lease(guard.lease().id());
         let put = Operation::put(guard.key().clone(), value, options);
         let txn = Txn::new().when([guard.condition()]).and_then([put]);
+
         match guard.client().txn(txn).await?.succeeded {
             true => Ok(()),
             false => Err(Loss::KeyDeleted.into()),
@@ -153,13 +156,16 @@ impl Observer {
                 self.reported = leader.cloned();
                 return Ok(leader.cloned());
             }
+
             let Ok(changes) = self.watch.next().await else {
                 Self { watch: self.watch, candidates: self.candidates, .. } =
                     self.election.observe().await?;
                 continue;
             };
+
             for event in changes.events {
-                let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());
+                let kind = event.r#type();
+                let pair = event.kv.unwrap_or_default();
                 match kind {
                     EventType::Put => self.candidates.insert(pair.key.clone(), pair),
                     EventType::Delete => self.candidates.remove(&pair.key),

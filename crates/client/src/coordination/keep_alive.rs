@@ -50,6 +50,7 @@ impl Client {
             state = self.pool.read(renew) => state?,
             state = others => state?,
         }?;
+
         let state = watch::Sender::new(Ok(first));
         let mut tasks = JoinSet::new();
         tasks.spawn(renew_until_lost(self.clone(), id, state.clone()));
@@ -154,6 +155,7 @@ async fn renew_until_lost(client: Client, id: i64, state: watch::Sender<State>) 
     loop {
         let Ok(Renewal { sent_at, ttl }) = *state.borrow() else { return };
         sleep_until(sent_at + ttl / RENEWALS_PER_TTL).await;
+
         let interval = BACKOFF_MAX.min(ttl / ATTEMPTS_PER_TTL);
         let renewal = client.pool.race(interval, |channel| renew(channel, id));
         let next = match timeout_at(sent_at + ttl, renewal).await {
@@ -167,6 +169,7 @@ async fn renew_until_lost(client: Client, id: i64, state: watch::Sender<State>) 
 async fn renew(channel: Channel, id: i64) -> Result<Response<State>, Status> {
     let sent_at = Instant::now();
     let (_, ttl) = lease::renew(channel, &[id]).await?[0];
+
     Ok(Response::new(match ttl {
         ..=0 => Err(Loss::LeaseEnded),
         seconds => {

@@ -98,6 +98,7 @@ pub(super) async fn renew(channel: Channel, ids: &[i64]) -> Result<Vec<(i64, i64
     let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
     let mut responses =
         leases(channel).lease_keep_alive(stream::iter(requests)).await?.into_inner();
+
     let mut ttls = Vec::new();
     for _ in ids {
         let response = retry::first_message(&mut responses).await?;

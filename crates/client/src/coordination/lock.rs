@@ -114,6 +114,7 @@ impl Lock {
             result = self.wait(&guard, predecessor) => result.map(|()| true)?,
             () = stop => false,
         };
+
         if is_held { Ok(Some(guard)) } else { guard.release().await.map(|()| None) }
     }
 
@@ -133,6 +134,7 @@ impl Lock {
         let id = client.lease_grant(self.ttl).await?.id;
         let revoker = Revoker { client: client.clone(), id, is_done: false };
         let mut lease = client.keep_alive(id).await?;
+
         let key = Bytes::from([&self.prefix, format!("{id:x}").as_bytes()].concat());
         let newest = first_by_creation(SortOrder::Descending).keys_only();
         let txn = Txn::new().and_then([
@@ -140,6 +142,7 @@ impl Lock {
             Operation::put(key.clone(), self.value.clone(), PutOptions::new().lease(id)),
         ]);
         let response = client.txn(txn).await?;
+
         let token = response.header.unwrap_or_default().revision;
         lease.end_after(deleted(client.clone(), key.clone(), token));
         Ok((LockGuard { key, token, lease, revoker }, first_pair(response)))
@@ -151,6 +154,7 @@ impl Lock {
             first_by_creation(SortOrder::Descending).keys_only().created_before(guard.token);
         let read = Operation::get(self.prefix.clone(), older);
         let txn = Txn::new().when([guard.condition()]).and_then([read]);
+
         while let Some(pair) = &predecessor {
             deleted(self.client.clone(), pair.key.clone(), pair.create_revision).await?;
             match self.client.txn(txn.clone()).await {
@@ -160,6 +164,7 @@ impl Lock {
                 Err(_) => sleep(BACKOFF_MAX).await,
             }
         }
+
         guard.lease.remaining().map(drop)
     }
 }
@@ -232,7 +237,8 @@ impl Drop for Revoker {
     fn drop(&mut self) {
         // If there is no runtime or the request fails, the lease expires.
         if let (false, Ok(runtime)) = (self.is_done, Handle::try_current()) {
-            let (client, id) = (self.client.clone(), self.id);
+            let client = self.client.clone();
+            let id = self.id;
             runtime.spawn(async move { client.lease_revoke(id).await });
         }
     }
@@ -250,6 +256,7 @@ async fn deleted(client: Client, key: Bytes, create_revision: i64) -> Result<(),
         }
         Ok::<(), Error>(())
     };
+
     while let Err(error) = attempt().await {
         if error.is_access_denied() {
             return Err(Loss::AccessDenied);

@@ -64,6 +64,7 @@ impl Client {
         if request.start_revision == 0 {
             request.start_revision = stream.created_revision.saturating_add(1);
         }
+
         let (sender, changes) = mpsc::channel(BUFFERED_REVISIONS_MAX);
         let mut task = JoinSet::new();
         task.spawn(Cursor { client: self.clone(), request, sender }.run(stream));
@@ -106,8 +107,11 @@ async fn replay(
         let request = RangeRequest { key: key.clone(), revision, ..RangeRequest::default() };
         kv(channel.clone()).range(request).await.map(Response::into_inner)
     };
+
     let now = read(0).await?;
-    let (end, newest) = (now.header.unwrap_or_default(), now.kvs.first().map(|kv| kv.mod_revision));
+    let end = now.header.unwrap_or_default();
+    let newest = now.kvs.first().map(|kv| kv.mod_revision);
+
     let oldest = match compacted {
         0 => None,
         _ => match read(compacted).await {
@@ -117,9 +121,13 @@ async fn replay(
         },
     };
     let mut events = Vec::from_iter(oldest.map(|kv| Event { kv: Some(kv), ..Event::default() }));
+
     if compacted < end.revision {
-        let (key, start_revision) = (key.clone(), compacted + 1);
-        let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
+        let create = WatchCreateRequest {
+            key: key.clone(),
+            start_revision: compacted + 1,
+            ..WatchCreateRequest::default()
+        };
         // etcd ignores a progress request until the replay is complete, so it is repeated.
         let progress = stream::repeat(()).then(|()| async {
             sleep(PROGRESS_INTERVAL).await;
@@ -127,9 +135,11 @@ async fn replay(
         });
         let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress);
         let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
+
         let client = WatchClient::new(channel.clone());
         let responses = client.max_decoding_message_size(RESPONSE_BYTES_MAX).watch(requests).await;
         let mut responses = responses?.into_inner();
+
         loop {
             let response = retry::first_message(&mut responses).await?;
             let revision = response.header.unwrap_or_default().revision;
@@ -138,6 +148,7 @@ async fn replay(
             } else if response.canceled {
                 return Err(cancel_status(&response.cancel_reason));
             }
+
             let last = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
             let is_progress = !response.created && response.events.is_empty();
             if is_progress && end.revision <= revision && newest <= last {
@@ -146,6 +157,7 @@ async fn replay(
             events.extend(response.events);
         }
     }
+
     Ok(Response::new(Ok(events)))
 }
 
@@ -242,6 +254,7 @@ impl Watch {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
+
         let next = self.changes.recv().await.expect("the task runs until it has sent an error");
         next.inspect_err(|error| self.error = Some(error.clone()))
     }
@@ -285,6 +298,7 @@ impl Cursor {
         if response.events.is_empty() {
             self.advance_past(response.header.unwrap_or_default().revision);
         }
+
         let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         for events in response.events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
             let revision = revision_of(&events[0]);
@@ -319,11 +333,13 @@ impl Stream {
         // The user may have no permission for any other key.
         let key = if request.key.is_empty() { ZERO } else { request.key.clone() };
         count(channel.clone(), key.clone()).await?;
+
         // The member keeps the watcher until the requests end, which dropping `sender` ensures.
         let (sender, mut receiver) = mpsc::channel(1);
         let requests = stream::iter([RequestUnion::CreateRequest(request)])
             .chain(stream::poll_fn(move |context| receiver.poll_recv(context)))
             .map(|request| WatchRequest { request_union: Some(request) });
+
         let mut client =
             WatchClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut responses = client.watch(requests).await?.into_inner();
@@ -331,6 +347,7 @@ impl Stream {
         if created.canceled {
             return Err(cancel_status(&created.cancel_reason));
         }
+
         let created_revision = created.header.unwrap_or_default().revision;
         let mut probes = JoinSet::new();
         probes.spawn(probe_until_failure(channel, key, interval, sender));
@@ -357,6 +374,7 @@ async fn probe_until_failure(
 ) {
     loop {
         sleep(interval).await;
+
         // Progress notifications keep an idle watch ahead of compactions. One pending request is
         // enough.
         drop(requests.try_send(RequestUnion::ProgressRequest(WatchProgressRequest {})));

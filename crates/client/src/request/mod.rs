@@ -40,6 +40,7 @@ impl Span {
     pub(crate) fn bounds(&self, key: Bytes) -> (Bytes, Bytes) {
         // etcd rejects an empty key, so a range from the empty key must start at `ZERO` instead.
         let first = |key: Bytes| if key.is_empty() { ZERO } else { key };
+
         match self {
             Self::One => (key, Bytes::new()),
             Self::FromKey => (first(key), ZERO),
@@ -133,6 +134,7 @@ impl RangeOptions {
             (_, SortOrder::Ascending) => range_request::SortOrder::Ascend,
             (_, SortOrder::Descending) => range_request::SortOrder::Descend,
         };
+
         self.rest.set_sort_target(by);
         self.rest.set_sort_order(order);
         self
@@ -345,6 +347,7 @@ mod tests {
         assert_eq!(bounds(RangeOptions::new().prefix(), ""), (ZERO, ZERO));
         assert_eq!(bounds(RangeOptions::new().from_key(), ""), (ZERO, ZERO));
         assert_eq!(bounds(RangeOptions::new().from_key(), "k"), ("k".into(), ZERO));
+
         let delete = DeleteOptions::new().prefix().into_request(Bytes::new());
         assert_eq!((delete.key, delete.range_end), (ZERO, ZERO));
     }
@@ -355,6 +358,7 @@ mod tests {
             let value = RangeOptions::new().max_staleness(age).staleness().unwrap();
             value.to_str().unwrap().to_owned()
         };
+
         assert_eq!(RangeOptions::new().staleness(), None);
         assert_eq!(encoded(Duration::from_micros(250_999)), "250ms");
         assert_eq!(encoded(Duration::MAX), "31622400000ms");
@@ -372,6 +376,7 @@ mod tests {
             let request = RangeOptions::new().sort(by, order).into_request("a".into());
             (request.sort_target(), request.sort_order())
         };
+
         use range_request::SortOrder as Order;
         use range_request::SortTarget as Target;
         assert_eq!(sorted(SortBy::Key, SortOrder::Ascending), (Target::Key, Order::None));

@@ -157,14 +157,17 @@ mod tests {
     fn a_write_anywhere_makes_a_write() {
         let get = || Operation::get("a", RangeOptions::new());
         let put = || Operation::put("a", "1", PutOptions::new());
+
         let reads = Txn::new().and_then([get()]).or_else([get()]);
         assert!(is_read_only(&reads.clone().into_request()));
         let nested = Txn::new().and_then([Operation::txn(reads)]);
         assert!(is_read_only(&nested.into_request()));
+
         let writes = Txn::new().and_then([get()]).or_else([put()]);
         assert!(!is_read_only(&writes.clone().into_request()));
         let nested = Txn::new().and_then([get(), Operation::txn(writes)]);
         assert!(!is_read_only(&nested.into_request()));
+
         let delete = Txn::new().and_then([Operation::delete("a", DeleteOptions::new())]);
         assert!(!is_read_only(&delete.into_request()));
     }
@@ -175,6 +178,7 @@ mod tests {
         assert_eq!(exists.result(), Relation::NotEqual);
         assert_eq!(exists.target(), CompareTarget::Create);
         assert_eq!(exists.target_union, Some(Operand::CreateRevision(0)));
+
         let value = Condition::value_is("k", "v").compare;
         assert_eq!(value.result(), Relation::Equal);
         assert_eq!(value.target(), CompareTarget::Value);

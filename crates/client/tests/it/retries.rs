@@ -143,7 +143,8 @@ fn unavailable() -> Next {
 
 #[tokio::test]
 async fn a_read_fails_over_to_the_next_endpoint_and_stays_there() {
-    let (first, second) = (Member::start([unavailable()]).await, Member::start([]).await);
+    let first = Member::start([unavailable()]).await;
+    let second = Member::start([]).await;
     let client = client(&[&first.address, &second.address]);
     let answer = client.get("k", RangeOptions::new()).await.unwrap();
     assert_eq!(answer.kvs[0].value, "k");
@@ -161,7 +162,8 @@ async fn a_read_is_retried_until_its_deadline() {
 
 #[tokio::test]
 async fn a_read_leaves_a_member_that_hangs() {
-    let (first, second) = (Member::start([Next::Hang]).await, Member::start([]).await);
+    let first = Member::start([Next::Hang]).await;
+    let second = Member::start([]).await;
     let client = client(&[&first.address, &second.address]);
     client.get("k", RangeOptions::new()).await.unwrap();
     assert_eq!((first.count(), second.count()), (1, 1));
@@ -183,7 +185,8 @@ async fn a_rejected_read_is_not_retried() {
 
 #[tokio::test]
 async fn a_write_that_was_sent_is_never_tried_again() {
-    let (first, second) = (Member::start([unavailable()]).await, Member::start([]).await);
+    let first = Member::start([unavailable()]).await;
+    let second = Member::start([]).await;
     let client = client(&[&first.address, &second.address]);
     let error = client.put("k", "v", PutOptions::new()).await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
@@ -193,7 +196,8 @@ async fn a_write_that_was_sent_is_never_tried_again() {
 
 #[tokio::test]
 async fn a_write_without_an_answer_has_an_unknown_outcome() {
-    let (first, second) = (Member::start([Next::Hang]).await, Member::start([]).await);
+    let first = Member::start([Next::Hang]).await;
+    let second = Member::start([]).await;
     let endpoints = [&first.address, &second.address];
     let options = Options::new().request_timeout(Duration::from_millis(100));
     let client = Client::connect(endpoints, options).unwrap();
@@ -213,7 +217,8 @@ async fn a_write_fails_over_if_it_cannot_connect() {
 
 #[tokio::test]
 async fn a_txn_is_retried_if_it_only_reads() {
-    let (first, second) = (Member::start([unavailable()]).await, Member::start([]).await);
+    let first = Member::start([unavailable()]).await;
+    let second = Member::start([]).await;
     let connected = client(&[&first.address, &second.address]);
     let get = Operation::get("k", RangeOptions::new());
     connected.txn(Txn::new().and_then([get.clone()])).await.unwrap();
@@ -228,7 +233,8 @@ async fn a_txn_is_retried_if_it_only_reads() {
 
 #[tokio::test]
 async fn unreachable_endpoints_are_all_reported_immediately() {
-    let (one, two) = (ports::free_address(), ports::free_address());
+    let one = ports::free_address();
+    let two = ports::free_address();
     let client = client(&[&one, &two]);
     let started = Instant::now();
     for error in [
@@ -245,7 +251,8 @@ async fn unreachable_endpoints_are_all_reported_immediately() {
 
 #[tokio::test]
 async fn a_read_fails_over_from_a_stopped_member() {
-    let (first, second) = (Member::start([]).await, Member::start([]).await);
+    let first = Member::start([]).await;
+    let second = Member::start([]).await;
     let client = client(&[&first.address, &second.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
     first.task.abort();
@@ -257,7 +264,8 @@ async fn a_read_fails_over_from_a_stopped_member() {
 
 #[tokio::test]
 async fn round_robin_spreads() {
-    let (first, second) = (Member::start([]).await, Member::start([]).await);
+    let first = Member::start([]).await;
+    let second = Member::start([]).await;
     let options = Options::new().choice(Choice::RoundRobin);
     let client = Client::connect([&first.address, &second.address], options).unwrap();
     for _ in 0..4 {
