@@ -48,7 +48,8 @@ fn build(tree: &Path, target: &Path) -> anyhow::Result<PathBuf> {
 
 fn hunt_all(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let mut parts = arguments.splitn(2, |&argument| argument == "--bounds");
-    let (names, bounds) = (parts.next().unwrap_or_default(), parts.next());
+    let names = parts.next().unwrap_or_default();
+    let bounds = parts.next();
     let document = read_document(root)?;
     let listed = listed(&document);
     let names: Vec<&str> = match names {

@@ -29,7 +29,9 @@ const WORK: &str = "target/fuzzing";
 
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
     let corpus = root.join("testing/fuzz/corpus");
-    let (mut targets, mut seconds, mut saves) = (Vec::new(), 60_u32, false);
+    let mut targets = Vec::new();
+    let mut seconds = 60_u32;
+    let mut saves = false;
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         match *argument {
@@ -53,7 +55,8 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
     for target in &targets {
         print(&format!("== fuzz {target}\n"))?;
         let work = root.join(WORK);
-        let (inputs, merged) = (work.join("inputs").join(target), work.join("merged").join(target));
+        let inputs = work.join("inputs").join(target);
+        let merged = work.join("merged").join(target);
         let libfuzzer = || {
             let mut command = Command::new(&program);
             command.env("QUORATE_FUZZ_TARGET", target);

@@ -62,7 +62,8 @@ async fn check_kv_and_watch(client: &Client) {
 /// Renews one lease during a failover. It must outlive a longer lease that is not renewed.
 async fn check_lease(client: &Client) {
     let granted = Instant::now();
-    let (renewed, abandoned) = (grant(client, 4).await, grant(client, 6).await);
+    let renewed = grant(client, 4).await;
+    let abandoned = grant(client, 6).await;
     for (key, lease) in [("lease/renewed", renewed), ("lease/abandoned", abandoned)] {
         let options = Some(PutOptions::new().with_lease(lease));
         retry(client, async |c| c.put(key, "", options.clone()).await).await;

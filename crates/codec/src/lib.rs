@@ -48,7 +48,9 @@ pub fn decode_varint<E>(
     mut next: impl FnMut() -> Result<u8, E>,
 ) -> Result<Result<u64, InvalidVarint>, E> {
     let mut byte = next()?;
-    let (mut number, mut shift) = (u64::from(byte & 0x7f), 0);
+    let mut number = u64::from(byte & 0x7f);
+    let mut shift = 0;
+
     while byte >= 0x80 {
         byte = next()?;
         shift += 7;
@@ -58,6 +60,7 @@ pub fn decode_varint<E>(
             _ => number |= u64::from(byte & 0x7f) << shift,
         }
     }
+
     Ok(Ok(number))
 }
 
@@ -87,10 +90,12 @@ pub fn hash_bytes(mut hash: u64, bytes: &[u8], seeds: [u64; 3]) -> u64 {
         let word = |at: usize| u64::from_le_bytes(words[at]) ^ seeds[at];
         hash = fold(hash ^ word(0), word(1));
     };
+
     blocks.iter().for_each(&mut block);
     let mut last = [0; 16];
     last[..rest.len()].copy_from_slice(rest);
     block(&last);
+
     fold(hash ^ u64::try_from(bytes.len()).expect("a length fits"), seeds[2])
 }
 

@@ -46,6 +46,7 @@ pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
     if pairs.is_empty() {
         return Err(JsonError::NoPairs);
     }
+
     let mut seen = BTreeSet::new();
     for (key, _) in &pairs {
         if key.is_empty() {
@@ -55,6 +56,7 @@ pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
             return Err(JsonError::DuplicateKey(key.clone()));
         }
     }
+
     Ok(pairs)
 }
 
@@ -178,6 +180,7 @@ mod tests {
             r#"{"n": 7, "s": "a\nb", "b": true, "o": {"x": [1, 2.50]}, "z": null, "e": 1e400}"#;
         let pairs = pairs(json.as_bytes()).unwrap();
         let pairs: Vec<_> = pairs.iter().map(|(k, v)| (k.as_str(), stored(v).unwrap())).collect();
+
         assert_eq!(
             pairs,
             [
@@ -199,6 +202,7 @@ mod tests {
         assert!(cause("{\"a\": }").contains("line 1 column 7"));
         assert!(cause("{\"a\": 1, \"a\": 2}").contains("\"a\" appears twice"));
         assert!(cause("{\"\": 1}").contains("a key is empty"));
+
         let half = stored(&raw(r#""\ud800""#)).unwrap_err().to_string();
         assert!(half.contains("hex escape"), "{half}");
     }
@@ -268,7 +272,8 @@ mod tests {
 
         #[test]
         fn any_bytes_are_shown(bytes: Vec<u8>) {
-            let (value, message) = (json(shown(&bytes)), json(shown_message(&bytes)));
+            let value = json(shown(&bytes));
+            let message = json(shown_message(&bytes));
             for json in [value, message].iter().filter(|json| *json != "binary") {
                 prop_assert!(serde_json::from_str::<&RawValue>(json).is_ok(), "{}", json);
             }

@@ -114,12 +114,14 @@ impl FromStr for Command {
         // Short words need many times their size, so surplus ones are only counted.
         let arguments: Vec<_> = words.by_ref().take(ARGUMENTS_MAX + 1).collect::<Result<_, _>>()?;
         let given = words.try_fold(arguments.len(), |count, word| word.map(|_| count + 1))?;
+
         let verb = Verb::named(&word).ok_or(ParseError::Unknown { word })?;
         let wrong = ParseError::Arguments { verb, given };
         let name = |what, name: String| match name.is_empty() {
             true => Err(ParseError::EmptyName { verb, what }),
             false => Ok(name),
         };
+
         Ok(match verb {
             Verb::Set => {
                 let [key, value] = arguments.try_into().map_err(|_| wrong)?;
@@ -175,6 +177,7 @@ fn word(left: &mut Peekable<Chars<'_>>) -> Result<String, ParseError> {
             _ => word.push(c),
         }
     }
+
     Ok(word)
 }
 
@@ -185,6 +188,7 @@ fn literal(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), Pars
         }
         word.push(c);
     }
+
     Err(ParseError::Unclosed { quote: '\'' })
 }
 
@@ -204,6 +208,7 @@ fn quoted(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), Parse
             _ => word.push(c),
         }
     }
+
     Err(unclosed)
 }
 

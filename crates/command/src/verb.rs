@@ -99,6 +99,7 @@ pub fn help(about: Option<Verb>) -> String {
     if let Some(verb) = about {
         return format!("{}: {}", verb.usage(), verb.about());
     }
+
     let mut text = String::new();
     for verb in Verb::ALL {
         // Writing to a string does not fail.

@@ -100,13 +100,16 @@ impl Descendants {
         others.retain(|process| !self.earlier.contains(&key(process)));
         self.listed.retain(|listed| others.iter().any(|process| key(process) == *listed));
         others.retain(|process| !self.listed.contains(&key(process)));
-        let (mut parent, mut position) = (Some(getpid()), 0);
+
+        let mut parent = Some(getpid());
+        let mut position = 0;
         while parent.is_some() {
             let children = others.extract_if(.., |process| process.parent == parent);
             self.listed.extend(children.map(|child| key(&child)));
             parent = self.listed.get(position).map(|(pid, _)| *pid);
             position += 1;
         }
+
         self.listed.iter().map(|(pid, _)| *pid).collect()
     }
 }

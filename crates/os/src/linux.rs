@@ -45,6 +45,7 @@ pub fn memory_limit(pid: Option<i32>) -> Option<u64> {
         let mounts = Folder::myself().ok()?.mountinfo().ok()?;
         mounts.iter().filter_map(|mount| cgroup_limit(&groups.0, mount)).min()
     };
+
     Meminfo::current().ok().map(|host| host.mem_total).into_iter().chain(of_cgroups()).min()
 }
 
@@ -58,6 +59,7 @@ fn cgroup_limit(groups: &[ProcessCGroup], mount: &MountInfo) -> Option<u64> {
         "cgroup" => (groups.iter().find(has_memory)?, ["memory.limit_in_bytes", "memory.stat"]),
         _ => return None,
     };
+
     let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
     let paths =
         below.ancestors().flat_map(|at| files.map(|file| mount.mount_point.join(at).join(file)));
@@ -71,9 +73,11 @@ pub fn processes() -> Vec<Process> {
     let read = |folder: Folder| {
         let stat = folder.stat().ok()?;
         let is_zombie = stat.state == 'Z';
-        let (pid, parent) = (Pid::from_raw(stat.pid)?, Pid::from_raw(stat.ppid));
+        let pid = Pid::from_raw(stat.pid)?;
+        let parent = Pid::from_raw(stat.ppid);
         Some(Process { pid, parent, started: stat.starttime, name: stat.comm.into(), is_zombie })
     };
+
     all_processes().into_iter().flatten().flatten().filter_map(read).collect()
 }
 
@@ -81,14 +85,17 @@ pub fn processes() -> Vec<Process> {
 pub fn launch_of(pid: i32) -> io::Result<Launch> {
     let folder = PathBuf::from(format!("/proc/{pid}"));
     let process = Folder::new(pid).map_err(io::Error::other)?;
+
     // `procfs` omits empty arguments, which would shift the values of the flags.
     let line = fs::read(folder.join("cmdline"))?;
     let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
+
     let link = |name| fs::read_link(folder.join(name));
     let has_our_files = link("root")?.as_os_str() == "/"
         && link("ns/mnt").ok() == fs::read_link("/proc/self/ns/mnt").ok();
     // The files of a container are reached through its links in /proc.
     let path = |name| if has_our_files { link(name) } else { Ok(folder.join(name)) };
+
     let files = process.fd().map_err(io::Error::other)?.flatten();
     Ok(Launch {
         arguments: words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect(),
@@ -133,6 +140,7 @@ mod tests {
         for (name, text) in files {
             fs::write(directory.path().join(name), format!("{text}\n")).unwrap();
         }
+
         let line = format!("40 36 0:36 {root} {} rw - {kind} x rw", directory.path().display());
         let groups = [(4, vec!["memory".into()]), (0, vec![])].map(|(hierarchy, controllers)| {
             ProcessCGroup { hierarchy, controllers, pathname: "/a/b".into() }

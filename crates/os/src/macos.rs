@@ -54,12 +54,16 @@ pub fn processes() -> Vec<Process> {
     let Ok(mut system) = System::new() else { return Vec::new() };
     let details = Details::nothing().without_tasks();
     system.refresh_processes_specifics(ProcessesToUpdate::All, true, details);
+
     let convert = |pid: sysinfo::Pid| Pid::from_raw(pid.as_u32().try_into().ok()?);
     let read = |process: &sysinfo::Process| {
-        let (pid, parent) = (convert(process.pid())?, process.parent().and_then(convert));
-        let (name, is_zombie) = (process.name().into(), process.status() == ProcessStatus::Zombie);
+        let pid = convert(process.pid())?;
+        let parent = process.parent().and_then(convert);
+        let name = process.name().into();
+        let is_zombie = process.status() == ProcessStatus::Zombie;
         Some(Process { pid, parent, started: process.start_time(), name, is_zombie })
     };
+
     system.processes().values().filter_map(read).collect()
 }
 
@@ -69,6 +73,7 @@ pub fn launch_of(pid: i32) -> io::Result<Launch> {
         let mut parts = variable.as_bytes().splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
         Some((parts.next()?.to_owned(), parts.next()?.to_owned()))
     };
+
     let launch = inspect(pid.cast_unsigned(), |process| {
         Some(Launch {
             arguments: process.cmd().get(1..)?.to_vec(),
@@ -82,7 +87,8 @@ pub fn launch_of(pid: i32) -> io::Result<Launch> {
 }
 
 fn inspect<T>(pid: u32, read: impl FnOnce(&sysinfo::Process) -> Option<T>) -> Option<T> {
-    let (mut system, pid) = (System::new().ok()?, sysinfo::Pid::from_u32(pid));
+    let mut system = System::new().ok()?;
+    let pid = sysinfo::Pid::from_u32(pid);
     let details = Details::everything().without_tasks();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, details);
     read(system.process(pid)?)

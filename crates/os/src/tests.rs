@@ -11,6 +11,7 @@ fn shell(script: &str, directory: &str) -> (Child, String) {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", script, "a b"]).current_dir(directory).env("NAME", "a=b");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     (child, line)
@@ -19,9 +20,11 @@ fn shell(script: &str, directory: &str) -> (Child, String) {
 #[test]
 fn the_usage_is_in_bytes_and_seconds() {
     let block = std::hint::black_box(vec![1_u8; 32 << 20]);
-    let (least, limit) = (block.len() as u64, memory_limit(None).unwrap());
+    let least = block.len() as u64;
+    let limit = memory_limit(None).unwrap();
     assert!((least..limit).contains(&anonymous_memory().unwrap()));
     assert!(limit <= macos::memory_limit(None).unwrap());
+
     for usage in [usage(), macos::usage()].map(Option::unwrap) {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
         assert!((now - usage.started).abs() < 3600.0 && usage.cpu_seconds < 3600.0, "{usage:?}");
@@ -35,10 +38,12 @@ fn another_process_is_listed_and_read() {
     let script = "echo; read line";
     let (mut child, _) = shell(script, "/usr");
     let pid = Pid::from_child(&child);
+
     for processes in [processes(), macos::processes()] {
         let found = processes.iter().find(|process| process.pid == pid).unwrap();
         assert_eq!(found.parent, Some(getpid()));
     }
+
     for launch_of in [launch_of, macos::launch_of] {
         let launch = launch_of(pid.as_raw_pid()).unwrap();
         assert_eq!(launch.arguments, ["-c", script, "a b"]);
@@ -48,6 +53,7 @@ fn another_process_is_listed_and_read() {
         assert!(launch.environment.contains(&variable) || cfg!(target_os = "macos"));
         launch_of(i32::MAX).unwrap_err();
     }
+
     child.wait().unwrap();
 }
 

@@ -87,7 +87,8 @@ impl Member {
     /// Configures a member of the program under test, with its data directory in `directory`. The
     /// caller sets [`Self::initial_cluster`].
     pub fn new(name: &str, directory: &Path) -> Self {
-        let (client_port, peer_port) = (ports::free(), ports::free());
+        let client_port = ports::free();
+        let peer_port = ports::free();
         Self {
             name: name.to_owned(),
             server: Server::Quorate(program().into()),
@@ -150,7 +151,8 @@ impl Member {
 
     /// Returns the flags that the member shares with `snapshot restore`, for etcd as for quorate.
     pub fn identity(&self) -> Vec<String> {
-        let (data_dir, peer_url) = (self.data_dir.display().to_string(), self.peer_url());
+        let data_dir = self.data_dir.display().to_string();
+        let peer_url = self.peer_url();
         let pairs = [
             ["--name", &self.name],
             ["--data-dir", &data_dir],

@@ -80,7 +80,8 @@ impl Pki {
             Port::Client => Subject::client(ROOT),
             Port::Peer => Subject::peer("n2", &["127.0.0.1"]),
         };
-        let (now, day) = (SystemTime::now(), Duration::from_hours(24));
+        let now = SystemTime::now();
+        let day = Duration::from_hours(24);
         let past = Validity { not_before: now - 2 * day, not_after: now - day };
         let valid = Validity::from_now(LIFETIME);
         let foreign = Authority::new("other", valid).unwrap().issue(&subject, valid).unwrap();
@@ -101,7 +102,8 @@ impl Pki {
 
     fn config(&self, port: Port, issued: &Issued) -> TlsConfig {
         let stem = self.path().join(issued.certificate.serial());
-        let (cert, key) = (stem.with_extension("crt"), stem.with_extension("key"));
+        let cert = stem.with_extension("crt");
+        let key = stem.with_extension("key");
         issued.write(&cert, &key).unwrap();
         TlsConfig { cert_file: Some(cert), key_file: Some(key), ..self.revoked(port) }
     }

@@ -181,7 +181,8 @@ impl RawStateMachine for Table {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        let (path, end) = (self.path.clone(), self.end);
+        let path = self.path.clone();
+        let end = self.end;
         // Open the file now, because a restore may replace it before the closure runs.
         let file = File::open(path);
         Box::new(move |out| {

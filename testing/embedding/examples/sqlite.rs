@@ -126,7 +126,8 @@ impl StateMachine for Database {
 impl Snapshot for Database {
     /// Begins a read transaction, which keeps seeing the current state while commands continue.
     fn snapshot(&self) -> WriteSnapshot {
-        let (dir, begin) = (self.dir.clone(), "BEGIN; SELECT 1 FROM sqlite_schema WHERE false");
+        let dir = self.dir.clone();
+        let begin = "BEGIN; SELECT 1 FROM sqlite_schema WHERE false";
         let frozen = reader(&dir).and_then(|reader| reader.execute_batch(begin).map(|()| reader));
         Box::new(move |out| {
             let mut copy = NamedTempFile::new_in(dir)?;
@@ -149,7 +150,8 @@ impl Snapshot for Database {
 async fn main() -> Result<()> {
     let arguments = Vec::from_iter(std::env::args().skip(1));
     let (id, addresses) = arguments.split_first().ok_or("usage: sqlite ID ADDRESS…")?;
-    let (id, dir) = (id.parse()?, PathBuf::from(format!("sqlite-{id}")));
+    let dir = PathBuf::from(format!("sqlite-{id}"));
+    let id = id.parse()?;
     let member = NodeBuilder::new(id, dir.join("log")).cluster("sqlite");
     let member = match addresses {
         [own, flag, contact] if flag == "--join" => member.members([(id, own)]).join([contact]),
@@ -160,7 +162,8 @@ async fn main() -> Result<()> {
     lock.try_lock().map_err(|_| "this member is already running")?;
     let state = dir.join("state");
     let node = member.start(Database::create(state.clone())?).await?;
-    let (client, reader) = (node.client(), reader(&state)?);
+    let client = node.client();
+    let reader = reader(&state)?;
     for line in io::stdin().lines() {
         let line = line?;
         let result = match Vec::from_iter(line.split_whitespace())[..] {

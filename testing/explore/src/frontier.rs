@@ -64,17 +64,20 @@ impl Frontier {
         }
         let own: [_; MEMBERS] = std::array::from_fn(|slot| space.own_actions(slot, &history));
         let mut done: [Option<(Set, Rc<Closure>)>; MEMBERS] = Default::default();
-        let (mut slot, mut settled) = (0, 0);
+        let mut slot = 0;
+        let mut settled = 0;
         while settled < MEMBERS {
             let actions = space.all_actions(slot, &own[slot], &outputs);
             if done[slot].as_ref().is_none_or(|(used, _)| *used != actions) {
                 let closure = space.close(slot, std::mem::take(&mut roots[slot]), actions);
                 unite(&mut outputs, space.ids(closure.others));
                 roots[slot].push(closure.states);
-                (done[slot], settled) = (Some((actions, closure)), 0);
+                done[slot] = Some((actions, closure));
+                settled = 0;
             }
             // No member sends to itself, so its own new messages leave it settled.
-            (slot, settled) = ((slot + 1) % MEMBERS, settled + 1);
+            slot = (slot + 1) % MEMBERS;
+            settled = settled + 1;
         }
         let closures = done.map(|done| done.expect("each member has run").1);
         Some(Group { history, outputs, closures })

@@ -238,7 +238,8 @@ fn was_stored(history: &[&Fact], id: NodeId, wanted: EntryId) -> bool {
 
 /// Returns whether `id` has stored an entry and has not deleted it since. Lost disks are included.
 fn is_stored(history: &[&Fact], id: NodeId, wanted: EntryId) -> bool {
-    let (mut stored, mut deleted) = (None, None);
+    let mut stored = None;
+    let mut deleted = None;
     for fact in history {
         if let Fact::EntryStored { member, term, entry } = fact
             && (*member, *entry) == (id, wanted)

@@ -75,7 +75,8 @@ fn main() -> io::Result<ExitCode> {
 
 /// Explores one bound, prints the result, and returns whether the bound passed.
 fn check(bound: Bound, stdout: &mut impl Write) -> io::Result<bool> {
-    let (name, began) = (bound.name, Instant::now());
+    let name = bound.name;
+    let began = Instant::now();
     let result = explore(bound);
     match &result {
         Ok(counts) => {
@@ -97,7 +98,8 @@ fn explore(bound: Bound) -> Result<String, Failure> {
     search.run(|search, _| {
         if PROGRESS_INTERVAL <= reported.elapsed() {
             reported = Instant::now();
-            let (counts, queued) = (report::counts(search), search.frontier.len());
+            let counts = report::counts(search);
+            let queued = search.frontier.len();
             // Progress is optional, so a closed stream does not end the search.
             _ = writeln!(io::stderr(), "  {}: {counts}; {queued} histories queued", bound.name);
         }

@@ -52,7 +52,8 @@ fn steps(run: &Run) -> String {
                 raft.status();
             format!("{role:?} in term {term}, last {last}, durable {durable}, commit {commit}")
         };
-        let (member, action) = (name(raft.id()), action(&step.action, is_repeated));
+        let member = name(raft.id());
+        let action = action(&step.action, is_repeated);
         _ = writeln!(text, "{:>4}. {member} {action:<60} | {state}", at + 1);
         for output in &step.outputs {
             let Output::Message(envelope) = output else { continue };

@@ -145,7 +145,8 @@ impl Start {
         let mut members =
             member::catch(|| Ok(std::array::from_fn(|slot| Member::new(&bound, slot))))
                 .map_err(|reason| Failure::Violation(reason, Run::new()))?;
-        let (mut history, mut messages) = (Vec::new(), Vec::new());
+        let mut history = Vec::new();
+        let mut messages = Vec::new();
         for (slot, action, is_delivered) in bound.prologue {
             let mut queue = VecDeque::from([(*slot, action.clone())]);
             for _ in 0..SCENE_STEPS_MAX {

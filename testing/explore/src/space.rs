@@ -229,7 +229,8 @@ impl Space {
         if let Some(known) = self.closures.get(&key) {
             return Rc::clone(known);
         }
-        let (visit, actions) = (self.closures.len(), self.ids(actions).to_vec());
+        let visit = self.closures.len();
+        let actions = self.ids(actions).to_vec();
         let mut states: Vec<Id> = key.0.iter().flat_map(|&set| self.ids(set)).copied().collect();
         states.retain(|&state| std::mem::replace(&mut self.visits[state as usize], visit) != visit);
         let mut is_seen = Vec::new();
@@ -256,7 +257,8 @@ impl Space {
             (Effect { facts, others: self.add_set(others) }, self.add_set(targets))
         });
         let exits = exits.collect();
-        let (states, others) = (self.add_set(states), self.add_set(others));
+        let states = self.add_set(states);
+        let others = self.add_set(others);
         let closure = Rc::new(Closure { states, others, exits });
         self.closures.insert(key, Rc::clone(&closure));
         closure

@@ -64,7 +64,8 @@ fn assert_covers_random_runs(bound: Bound) {
             {
                 break;
             }
-            (members[slot], history) = (member, joined(&history, &facts));
+            members[slot] = member;
+            history = joined(&history, &facts);
             let sets = groups.get(&history).expect("the search has visited the history");
             for (member, &set) in members.iter().zip(sets) {
                 let state = space.add_state(member.clone());
@@ -109,9 +110,14 @@ fn members_that_lose_their_disks_but_keep_their_ids_yield_a_short_counterexample
 
 #[test]
 fn each_invariant_rejects_a_sample() {
-    let (one, two, n1, n2) = (Term::new(1), Term::new(2), NodeId::new(1), NodeId::new(2));
-    let (index, ticket) = (Index::new(1), ReadTicket(1));
-    let (entry, other) = (EntryId::new(one, index), EntryId::new(two, index));
+    let one = Term::new(1);
+    let two = Term::new(2);
+    let n1 = NodeId::new(1);
+    let n2 = NodeId::new(2);
+    let index = Index::new(1);
+    let ticket = ReadTicket(1);
+    let entry = EntryId::new(one, index);
+    let other = EntryId::new(two, index);
     let link = Link { entry, previous: Term::ZERO, membership: None };
     let membership = Membership::of_voters([n1]);
     let valid = [

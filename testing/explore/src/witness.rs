@@ -68,17 +68,25 @@ pub(crate) fn find(space: &mut Space, start: &Start, goal: Goal<'_>) -> Option<R
     let mut schedules = Vec::new();
     // No one order of the choices yields the shortest run, so a counterexample tries four.
     for is_direct in [false, true] {
-        let (seen, dead_ends) = Default::default();
-        let mut planner = Planner { space, goal, is_direct, seen, has_failed: false, dead_ends };
+        let mut planner = Planner {
+            space,
+            goal,
+            is_direct,
+            seen: Table::default(),
+            has_failed: false,
+            dead_ends: Map::default(),
+        };
         let Some(plan) = planner.plan(first.clone()) else { continue };
         if !goal.is_minimized {
             schedules.push(planner.schedule(first.clone(), &plan));
             break;
         }
         for is_reversed in [false, true] {
-            let (mut plan, mut before) = (plan.clone(), Vec::new());
+            let mut plan = plan.clone();
+            let mut before = Vec::new();
             while plan != before {
-                (plan, before) = (planner.minimize(&first, &plan, is_reversed), plan);
+                before = plan;
+                plan = planner.minimize(&first, &before, is_reversed);
             }
             schedules.push(planner.schedule(first.clone(), &plan));
         }
@@ -89,7 +97,8 @@ pub(crate) fn find(space: &mut Space, start: &Start, goal: Goal<'_>) -> Option<R
 
 /// Runs the actions on new cores, without any cached step, and verifies that they reach the goal.
 fn replay(space: &mut Space, start: &Start, goal: Goal<'_>, actions: Vec<(usize, Action)>) -> Run {
-    let (mut members, mut run) = (start.members.clone(), Run::new());
+    let mut members = start.members.clone();
+    let mut run = Run::new();
     let earlier = start.history.iter().chain(&start.messages);
     let mut seen: Vec<Output> = earlier.map(|&id| space.output(id).clone()).collect();
     for (slot, action) in actions {
@@ -151,13 +160,16 @@ impl Planner<'_> {
         let mut plan = Vec::new();
         // A message that excludes no state of its sender is harmless, so it needs no alternative.
         let mut costly = loop {
-            let (sent, mut costly) = (plan.len(), Vec::new());
+            let sent = plan.len();
+            let mut costly = Vec::new();
             for it in self.messages(&position) {
                 let (Move::Produce(slot, _), Some(next)) = (it, self.apply(&position, it)) else {
                     continue;
                 };
-                let (old, new) = (self.states(&position, slot), self.states(&next, slot));
-                let (old, new) = (self.space.ids(old), self.space.ids(new));
+                let old = self.states(&position, slot);
+                let new = self.states(&next, slot);
+                let old = self.space.ids(old);
+                let new = self.space.ids(new);
                 if is_subset(old, new) {
                     plan.push(it);
                     position = next;
@@ -193,7 +205,8 @@ impl Planner<'_> {
         if let Some(&known) = self.dead_ends.get(position) {
             return known;
         }
-        let (Position { history, outputs, roots }, goal) = (position.clone(), self.goal);
+        let Position { history, outputs, roots } = position.clone();
+        let goal = self.goal;
         let mut frontier = Frontier::new(history, roots, outputs);
         let mut is_dead_end = true;
         while let Some(group) = frontier.pop(self.space) {
@@ -247,8 +260,10 @@ impl Planner<'_> {
 
     /// Returns the results of all steps that a member can take as its next move.
     fn steps(&mut self, position: &Position, slot: usize) -> Vec<(Id, Effect)> {
-        let (states, actions) = (self.states(position, slot), self.actions(position, slot));
-        let (states, actions) = (self.space.ids(states).to_vec(), self.space.ids(actions).to_vec());
+        let states = self.states(position, slot);
+        let actions = self.actions(position, slot);
+        let states = self.space.ids(states).to_vec();
+        let actions = self.space.ids(actions).to_vec();
         let pairs = states.iter().flat_map(|&state| actions.iter().map(move |&it| (state, it)));
         pairs.map(|(state, action)| self.space.step(slot, state, action)).collect()
     }

@@ -41,7 +41,8 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     let credentials = if plan.options.upgrade { Credentials::Root } else { Credentials::Anonymous };
     let load = Load::new(&ports, credentials)?;
     let mut run = Run { plan, cluster, load, completed: Vec::new() };
-    let (seed, steps) = (plan.seed, plan.steps.len());
+    let seed = plan.seed;
+    let steps = plan.steps.len();
     progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
     let (verdict, failures) = tokio::select! {
         failures = run.run_and_check() => {
@@ -112,7 +113,8 @@ impl Run<'_> {
     }
 
     async fn run_under_load(&mut self, steps: &[Step]) -> Result<()> {
-        let (plan, mut random) = (self.plan, Rng::with_seed(self.plan.seed));
+        let plan = self.plan;
+        let mut random = Rng::with_seed(self.plan.seed);
         (0..self.load.members()).try_for_each(|member| self.cluster.start(member))?;
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
@@ -132,7 +134,8 @@ impl Run<'_> {
 
     async fn run_steps(&mut self, steps: &[Step]) -> Result<()> {
         for step in steps {
-            let (number, begun) = (self.completed.len() + 1, self.load.now());
+            let number = self.completed.len() + 1;
+            let begun = self.load.now();
             progress(format_args!("[{number}/{}] {step}", self.plan.steps.len()));
             let effect = self.run_step(step).await;
             let effect = effect.with_context(|| format!("step {number} ({step})"))?;
@@ -171,7 +174,8 @@ impl Run<'_> {
     /// Waits until a counter increases, if the run uses leases, topics and users.
     async fn wait_for_services(&mut self, event: &str, count: fn(&Counts) -> u64) -> Result<()> {
         let count = |run: &Self| count(&run.load.services.counts.borrow());
-        let (before, is_unused) = (count(self), !self.plan.options.upgrade);
+        let before = count(self);
+        let is_unused = !self.plan.options.upgrade;
         self.wait_for(event, async |run| Ok((is_unused || before < count(run)).then_some(()))).await
     }
 

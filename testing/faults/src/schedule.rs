@@ -155,8 +155,14 @@ pub(crate) fn failovers(seed: u64, steps: &[Step], members: usize) -> Vec<Step> 
         for target in [0, random.usize(1..members)] {
             // A sync then needs up to 5 s. Without a failover, the client would wait that long.
             let delay = Duration::from_millis(random.u64(100..=1000));
-            let (other, duration) = (1, Duration::ZERO);
-            let fault = Fault { kind, target, other, duration, delay, kills_other: false };
+            let fault = Fault {
+                kind,
+                target,
+                other: 1,
+                duration: Duration::ZERO,
+                delay,
+                kills_other: false,
+            };
             failovers.push(Step::Failover(fault));
         }
     }
@@ -241,8 +247,10 @@ mod tests {
     #[test]
     fn an_upgrade_keeps_all_faults_and_sends_snapshots_between_the_binaries() {
         for (count, members) in [(0, 3), (1, 5), (40, 7)] {
-            let (faults, mut kept) = (faults(4, count, &[], members), Vec::new());
-            let (mut is_new, mut snapshots) = (vec![false; members], Vec::new());
+            let faults = faults(4, count, &[], members);
+            let mut kept = Vec::new();
+            let mut is_new = vec![false; members];
+            let mut snapshots = Vec::new();
             for step in with_upgrade(&faults, members) {
                 if let Step::Upgrade(Upgrade::Replace(member, binary)) = step {
                     is_new[member] = binary == Binary::New;

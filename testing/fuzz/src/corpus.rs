@@ -38,7 +38,8 @@ pub(crate) fn unpack(target: &Target, directory: &Path) -> Result<()> {
 
 /// Saves the files in `directory`. If they exceed the limit, their hashes select a sample.
 pub(crate) fn pack(target: &Target, directory: &Path) -> Result<()> {
-    let (mut inputs, seeds) = (read_files(directory, "")?, (target.seeds)());
+    let mut inputs = read_files(directory, "")?;
+    let seeds = (target.seeds)();
     inputs.sort_by_cached_key(|input| file_name(input));
     let mut bytes = 0;
     inputs.retain(|input| {

@@ -36,7 +36,8 @@ fuzz_mutator!(|buffer: &mut [u8], size: usize, size_max: usize, seed: u32| {
         return fuzzer_mutate(buffer, size, size_max);
     }
     let number = 2_u64.wrapping_pow(EXPONENTS[draw(EXPONENTS.len())]).wrapping_sub(draw(3) as u64);
-    let (mut input, position) = (buffer[..size].to_vec(), draw(size));
+    let mut input = buffer[..size].to_vec();
+    let position = draw(size);
     match draw(5) {
         0 => drop(input.splice(position..=position, number.to_string().into_bytes())),
         words @ (1 | 2) => {
@@ -55,7 +56,8 @@ fn replace_varint(input: &mut Vec<u8>, position: usize, number: u64) {
     let mut varint = Vec::new();
     encode_varint(number, &mut varint);
     for index in 1..position {
-        let (key, length) = (input[index - 1], usize::from(input[index]));
+        let key = input[index - 1];
+        let length = usize::from(input[index]);
         if (8..0x80).contains(&key) && key % 8 == 2 && position <= index + length {
             input[index] = u8::try_from(length + varint.len() - 1).unwrap_or(input[index]);
         }

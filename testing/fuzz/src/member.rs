@@ -79,7 +79,9 @@ impl<M: RawStateMachine> Member<M> {
 
     /// Runs all pending work, and returns the messages to send or the reason to stop.
     pub(crate) fn settle(&mut self) -> Result<Vec<PeerMessage>, Fatal> {
-        let (replica, now, mut messages) = (&mut self.replica, self.now, Vec::new());
+        let replica = &mut self.replica;
+        let now = self.now;
+        let mut messages = Vec::new();
         for _ in 0..POLLS_MAX {
             let effects = replica.poll_blocking(now)?;
             messages.extend(effects.messages);

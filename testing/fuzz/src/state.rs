@@ -92,7 +92,8 @@ pub(crate) fn key_commands() -> Vec<Bytes> {
 
 /// Returns commands for all parts of the state.
 pub(crate) fn commands() -> Vec<Bytes> {
-    let (topic, client) = (|| "t".to_owned(), ClientId::new(1));
+    let topic = || "t".to_owned();
+    let client = ClientId::new(1);
     let session = Some(RequestHeader { client, sequence: 1, acknowledged: 0, since: None });
     let others = [
         Entry::new(CreateTopicRequest { topic: topic() }),
@@ -115,7 +116,8 @@ pub(crate) fn commands() -> Vec<Bytes> {
 
 /// Returns commands that enable users, and commands of a user with one role.
 pub(crate) fn user_commands() -> Vec<Bytes> {
-    let (user, role) = (|| "u".to_owned(), || "r".to_owned());
+    let user = || "u".to_owned();
+    let role = || "r".to_owned();
     let password_hash = PasswordHash::from_bcrypt(b"hash");
     let permission = Some(Permission { perm_type: 2, key: "a".into(), range_end: "c".into() });
     let from = |user: &str, entry: Entry| Entry {
@@ -190,7 +192,8 @@ pub(crate) fn snapshot(machine: &impl RawStateMachine) -> Vec<u8> {
 
 /// Checks that a snapshot restores the same state, and returns that copy.
 pub(crate) fn check_snapshot(machine: &ServerState) -> ServerState {
-    let (bytes, mut copy) = (snapshot(machine), ServerState::default());
+    let bytes = snapshot(machine);
+    let mut copy = ServerState::default();
     copy.restore(&mut &bytes[..]).expect("a member can restore its own snapshot");
     assert_eq!(copy.digest(), machine.digest(), "a snapshot preserves the digest");
     assert_eq!(snapshot(&copy), bytes, "a snapshot preserves the state");
@@ -202,12 +205,13 @@ pub(crate) fn check_snapshot(machine: &ServerState) -> ServerState {
 pub(crate) fn check_keys(reader: &Reader) {
     // A forged command can store the empty key.
     let request = RangeRequest { key: Bytes::new(), ..all_keys() };
-    let (pairs, status) = (reader.range(&request).expect("keys are readable").kvs, reader.status());
+    let pairs = reader.range(&request).expect("keys are readable").kvs;
+    let status = reader.status();
     assert_eq!(pairs.len() as u64, status.keys.cast_unsigned(), "the number of keys is correct");
     assert!(pairs.is_sorted_by(|first, second| first.key < second.key), "keys are ordered");
     assert!(pairs.iter().all(|pair| pair.mod_revision <= status.revision), "no key is ahead");
-    let (RangeRequest { key, range_end, .. }, start_revision) =
-        (all_keys(), status.compacted.max(1));
+    let RangeRequest { key, range_end, .. } = all_keys();
+    let start_revision = status.compacted.max(1);
     let request =
         WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
     assert!(watch(reader, &request), "the history can be watched");

@@ -68,7 +68,8 @@ pub(crate) fn anchors(text: &str) -> BTreeSet<String> {
             let mut name = text_until(&mut events, TagEnd::Heading(level)).to_lowercase();
             name.retain(|c| c.is_alphanumeric() || " -_".contains(c));
             let name = name.replace(' ', "-");
-            let (mut anchor, mut repeats) = (name.clone(), 0);
+            let mut anchor = name.clone();
+            let mut repeats = 0;
             while !anchors.insert(anchor) {
                 repeats += 1;
                 anchor = format!("{name}-{repeats}");
@@ -80,7 +81,9 @@ pub(crate) fn anchors(text: &str) -> BTreeSet<String> {
 
 /// Returns the pages of the table of contents: the links in the first column of its tables.
 pub(crate) fn chapters(contents: &str) -> Vec<Chapter> {
-    let (mut chapters, mut part, mut is_first_cell) = (Vec::new(), String::new(), false);
+    let mut chapters = Vec::new();
+    let mut part = String::new();
+    let mut is_first_cell = false;
     let mut events = parse(contents);
     while let Some(event) = events.next() {
         if let Event::Start(Tag::Heading { level, .. }) = event {

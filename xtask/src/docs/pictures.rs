@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn all_pictures_are_renewed_or_none() {
         let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let (old, new) = (old.path(), new.path());
+        let old = old.path();
+        let new = new.path();
         fs::write(old.join("a.png"), "old").unwrap();
         fs::write(old.join("b.png"), "old").unwrap();
         fs::write(new.join("a.png"), "new").unwrap();

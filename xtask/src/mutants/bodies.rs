@@ -28,7 +28,8 @@ pub(crate) fn changes(copy: &SourceCopy, mutant: &Mutant, switch: usize) -> Opti
 
 /// Returns the old offset and the new text of each changed body, if all other tokens are equal.
 fn compare<'a>(before: &str, after: &'a str) -> Option<Vec<(usize, &'a str)>> {
-    let (mut old, mut new) = (Outline::default(), Outline::default());
+    let mut old = Outline::default();
+    let mut new = Outline::default();
     old.scan(before.parse().ok()?);
     new.scan(after.parse().ok()?);
     let pairs = old.bodies.into_iter().zip(new.bodies).map(|(old, new)| (old, &after[new]));

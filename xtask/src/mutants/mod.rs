@@ -87,7 +87,8 @@ fn hunt_all(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<()> {
 fn hunt_each(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<Vec<Outcome>> {
     let copy = SourceCopy::make(root)?;
     let mut hunter = Hunter::new(copy.root(), root);
-    let (mut results, mut separate) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut separate = Vec::new();
     let mut report = |result: Outcome| print(&format!("{result}\n")).map(|()| results.push(result));
     let (upgrades, chosen): (Vec<_>, Vec<_>) =
         chosen.iter().cloned().partition(|mutant| mutant.upgrade_failure().is_some());
@@ -128,14 +129,16 @@ fn build_batch(
     package: Option<&str>,
     batch: &mut Batch<'_>,
 ) -> anyhow::Result<Patched> {
-    let (began, total) = (Instant::now(), batch.len());
+    let began = Instant::now();
+    let total = batch.len();
     let judge = package.map_or("the simulator".to_owned(), |name| format!("the tests of {name}"));
     // If a patch does not apply, its own build reports the error.
     let changes = |(switch, mutant): (&usize, &&Mutant)| bodies::changes(copy, mutant, *switch);
     let mut changes: Vec<_> = batch.iter().filter_map(changes).flatten().collect();
     loop {
         batch.retain(|switch, _| changes.iter().any(|change| change.mutant == *switch));
-        let (shared, own) = (batch.len(), total - batch.len());
+        let shared = batch.len();
+        let own = total - batch.len();
         print(&format!("building {judge} with {shared} mutants; {own} need their own build\n"))?;
         let switches = Switches::new(copy.root(), total + 1, &changes)?;
         let patched = copy.replace(&switches.files)?;
@@ -247,6 +250,7 @@ fn build_separately(
     // The first two lines have the message and its location.
     let first = errors.first().and_then(|error| error["rendered"].as_str()).unwrap_or_default();
     let first: Vec<&str> = first.lines().take(2).map(str::trim).collect();
-    let (file, first) = (mutant.file(), first.join(" "));
+    let file = mutant.file();
+    let first = first.join(" ");
     bail!("{file} does not compile; adapt it to the sources, or delete it: {first}")
 }

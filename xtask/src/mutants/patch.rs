@@ -134,7 +134,8 @@ pub(crate) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Er
         }
     }
     paths.sort();
-    let (mut mutants, mut errors) = (Vec::new(), Vec::new());
+    let mut mutants = Vec::new();
+    let mut errors = Vec::new();
     for path in paths {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).context("it cannot be read");

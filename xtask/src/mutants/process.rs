@@ -99,7 +99,8 @@ impl Runner {
     /// Runs a cargo command that compiles.
     pub(crate) fn build(&self, command: &mut Command) -> Result<Build> {
         let status = self.run(command.args(["--quiet", "--message-format=json"]), None)?;
-        let (mut programs, mut errors) = (Vec::new(), Vec::new());
+        let mut programs = Vec::new();
+        let mut errors = Vec::new();
         for line in self.stdout()?.lines() {
             let mut line: Value = serde_json::from_str(line)?;
             programs.extend(line["executable"].as_str().map(PathBuf::from));

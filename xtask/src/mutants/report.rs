@@ -104,7 +104,8 @@ impl Verdict {
     /// Returns the verdict for an expected failure rate of 1 in `seldom`. It tolerates a factor of
     /// five.
     pub(super) fn of_share(seldom: u32, share: Share) -> Self {
-        let (failed, seldom) = (u128::from(share.failed), u128::from(seldom));
+        let failed = u128::from(share.failed);
+        let seldom = u128::from(seldom);
         let seeds = u128::from(share.seeds);
         if failed * seldom * 5 >= seeds && failed * seldom <= seeds * 5 {
             Self::Seldom(share)
@@ -154,7 +155,8 @@ impl fmt::Display for Outcome {
         let Self { name, verdict, building, hunting } = self;
         let word = if self.is_good() { "ok    " } else { "FAILED" };
         write!(f, "{word} {name:<34} {verdict}")?;
-        let (building, hunting) = (building.as_secs_f32(), hunting.as_secs_f32());
+        let building = building.as_secs_f32();
+        let hunting = hunting.as_secs_f32();
         write!(f, " (build {building:.1} s, hunt {hunting:.1} s)")
     }
 }
@@ -223,12 +225,15 @@ mod tests {
     }
 
     fn result(name: &str, verdict: Verdict) -> Outcome {
-        let (building, hunting) = (Duration::from_secs(2), Duration::from_secs(3));
+        let building = Duration::from_secs(2);
+        let hunting = Duration::from_secs(3);
         Outcome { name: name.to_owned(), verdict, building, hunting }
     }
 
     fn caught(seeds: u64) -> Verdict {
-        let (simulated, seed, checker) = ("60".to_owned(), "1".to_owned(), "liveness".to_owned());
+        let simulated = "60".to_owned();
+        let seed = "1".to_owned();
+        let checker = "liveness".to_owned();
         Verdict::Caught { seeds, simulated, seed, checker }
     }
 

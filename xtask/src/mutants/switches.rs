@@ -134,7 +134,8 @@ impl Switches {
         let mut switches = Self::default();
         for (file, functions) in files {
             let source = fs::read_to_string(root.join(file))?;
-            let (mut text, mut copied) = (prefix(file).to_owned(), 0);
+            let mut text = prefix(file).to_owned();
+            let mut copied = 0;
             for (offset, arms) in functions {
                 text += &source[copied..offset];
                 copied = offset;
@@ -158,7 +159,9 @@ impl Switches {
         let head = append(&format!("\nmatch crate::mutant_switch::active({function}) {{\n"));
         for Change { mutant, body, .. } in arms {
             let body = append(&format!("{mutant} => return {body},\n"));
-            let (mutant, file, head) = (*mutant, file.to_owned(), head.clone());
+            let mutant = *mutant;
+            let file = file.to_owned();
+            let head = head.clone();
             self.arms.push(Arm { mutant, file, function, head, body });
         }
         append("_ => {}\n};");

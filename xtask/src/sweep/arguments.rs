@@ -80,7 +80,10 @@ impl Arguments {
                     parsed.duration = Some(Duration::from_secs(number(value()?)?.into()));
                 }
                 "--sim-seeds" => parsed.sim_seeds = number(value()?)?.into(),
-                "--quick" => (parsed.is_quick, parsed.sim_seeds) = (true, 0),
+                "--quick" => {
+                    parsed.is_quick = true;
+                    parsed.sim_seeds = 0;
+                }
                 "--recheck" => parsed.is_recheck = true,
                 "--fresh" => parsed.is_fresh = true,
                 "--list" => parsed.is_list = true,

@@ -37,7 +37,8 @@ fn parse(diff: &str) -> Result<Changes> {
 fn new_lines(header: &str) -> Option<Range<usize>> {
     let range = header.split(' ').nth(2)?.strip_prefix('+')?;
     let (first, count) = range.split_once(',').unwrap_or((range, "1"));
-    let (first, count): (usize, usize) = (first.parse().ok()?, count.parse().ok()?);
+    let first: usize = first.parse().ok()?;
+    let count: usize = count.parse().ok()?;
     Some(first..first + if count == 0 { 2 } else { count })
 }
 

@@ -111,7 +111,8 @@ impl Harness<'_> {
                 }
                 let reached = fs::read_to_string(&reached)?;
                 let reached = reached.lines().map(str::parse).collect::<Result<_, _>>()?;
-                let (program, catches) = (program.clone(), BTreeMap::new());
+                let program = program.clone();
+                let catches = BTreeMap::new();
                 cases.push(Case { name, program, arguments, duration, reached, catches });
             }
         }

@@ -49,7 +49,8 @@ impl Mutant {
     /// Returns the changed function, if a switch can select it under `number`.
     pub(super) fn change(&self, number: usize) -> Option<Change> {
         let body = self.body.clone()?;
-        let (file, offset) = (self.file.clone(), body.start);
+        let file = self.file.clone();
+        let offset = body.start;
         Some(Change { mutant: number, file, offset, body: self.apply(body) })
     }
 
@@ -138,7 +139,8 @@ fn parse_entry(entry: &Value, crate_name: &'static str, source: &Rc<str>) -> Opt
     if entry["genre"] != "FnValue" {
         name += &format!(" | {line}");
     }
-    let (mut body, mut context) = (None, hash(line));
+    let mut body = None;
+    let mut context = hash(line);
     let function = &entry["function"];
     if !function.is_null() {
         let (_, begin) = position(source, &function["span"]["start"])?;
@@ -165,7 +167,8 @@ fn parse_entry(entry: &Value, crate_name: &'static str, source: &Rc<str>) -> Opt
 /// Converts a line and a column, which start at 1, to the line and a byte offset.
 fn position(source: &str, position: &Value) -> Option<(usize, usize)> {
     let number = |field| usize::try_from(position[field].as_u64()?).ok()?.checked_sub(1);
-    let (line, column) = (number("line")?, number("column")?);
+    let line = number("line")?;
+    let column = number("column")?;
     let start: usize = source.split_inclusive('\n').take(line).map(str::len).sum();
     let offset: usize = source[start..].chars().take(column).map(char::len_utf8).sum();
     Some((line + 1, start + offset))

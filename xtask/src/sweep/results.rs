@@ -96,7 +96,8 @@ impl Results {
 
     pub(super) fn state(&self, mutant: &Mutant) -> State {
         let has = |verdict| self.records.contains(&self.record(mutant, verdict));
-        let (tests, simulator) = (Judge::Tests(mutant.crate_name), Judge::Simulator);
+        let tests = Judge::Tests(mutant.crate_name);
+        let simulator = Judge::Simulator;
         let is_explained = self.explained.contains(&mutant.name);
         if has(Verdict::Unviable) {
             State::Unviable

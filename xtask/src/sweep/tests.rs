@@ -102,7 +102,8 @@ fn states(sweep: &Sweep<'_>) -> Vec<State> {
 fn each_kind_of_mutant_gets_its_verdict_and_keeps_it_after_lines_shift() {
     let root = workspace("verdicts");
     let arguments = Arguments::parse(&["raft", "--sim-seeds", "2", "--recheck"]).unwrap();
-    let (copy, listed) = (SourceCopy::make(&root).unwrap(), mutants(&root, 0));
+    let copy = SourceCopy::make(&root).unwrap();
+    let listed = mutants(&root, 0);
     assert!(SourceCopy::make(&root).is_err(), "the copy is locked");
     let mut runner = Runner { folder: root.join("target/sweep"), deadline: Some(Instant::now()) };
     let mut sweep = open(&root, &arguments, &listed);

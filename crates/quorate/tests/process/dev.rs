@@ -95,7 +95,8 @@ fn keys_are_replicated_and_survive_a_restart() {
 
 #[test]
 fn the_backup_has_the_last_write_before_a_stop() {
-    let (directory, ports) = (tempfile::tempdir().unwrap(), three_ports());
+    let directory = tempfile::tempdir().unwrap();
+    let ports = three_ports();
     let list: Vec<_> = ports.iter().map(u16::to_string).collect();
     let mut command = quorate(&["dev", "--client-ports", &list.join(","), "--backup-url", "b"]);
     let mut process = Process::spawn(command.current_dir(directory.path()));
@@ -130,7 +131,8 @@ fn the_cluster_survives_the_removal_of_members() {
     let (dev, ready) = start();
     let names = ["dev1", "dev2", "dev3"];
     let leader = names.iter().position(|name| ready.contains(name)).expect("it names the leader");
-    let (second, last) = ((leader + 1) % 3, (leader + 2) % 3);
+    let second = (leader + 1) % 3;
+    let last = (leader + 2) % 3;
     let remove = |dev: &Dev, member: usize| {
         let outcome = dev.at(last, &["member", "remove", names[member]]);
         assert_eq!(outcome.code, Some(0), "{outcome:?}");

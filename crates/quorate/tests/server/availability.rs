@@ -120,7 +120,8 @@ async fn a_deletion_or_a_lock_does_not_outlive_its_caller() {
         LeaseClient::new(channel.clone()).lease_grant(lease).await.unwrap();
 
         cluster.partition(&[index]);
-        let (key, range_end) = (Bytes::from("a"), Bytes::from("b"));
+        let key = Bytes::from("a");
+        let range_end = Bytes::from("b");
         let delete =
             DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
         timeout(Duration::from_secs(2), kv.delete_range(delete)).await.unwrap_err();

@@ -64,7 +64,8 @@ impl Attacker {
 
     /// Attacks through one connection, until the server closes it.
     pub async fn attack(&self, attack: Attack, port: u16) -> io::Result<()> {
-        let (socket, text) = (TcpStream::connect((HOST, port)).await?, &[b'a'; 100]);
+        let socket = TcpStream::connect((HOST, port)).await?;
+        let text = &[b'a'; 100];
         let Self { tls, hello } = self;
         match attack {
             Attack::Silence => send(socket, &[], &[]).await,

@@ -124,8 +124,8 @@ impl Screen {
         for row in 0..rows.get() {
             for column in 0..columns.get() {
                 let Some(cell) = screen.cell(row, column) else { continue };
-                let (mut front, mut back) =
-                    (palette.front(cell.fgcolor()), palette.back(cell.bgcolor()));
+                let mut front = palette.front(cell.fgcolor());
+                let mut back = palette.back(cell.bgcolor());
                 if cell.inverse() {
                     std::mem::swap(&mut front, &mut back);
                 }

@@ -113,7 +113,8 @@ impl Client {
 #[test]
 fn locks_have_one_owner_and_growing_tokens() {
     let dir = tempfile::tempdir().unwrap();
-    let (peers, clients) = (addresses(3), addresses(3));
+    let peers = addresses(3);
+    let clients = addresses(3);
     let start = |id: usize| {
         let arguments = [&[id.to_string(), clients[id - 1].clone()], &peers[..]].concat();
         Process::start("lock_service", dir.path(), &arguments)
@@ -212,7 +213,8 @@ fn sqlite_keeps_every_acknowledged_row_through_fifty_kills() {
     let start = |id| Process::start("sqlite", dir.path(), &arguments(id, &addresses));
     let mut members: Vec<_> = (1..=3).map(start).collect();
     assert_eq!(members[0].ask("CREATE TABLE t (n)"), "ok");
-    let (mut numbers, mut replies) = (0.., Vec::new());
+    let mut numbers = 0..;
+    let mut replies = Vec::new();
     for round in 0..50 {
         for member in &mut members {
             assert_eq!(member.ask("SELECT 1"), "1");

@@ -95,7 +95,8 @@ pub(crate) fn catch<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, St
 
 impl Member {
     pub(crate) fn new(bound: &Bound, slot: usize) -> Self {
-        let (disk, now) = (Disk::default(), clock::START);
+        let disk = Disk::default();
+        let now = clock::START;
         let raft = disk.start(bound, bound.id(slot), 0, now);
         Self {
             raft,
@@ -123,7 +124,8 @@ impl Member {
         if !self.can(action) {
             return None;
         }
-        let (mut next, mut outputs) = (self.clone(), Vec::new());
+        let mut next = self.clone();
+        let mut outputs = Vec::new();
         if let Err(reason) = catch(|| next.step(self, bound, action, &mut outputs)) {
             return Some((self.clone(), vec![Output::Observation(Observation::Failed(reason))]));
         }
@@ -163,7 +165,8 @@ impl Member {
         }
         self.process_ready(bound, action, outputs)?;
         if !self.raft.is_leader() {
-            (self.round, self.has_transferred) = (0, false);
+            self.round = 0;
+            self.has_transferred = false;
         } else if self.raft.transferring().is_some()
             && bound.has(Feature::Lease)
             && !self.has_transferred
@@ -182,7 +185,9 @@ impl Member {
 
     /// Passes an action to the core. A request that the core rejects has no effect.
     fn apply(&mut self, bound: &Bound, action: &Action, outputs: &mut Vec<Output>) {
-        let (now, member, term) = (self.now, self.raft.id(), self.raft.term());
+        let now = self.now;
+        let member = self.raft.id();
+        let term = self.raft.term();
         match action {
             Action::Receive(envelope) => self.raft.step(now, Input::Receive(envelope.clone())),
             Action::Timeout => self.raft.step(now, Input::Timeout),
@@ -205,7 +210,8 @@ impl Member {
             }
             Action::LoseDisk => {
                 let successor = member.in_directory(member.directory() + 1);
-                (self.disk, self.pending) = Default::default();
+                self.disk = Disk::default();
+                self.pending = Vec::new();
                 self.raft = self.disk.start(bound, successor, self.reads, now);
                 outputs.push(Output::Fact(Fact::DiskLost { term: bound.last_term(), successor }));
             }
@@ -279,7 +285,9 @@ impl Member {
         outputs: &mut Vec<Output>,
     ) -> Result<(), String> {
         self.check_message(&envelope)?;
-        let (member, term, has_lease) = (envelope.from, envelope.term, bound.has(Feature::Lease));
+        let member = envelope.from;
+        let term = envelope.term;
+        let has_lease = bound.has(Feature::Lease);
         if let Message::Heartbeat { sent_at, round, .. } = &mut envelope.message {
             if self.round < *round {
                 self.round = *round;
@@ -350,7 +358,8 @@ impl Member {
         let member = self.raft.id();
         for (_, new) in self.pending.drain(..count) {
             let old = std::mem::replace(&mut self.disk, new);
-            let (new, HardState { term, voted_for }) = (&self.disk, self.disk.hard_state);
+            let new = &self.disk;
+            let HardState { term, voted_for } = self.disk.hard_state;
             let terms = (old.hard_state.term.value() + 1..=term.value()).map(Term::new);
             let vote = voted_for.filter(|_| old.hard_state != new.hard_state);
             let kept = old.log.iter().zip(&new.log).take_while(|(old, new)| old == new).count();

@@ -62,8 +62,11 @@ impl Member {
         action: &Action,
         outputs: &mut Vec<Output>,
     ) {
-        let (raft, old, log) = (&self.raft, &before.raft, &self.newest().log);
-        let (member, term) = (raft.id(), raft.term());
+        let raft = &self.raft;
+        let old = &before.raft;
+        let log = &self.newest().log;
+        let member = raft.id();
+        let term = raft.term();
         let mut note = |is_reached: bool, situation| {
             outputs.extend(is_reached.then_some(reached(situation)));
         };
@@ -118,7 +121,8 @@ impl Member {
     }
 
     pub(super) fn observe_read(&self, read: ReadReady, action: &Action, outputs: &mut Vec<Output>) {
-        let (member, ReadReady { ticket, index }) = (self.raft.id(), read);
+        let member = self.raft.id();
+        let ReadReady { ticket, index } = read;
         outputs.push(Output::Observation(Observation::ReadConfirmed { member, ticket, index }));
         let situations = [
             (!self.raft.is_leader(), Situation::FollowerRead),
@@ -130,7 +134,8 @@ impl Member {
 
     /// Checks that the writes describe the core's state, and that its durable entries are on disk.
     pub(super) fn check_disk(&self) -> Result<(), String> {
-        let (status, newest) = (self.raft.status(), self.newest());
+        let status = self.raft.status();
+        let newest = self.newest();
         let hard_state = HardState { term: status.term, voted_for: status.voted_for };
         if newest.hard_state != hard_state
             || newest.log.len() != position(status.last.index)
@@ -150,7 +155,8 @@ impl Member {
 
     /// Checks the rules that limit the effect of one step.
     pub(super) fn check_effect(&self, before: &Self, action: &Action) -> Result<(), String> {
-        let (raft, old) = (&self.raft, &before.raft);
+        let raft = &self.raft;
+        let old = &before.raft;
         let index = raft.commit_index();
         if raft.is_leader()
             && old.commit_index() < index

@@ -56,7 +56,8 @@ impl Rule {
     /// Returns the time that the client needed to recover, or `None` if the observation must
     /// continue. The fault must have lasted until `now`.
     pub(crate) fn check(self, calls: &[Call], now: Duration) -> Result<Option<Duration>> {
-        let (deadline, latency_max) = (self.fault + self.limit, self.limit / 2);
+        let deadline = self.fault + self.limit;
+        let latency_max = self.limit / 2;
         let end = |call: &Call| call.returned.unwrap_or(now);
         let is_disturbed =
             |call: &&Call| call.error.is_some() || call.invoked + latency_max < end(call);
@@ -128,7 +129,9 @@ mod tests {
     const NOW: Duration = ms(14_000);
 
     fn call(activity: Activity, invoked: u64, returned: Option<u64>, error: Option<&str>) -> Call {
-        let (invoked, returned, error) = (ms(invoked), returned.map(ms), error.map(str::to_owned));
+        let invoked = ms(invoked);
+        let returned = returned.map(ms);
+        let error = error.map(str::to_owned);
         Call { activity, invoked, returned, error }
     }
 

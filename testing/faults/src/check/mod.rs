@@ -63,7 +63,8 @@ enum Change {
 /// Finds the write of each revision, and returns the events by revision. It stops at a revision
 /// that no write explains, which the linearizability check then reports.
 fn replay(operations: &mut [Operation]) -> BTreeMap<i64, Vec<Event>> {
-    let (mut acknowledged, mut reads) = (BTreeMap::new(), BTreeMap::new());
+    let mut acknowledged = BTreeMap::new();
+    let mut reads = BTreeMap::new();
     let mut unknown: BTreeMap<Change, VecDeque<usize>> = BTreeMap::new();
     for (index, Operation { request, outcome, .. }) in operations.iter().enumerate() {
         if let Outcome::Returned { response, .. } = outcome {
@@ -82,7 +83,8 @@ fn replay(operations: &mut [Operation]) -> BTreeMap<i64, Vec<Event>> {
             unknown.entry(change).or_default().push_back(index);
         }
     }
-    let (mut store, mut events) = (BTreeMap::new(), BTreeMap::new());
+    let mut store = BTreeMap::new();
+    let mut events = BTreeMap::new();
     for revision in 2.. {
         let index = acknowledged.get(&revision).copied().or_else(|| {
             let change = difference(&store, reads.get(&revision)?, revision)?;

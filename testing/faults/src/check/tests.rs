@@ -14,7 +14,8 @@ struct Sample {
 impl Sample {
     /// Returns a history with the revisions 2 to 5, of which 3 and 4 were not acknowledged.
     fn new() -> Self {
-        let (first, last) = (pair(0, 10, 2, 2, 1), pair(5, 13, 3, 5, 2));
+        let first = pair(0, 10, 2, 2, 1);
+        let last = pair(5, 13, 3, 5, 2);
         let swapped = [pair(0, 11, 2, 3, 2), pair(5, 11, 3, 3, 1)];
         let read = |at, revision, pairs: &[Pair]| {
             let request = Request::Range { first: 0, end: KEYS, at, serializable: false };

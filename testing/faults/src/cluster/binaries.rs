@@ -19,7 +19,8 @@ const COMMIT_LEN: usize = 40;
 /// Returns the binary that the members start with, followed by that of an upgrade.
 pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
     let root = root();
-    let (cache, profile) = (root.join("target/upgrade"), &options.profile);
+    let cache = root.join("target/upgrade");
+    let profile = &options.profile;
     let mut binaries = vec![match &options.binary {
         Some(binary) => binary.clone(),
         None if options.upgrade => {

@@ -91,7 +91,8 @@ impl Volume {
     /// Shuts an image down, and writes neither its cached data nor its journal.
     pub(crate) fn cut_power(&self) -> Result<()> {
         // Without its mount, the path would belong to a file system of this machine.
-        let (own, parent) = (stat(&self.0)?.st_dev, stat(self.0.join(".."))?.st_dev);
+        let own = stat(&self.0)?.st_dev;
+        let parent = stat(self.0.join(".."))?.st_dev;
         ensure!(major(own) == LOOP_DEVICES && own != parent, "{self:?} is no mounted image");
 
         execute(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.0))?;

@@ -91,7 +91,9 @@ impl Cluster {
     pub(crate) async fn new(plan: &Plan, directory: &Path) -> Result<Self> {
         let count = usize::from(plan.options.members);
         let has_volumes = plan.steps.iter().any(|step| step.kind() == Some(Kind::FullDisk));
-        let (network, mut proxies, mut volumes) = (Network::new(count), JoinSet::new(), Vec::new());
+        let network = Network::new(count);
+        let mut proxies = JoinSet::new();
+        let mut volumes = Vec::new();
         let mut members = quorate_cluster::Cluster::new_in(directory, count).members;
         for (index, member) in members.iter_mut().enumerate() {
             // The proxy listens on the advertised peer port.
@@ -109,7 +111,8 @@ impl Cluster {
             member.flags.clone_from(&plan.options.flags);
         }
         let more = UPGRADE_SETTINGS.into_iter().filter(|_| plan.options.upgrade);
-        let (directory, settings) = (directory.into(), SETTINGS.into_iter().chain(more).collect());
+        let directory = directory.into();
+        let settings = SETTINGS.into_iter().chain(more).collect();
         Ok(Self { members, network, volumes, directory, settings, _proxies: proxies })
     }
 

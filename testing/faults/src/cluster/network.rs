@@ -64,7 +64,8 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(members: usize) -> Rc<Self> {
-        let (condition, pids) = (watch::Sender::default(), RefCell::new(vec![None; members]));
+        let condition = watch::Sender::default();
+        let pids = RefCell::new(vec![None; members]);
         Rc::new(Self { condition, pids, held_bytes: Cell::new(0) })
     }
 
@@ -100,12 +101,14 @@ impl Network {
         let callee = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         caller.set_nodelay(true)?;
         callee.set_nodelay(true)?;
-        let (local, remote) = (caller.peer_addr()?, caller.local_addr()?);
+        let local = caller.peer_addr()?;
+        let remote = caller.local_addr()?;
         let pids = self.pids.borrow().clone();
         let Some(from) = spawn_blocking(move || owner(local, remote, &pids)).await? else {
             return Ok(());
         };
-        let (caller, callee) = (caller.into_split(), callee.into_split());
+        let caller = caller.into_split();
+        let callee = callee.into_split();
         let ends = [from, to];
         tokio::join!(self.copy(caller.0, callee.1, ends), self.copy(callee.0, caller.1, ends));
         Ok(())
@@ -167,7 +170,8 @@ mod tests {
     async fn connect(network: &Rc<Network>) -> (TcpStream, TcpStream) {
         network.on_started(0, rustix::process::getpid());
         let bind = async || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let (proxy, member) = (bind().await, bind().await);
+        let proxy = bind().await;
+        let member = bind().await;
         let address = proxy.local_addr().unwrap();
         spawn_local(network.clone().serve(proxy, 1, member.local_addr().unwrap().port()));
         // The kernel's list of sockets can omit one while others change.
@@ -205,7 +209,8 @@ mod tests {
                 assert_eq!(callee.read_u8().await.unwrap(), 2);
                 assert_eq!(caller.read_u8().await.unwrap(), 3);
             }
-            let (begun, delay) = (Instant::now(), Duration::from_millis(50));
+            let begun = Instant::now();
+            let delay = Duration::from_millis(50);
             network.set(Condition::Slow(0, delay));
             caller.write_u8(4).await.unwrap();
             assert_eq!(callee.read_u8().await.unwrap(), 4);

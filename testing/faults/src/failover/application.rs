@@ -107,7 +107,8 @@ impl Application {
     }
 
     async fn run(self: Rc<Self>, faulty: usize, members: usize) {
-        let ((revision, holder), (_, waiter)) = (self.grant().await, self.grant().await);
+        let (revision, holder) = self.grant().await;
+        let (_, waiter) = self.grant().await;
         let claim = self.lock(holder, None).await;
         let mut tasks = JoinSet::new();
         for member in 0..members {
@@ -224,7 +225,8 @@ impl Application {
         member: Option<usize>,
         start: &mut i64,
     ) -> Result<(), Status> {
-        let (key, start_revision) = (self.key.clone(), *start);
+        let key = self.key.clone();
+        let start_revision = *start;
         let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (_open, requests) = request_stream();
@@ -233,7 +235,8 @@ impl Application {
             client.watch(stream::iter([create]).chain(requests)).await?.into_inner();
         while let Some(response) = responses.message().await?.filter(|it| !it.canceled) {
             for pair in response.events.into_iter().filter_map(|event| event.kv) {
-                let (last, version) = (self.progress.borrow().watched[watcher], pair.version);
+                let last = self.progress.borrow().watched[watcher];
+                let version = pair.version;
                 if version != last + 1 {
                     self.on_wrong(format!("a watcher received version {version} after {last}"));
                 }
@@ -256,7 +259,8 @@ impl Application {
     /// Renews a lease on a stream that begins at `member`. Go's client replaces the stream after
     /// any error, but never for lack of a response.
     async fn renew(self: Rc<Self>, lease: i64, member: usize) {
-        let (mut first, mut open) = (Some(member), None);
+        let mut first = Some(member);
+        let mut open = None;
         loop {
             let renewal = async {
                 loop {

@@ -222,7 +222,9 @@ mod tests {
 
     impl Members {
         async fn start() -> Self {
-            let (mut listeners, mut sockets, mut tasks) = (Vec::new(), Vec::new(), JoinSet::new());
+            let mut listeners = Vec::new();
+            let mut sockets = Vec::new();
+            let mut tasks = JoinSet::new();
             for _ in 0..3 {
                 listeners.push(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap());
             }

@@ -25,7 +25,8 @@ impl Run<'_> {
     pub(crate) async fn check_failover(&mut self, fault: Fault) -> Result<String> {
         let active = self.choose_members(fault).await?;
         let ports: Vec<_> = self.cluster.members.iter().map(|it| it.client_port).collect();
-        let (key, mut tasks) = (format!("failover-{}", self.load.now()), JoinSet::new());
+        let key = format!("failover-{}", self.load.now());
+        let mut tasks = JoinSet::new();
         let application = Application::start(&ports, active.member, key.into(), &mut tasks);
         let is_ready = async |_: &mut Self| Ok(application.is_ready().await.then_some(()));
         self.wait_for("the client to use all members", is_ready).await?;
@@ -64,7 +65,8 @@ fn list(calls: &[Call], rule: Rule) -> Result<String> {
     let seconds = |time: Duration| time.as_secs_f32() - rule.fault.as_secs_f32();
     let mut text = String::new();
     for Call { activity, invoked, returned, error } in calls {
-        let (invoked, returned) = (seconds(*invoked), returned.map_or(f32::INFINITY, seconds));
+        let invoked = seconds(*invoked);
+        let returned = returned.map_or(f32::INFINITY, seconds);
         let result = error.as_deref().unwrap_or_default();
         writeln!(text, "{activity} from {invoked:.3} to {returned:.3} {result}")?;
     }

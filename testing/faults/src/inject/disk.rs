@@ -74,7 +74,8 @@ impl Run<'_> {
                 return Ok("reported a full disk".to_owned());
             }
             BrokenDisk::Hung(tracer) => {
-                let (begun, ended) = (tracer.begun()?, tracer.injected()?);
+                let begun = tracer.begun()?;
+                let ended = tracer.injected()?;
                 ensure!(ended == 0, "the fault had no effect: {ended} calls returned");
                 (tracer, format!("hung in {begun} of its calls"))
             }
@@ -93,7 +94,8 @@ impl Run<'_> {
     /// Fills the disk and the log. The member notices the fault only after it has used its
     /// preallocated space.
     async fn fill_disk(&mut self, Active { member, other, .. }: Active) -> Result<()> {
-        let (load, mut padding) = (self.load.clone(), JoinSet::new());
+        let load = self.load.clone();
+        let mut padding = JoinSet::new();
         padding.spawn_local(async move {
             loop {
                 load.pad(other).await;

@@ -43,7 +43,8 @@ pub(crate) struct Active {
 
 impl Run<'_> {
     pub(crate) async fn choose_members(&mut self, fault: Fault) -> Result<Active> {
-        let (leader, members) = (self.leader().await?, self.load.members());
+        let leader = self.leader().await?;
+        let members = self.load.members();
         let member = (leader + fault.target) % members;
         Ok(Active { fault, member, other: (member + fault.other) % members })
     }
@@ -81,7 +82,8 @@ impl Run<'_> {
     }
 
     async fn pause(&mut self, active: Active) -> Result<String> {
-        let (member, load) = (active.member, self.load.clone());
+        let member = active.member;
+        let load = self.load.clone();
         let pid = self.cluster.process(member).pid();
         self.cluster.process(member).signal(Signal::STOP);
         self.wait_for("the process to stop", async |_| Ok(is_stopped(pid)?.then_some(()))).await?;
@@ -158,7 +160,8 @@ impl Run<'_> {
     async fn slow_process(&mut self, active: Active) -> Result<String> {
         let pid = self.cluster.process(active.member).pid();
         // Some of these stops are shorter than the election timeout, and some are longer.
-        let (stop, stops) = (active.fault.delay * 5, Cell::new(0));
+        let stop = active.fault.delay * 5;
+        let stops = Cell::new(0);
         let hold = async {
             self.hold(active).await?;
             self.wait_for("two stops", async |_| Ok((2 <= stops.get()).then_some(()))).await
@@ -172,7 +175,8 @@ impl Run<'_> {
     }
 
     async fn slow_network(&mut self, active: Active) -> Result<String> {
-        let (member, delay) = (active.member, active.fault.delay);
+        let member = active.member;
+        let delay = active.fault.delay;
         self.cluster.network.set(Condition::Slow(member, delay));
         let since = self.load.now();
         self.hold(active).await?;
@@ -198,7 +202,8 @@ impl Run<'_> {
         let mut process = self.cluster.release(active.member);
         let status = self.wait_for_exit(&mut process).await?;
         self.wait_for_exit(&mut tracer.process).await?;
-        let (failed, log) = (tracer.injected()?, self.cluster.excerpt(active.member));
+        let failed = tracer.injected()?;
+        let log = self.cluster.excerpt(active.member);
         ensure!(
             0 < failed && status.code() == Some(1),
             "the member ended with {status} after {failed} failed calls{log}"

@@ -35,9 +35,14 @@ impl Run<'_> {
     }
 
     async fn send_snapshot(&mut self, member: usize) -> Result<String> {
-        let (duration, delay, kills_other) = (Duration::ZERO, Duration::ZERO, false);
-        let kind = Kind::FallBehind;
-        let fault = Fault { kind, target: 0, other: 1, duration, delay, kills_other };
+        let fault = Fault {
+            kind: Kind::FallBehind,
+            target: 0,
+            other: 1,
+            duration: Duration::ZERO,
+            delay: Duration::ZERO,
+            kills_other: false,
+        };
         let other = (member + 1) % self.load.members();
         let effect = self.fall_behind(Active { fault, member, other }).await?;
         Ok(format!("{} {effect}", name(member)))

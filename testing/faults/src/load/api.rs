@@ -113,13 +113,15 @@ async fn call(mut client: KvClient<Connection>, request: &Request) -> Result<Res
             Response::Put { revision: revision(answer.header)?, previous }
         }
         Request::Range { first, end, at, serializable } => {
-            let (range_end, at) = (key_bytes(end), at.unwrap_or(0));
+            let range_end = key_bytes(end);
+            let at = at.unwrap_or(0);
             let request = RangeRequest { range_end, revision: at, serializable, ..get(first) };
             let answer = client.range(request).await?.into_inner();
             Response::Range { revision: revision(answer.header)?, pairs: pairs(&answer.kvs)? }
         }
         Request::Delete { first, end } => {
-            let (key, range_end) = (key_bytes(first), key_bytes(end));
+            let key = key_bytes(first);
+            let range_end = key_bytes(end);
             let request = DeleteRangeRequest { key, range_end, prev_kv: true };
             let answer = client.delete_range(request).await?.into_inner();
             let deleted = pairs(&answer.prev_kvs)?;
@@ -201,7 +203,8 @@ pub(super) fn key(kv: &KeyValue) -> Result<Key, Failure> {
 
 pub(super) fn pair(kv: &KeyValue) -> Result<Pair, Failure> {
     let value = number(&kv.value).filter(|value| value_bytes(*value) == kv.value && kv.lease == 0);
-    let (key, value) = (key(kv)?, value.ok_or_else(|| unwritten(kv))?);
+    let key = key(kv)?;
+    let value = value.ok_or_else(|| unwritten(kv))?;
     Ok(Pair {
         key,
         value,

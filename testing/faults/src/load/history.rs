@@ -63,7 +63,8 @@ impl History {
 
     pub(super) fn on_returned(&mut self, index: usize, at: u64, result: Result<Response, Failure>) {
         let operation = &mut self.operations[index];
-        let (invoked, observed) = (operation.invoked, &mut self.observed[member(operation)]);
+        let invoked = operation.invoked;
+        let observed = &mut self.observed[member(operation)];
         match result {
             Ok(response) => {
                 self.revision = self.revision.max(check::revision(&response).unwrap_or(0));

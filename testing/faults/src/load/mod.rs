@@ -229,7 +229,8 @@ impl Load {
             while pending.try_join_next().is_some() {}
             for _ in 0..random.u32(1..2 * BURST) {
                 if pending.len() < PENDING_MAX {
-                    let (load, mut random) = (self.clone(), random.fork());
+                    let load = self.clone();
+                    let mut random = random.fork();
                     pending.spawn_local(async move {
                         load.send(member, load.request(&mut random)).await;
                     });

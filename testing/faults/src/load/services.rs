@@ -105,8 +105,8 @@ impl Load {
             let granted = self.call(async |to| LeaseClient::new(to).lease_grant(request).await);
             let id = granted.await?.into_inner().id;
             let renew = async |to| {
-                let (sent, requests) =
-                    (Instant::now(), stream::iter([LeaseKeepAliveRequest { id }]));
+                let sent = Instant::now();
+                let requests = stream::iter([LeaseKeepAliveRequest { id }]);
                 let mut responses = LeaseClient::new(to).lease_keep_alive(requests).await?;
                 let response = responses.get_mut().message().await?;
                 Ok((sent, response.ok_or_else(|| Status::unavailable("the stream ended"))?.ttl))
@@ -153,7 +153,8 @@ impl Load {
                     let request = in_session(request, 2 * newest + 1, acknowledged);
                     QueueClient::new(to).take(request).await
                 };
-                let (taken, due) = (self.call(take).await?.into_inner().messages, newest - BACKLOG);
+                let taken = self.call(take).await?.into_inner().messages;
+                let due = newest - BACKLOG;
                 ensure!(
                     matches!(&taken[..], [one] if one.id == due && one.body == due.to_string()),
                     "message {due} was due, but a take returned {taken:?}"
@@ -172,7 +173,8 @@ impl Load {
         let read = AuthRoleGrantPermissionRequest { name: NAME.into(), perm };
         self.call(async |to| AuthClient::new(to).role_grant_permission(read.clone()).await).await?;
         for number in 0_u64.. {
-            let (name, password) = (user(number), user(number));
+            let name = user(number);
+            let password = user(number);
             let add = AuthUserAddRequest { name, password, ..AuthUserAddRequest::default() };
             once(self.call(async |to| AuthClient::new(to).user_add(add.clone()).await).await)?;
             let grant = AuthUserGrantRoleRequest { user: user(number), role: NAME.into() };

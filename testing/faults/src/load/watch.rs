@@ -36,7 +36,8 @@ pub(super) async fn stay(load: Rc<Load>, member: usize) {
 pub(super) async fn roam(load: Rc<Load>, mut random: Rng) {
     let mut start = 2;
     loop {
-        let (member, first) = (random.usize(..load.members()), random.u16(..KEYS));
+        let member = random.usize(..load.members());
+        let first = random.u16(..KEYS);
         let keys = first..random.u16(first + 1..=KEYS);
         let index = load.add_stream(Stream::new(member, keys, start));
         let lifetime = Duration::from_millis(random.u64(50..1500));

@@ -63,7 +63,8 @@ impl Clients {
     /// Returns the time until a member other than `lost` acknowledges a new write.
     pub fn failover(&self, lost: usize) -> Duration {
         self.run(async move |Running { load, .. }| {
-            let (begun, since) = (Instant::now(), load.now());
+            let begun = Instant::now();
+            let since = load.now();
             while load.ack_of_others(lost, since).is_none() {
                 assert!(begun.elapsed() < WAIT_MAX, "no other member acknowledges a write");
                 sleep(POLL_INTERVAL).await;

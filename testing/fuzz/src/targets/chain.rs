@@ -88,7 +88,8 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         let extensions = element(0xa3, &[&sequence(&[&extension])]);
         [vec![0xa0, 3, 2, 1, 2], version_1(issuer, subject), extensions].concat()
     };
-    let (root, middle) = (version_1(b"root", b"root"), version_3(b"root", b"ca", 19, &[1, 1, 255]));
+    let root = version_1(b"root", b"root");
+    let middle = version_3(b"root", b"ca", 19, &[1, 1, 255]);
     let server = version_3(b"ca", b"n1", 17, b"\x82\x06etcd.0\x87\x04\x7f\0\0\x01");
     vec![
         join([Vec::new(), root.clone(), version_1(b"root", b"user")]),

@@ -37,7 +37,8 @@ pub(super) fn run(input: &[u8]) -> bool {
 
 fn file(part: &[u8]) -> Option<(String, Vec<u8>)> {
     let mut fields = part.splitn(2, |byte| *byte == b' ');
-    let (end, mut content) = (str::from_utf8(fields.next()?).ok()?, fields.next()?.to_vec());
+    let end = str::from_utf8(fields.next()?).ok()?;
+    let mut content = fields.next()?.to_vec();
     repair::file(&mut content);
     let number = |offset| Some(u64::from_le_bytes(*content.get(offset..)?.first_chunk()?));
     let kind = if end.starts_with('-') { "delta" } else { "snapshot" };
@@ -45,7 +46,8 @@ fn file(part: &[u8]) -> Option<(String, Vec<u8>)> {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let (disk, mut seeds) = (MemDisk::new(), Vec::new());
+    let disk = MemDisk::new();
+    let mut seeds = Vec::new();
     let mut member = member::open(setup(1, 1), disk.clone()).expect("an empty disk is valid");
     member.wait(10 * HEARTBEAT_INTERVAL);
     for commands in [state::key_commands(), state::commands()] {

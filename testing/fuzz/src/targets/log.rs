@@ -33,7 +33,8 @@ pub(super) fn run(input: &[u8]) -> bool {
 
 fn recover(disk: &MemDisk) -> Option<(u64, Content)> {
     let (log, recovered) = Log::open(disk.clone(), identity(1), LOG).ok()?;
-    let (mut last, mut blocks) = (log.base(), Vec::new());
+    let mut last = log.base();
+    let mut blocks = Vec::new();
     if last != log.last() {
         let read = log.read(last.index.next(), log.last().index.next(), u64::MAX);
         blocks = read.expect("recovered entries can be read");

@@ -30,7 +30,8 @@ const DISCONNECT: u8 = b'd';
 
 pub(super) fn run(input: &[u8]) -> bool {
     let Some((&id @ 1..=3, steps)) = input.split_first() else { return false };
-    let (mut member, mut is_valid) = (open(id), true);
+    let mut member = open(id);
+    let mut is_valid = true;
     for step in split(steps).into_iter().take(STEPS_MAX) {
         let before = member.replica.status();
         is_valid &= apply(&mut member, step).is_some();
@@ -52,7 +53,8 @@ fn open(id: u8) -> Member<impl RawStateMachine> {
 }
 
 fn apply(member: &mut Member<impl RawStateMachine>, step: &[u8]) -> Option<()> {
-    let (now, node) = (member.now, |id: u8| NodeId::new(id.into()));
+    let now = member.now;
+    let node = |id: u8| NodeId::new(id.into());
     match *step {
         [RECEIVE, from, ref frame @ ..] => {
             let route = Route { from: node(from), to: member.replica.raft().id() };

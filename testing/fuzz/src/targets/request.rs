@@ -65,8 +65,10 @@ pub(super) fn run(input: &[u8]) -> bool {
 pub(super) fn writes(input: &[u8]) -> bool {
     let bodies = split(input).into_iter().take(WRITES_MAX).map(Bytes::copy_from_slice);
     let bodies = Vec::from_iter(bodies.map(state::known));
-    let (half, entries) = (bodies.len() / 2, state::entries(&bodies, ReplyMode::Reply));
-    let (mut proposer, mut replies) = (ServerState::default(), Vec::new());
+    let half = bodies.len() / 2;
+    let entries = state::entries(&bodies, ReplyMode::Reply);
+    let mut proposer = ServerState::default();
+    let mut replies = Vec::new();
     let empty = proposer.digest();
     proposer.apply(&entries[..half], &mut replies);
     let mut other = state::check_snapshot(&proposer);

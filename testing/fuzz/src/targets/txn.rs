@@ -58,11 +58,13 @@ fn elements(txn: &TxnRequest) -> usize {
 }
 
 fn apply(store: &mut Store, txn: &TxnRequest) {
-    let (reader, revision) = (store.reader(), store.status().revision);
+    let reader = store.reader();
+    let revision = store.status().revision;
     let keys = |revision| {
         reader.range(&RangeRequest { revision, ..state::all_keys() }).expect("it is retained").kvs
     };
-    let (before, read) = (keys(0), is_read_only(txn).then(|| reader.txn(txn)));
+    let before = keys(0);
+    let read = is_read_only(txn).then(|| reader.txn(txn));
     let result = store.txn(txn);
     assert_eq!(keys(revision), before, "the history is immutable");
     if result.is_err() || read.is_some() {

@@ -30,7 +30,8 @@ fn block() -> Block {
 }
 
 fn disk() -> MemDisk {
-    let (disk, term) = (MemDisk::new(), Term::new(1));
+    let disk = MemDisk::new();
+    let term = Term::new(1);
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, OPTIONS).unwrap();
     log.append(Some(HardState { term, voted_for: None }), [&block()]);
     log.reset(EntryId::new(term, Index::new(9)));
