@@ -65,12 +65,15 @@ impl RawStateMachine for RawCounter {
 macro_rules! measurement {
     ($name:ident, $start:ident($machine:expr), |$node:ident| $handle:expr, $propose:expr) => {
         async fn $name(clients: u32, commands: u32) -> Result<f64> {
-            let (network, mut nodes) = (Network::new(3), Vec::new());
+            let network = Network::new(3);
+            let mut nodes = Vec::new();
             for id in 1..=3 {
                 nodes.push(network.builder(id).$start($machine).await?);
             }
             let $node = &nodes[leader(&nodes[0]).await?];
-            let ($node, mut tasks, begun) = ($handle, JoinSet::new(), Instant::now());
+            let $node = $handle;
+            let mut tasks = JoinSet::new();
+            let begun = Instant::now();
             for _ in 0..clients {
                 let $node = $node.clone();
                 tasks.spawn(async move {

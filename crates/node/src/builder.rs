@@ -1,7 +1,9 @@
 //! The builder, which derives a node's configuration from a cluster name and a member list.
 
+use std::mem;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_log::Identity;
 use quorate_raft::{LeaseConfig, NodeId};
@@ -27,7 +29,7 @@ pub struct NodeBuilder {
     id: NodeId,
     data_dir: PathBuf,
     cluster: String,
-    members: Vec<(NodeId, String)>,
+    members: Vec<InitialMember>,
     contacts: Vec<String>,
     listen: Listen,
     tls: Option<Tls>,
@@ -42,6 +44,14 @@ pub struct NodeBuilder {
     pub(crate) network: Option<crate::testing::Network>,
 }
 
+/// An entry of [`NodeBuilder::members`].
+#[derive(Debug)]
+struct InitialMember {
+    id: NodeId,
+    /// The peer address, as `host:port`.
+    address: String,
+}
+
 /// The source of the peer listener.
 #[derive(Debug)]
 enum Listen {
@@ -53,6 +63,26 @@ enum Listen {
     Bound(TcpListener),
     /// Use the application's server.
     Shared(SharedPort),
+}
+
+impl Listen {
+    /// Returns the socket for the peers, or `None` if they use the application's server.
+    /// `own_address` is this member's address in the member list.
+    async fn into_listener(
+        self,
+        own_address: Option<String>,
+    ) -> Result<Option<TcpListener>, StartError> {
+        let listener = match self {
+            Self::Own => {
+                let address = own_address.expect("this member was found among the members");
+                bind(address).await?
+            }
+            Self::At(address) => bind(address).await?,
+            Self::Bound(listener) => listener,
+            Self::Shared(_) => return Ok(None),
+        };
+        Ok(Some(listener))
+    }
 }
 
 impl NodeBuilder {
@@ -86,8 +116,9 @@ impl NodeBuilder {
     /// Ids start at 1 and must never be reused. Three members tolerate one failure, and five
     /// tolerate two.
     pub fn members<A: Into<String>>(mut self, members: impl IntoIterator<Item = (u64, A)>) -> Self {
-        let members = members.into_iter();
-        self.members.extend(members.map(|(id, address)| (NodeId::new(id), address.into())));
+        for (id, address) in members {
+            self.members.push(InitialMember { id: NodeId::new(id), address: address.into() });
+        }
         self
     }
 
@@ -164,7 +195,7 @@ impl NodeBuilder {
     /// Sets the time for which this member must run before the leader raises the cluster version.
     /// Until then, a rollback is possible. The default is 24 hours. With `None`, only
     /// [`RawNode::finalize_upgrade`] raises the version.
-    pub const fn upgrade_delay(mut self, delay: Option<std::time::Duration>) -> Self {
+    pub const fn upgrade_delay(mut self, delay: Option<Duration>) -> Self {
         self.upgrades.delay = delay;
         self
     }
@@ -196,51 +227,46 @@ impl NodeBuilder {
         self
     }
 
-    /// Validates the settings, and returns the cluster id and the peers.
-    fn check(&self) -> Result<(u64, Vec<Peer>), ConfigError> {
+    /// Validates the settings, and returns the first violated rule.
+    fn check(&self) -> Result<(), ConfigError> {
         if self.members.is_empty() {
             return Err(ConfigError::NoMembers);
         }
-        for (position, (id, address)) in self.members.iter().enumerate() {
-            let earlier = &self.members[..position];
-            if *id == NodeId::ZERO {
-                return Err(ConfigError::IdZero);
-            }
-            if earlier.iter().any(|(other, _)| other == id) {
-                return Err(ConfigError::DuplicateId { id: *id });
-            }
-            check_address(address)?;
-            if let Some((first, _)) = earlier.iter().find(|(_, other)| other == address) {
-                return Err(ConfigError::DuplicateAddress {
-                    address: address.clone(),
-                    first: *first,
-                    second: *id,
-                });
-            }
+        for (position, member) in self.members.iter().enumerate() {
+            check_member(member, &self.members[..position])?;
         }
-        let ids: Vec<_> = self.members.iter().map(|(id, _)| *id).collect();
-        if !ids.contains(&self.id) {
-            let known: Vec<_> = ids.iter().map(ToString::to_string).collect();
-            return Err(ConfigError::NotAMember { id: self.id, known: known.join(", ") });
+
+        if self.own_member().is_none() {
+            let ids: Vec<_> = self.members.iter().map(|member| member.id.to_string()).collect();
+            return Err(ConfigError::NotAMember { id: self.id, known: ids.join(", ") });
         }
-        self.timing.check()?;
-        let peers = self.members.iter().filter(|(id, _)| *id != self.id);
-        let peers = peers
-            .map(|(id, address)| Peer {
-                id: *id,
-                urls: vec![peer_url(address, self.tls.is_some())],
-            })
-            .collect();
-        Ok((cluster_id(&self.cluster, ids), peers))
+
+        self.timing.check()
+    }
+
+    fn own_member(&self) -> Option<&InitialMember> {
+        self.members.iter().find(|member| member.id == self.id)
+    }
+
+    /// Returns the id of the cluster that these settings found.
+    fn cluster_id(&self) -> u64 {
+        let ids = self.members.iter().map(|member| member.id).collect();
+        cluster_id(&self.cluster, ids)
+    }
+
+    /// Returns the other initial members.
+    fn peers(&self) -> Vec<Peer> {
+        let others = self.members.iter().filter(|member| member.id != self.id);
+        others.map(|member| Peer { id: member.id, urls: self.urls_of(member) }).collect()
     }
 
     /// Returns the peer URLs of this member.
-    fn urls(&self) -> Vec<String> {
-        self.address().iter().map(|address| peer_url(address, self.tls.is_some())).collect()
+    fn own_urls(&self) -> Vec<String> {
+        self.own_member().map(|member| self.urls_of(member)).unwrap_or_default()
     }
 
-    fn address(&self) -> Option<String> {
-        self.members.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address.clone())
+    fn urls_of(&self, member: &InitialMember) -> Vec<String> {
+        vec![peer_url(&member.address, self.tls.is_some())]
     }
 
     /// Fills the empty data directory from a file of [`RawNode::backup`]. The call blocks.
@@ -251,10 +277,17 @@ impl NodeBuilder {
     /// # Errors
     /// Fails if the directory has data, or if the backup is damaged. A failed call can be repeated.
     pub fn restore(&self, backup: impl AsRef<Path>) -> Result<(), BackupError> {
-        let (cluster, mut peers) = self.check()?;
-        peers.push(Peer { id: self.id, urls: self.urls() });
-        let identity = Identity { cluster, member: self.id.value(), directory: new_directory_id() };
-        backup::restore(backup.as_ref(), &self.data_dir, identity, Peer::voters(peers))
+        self.check()?;
+
+        let identity = Identity {
+            cluster: self.cluster_id(),
+            member: self.id.value(),
+            directory: new_directory_id(),
+        };
+        let mut founders = self.peers();
+        founders.push(Peer { id: self.id, urls: self.own_urls() });
+
+        backup::restore(backup.as_ref(), &self.data_dir, identity, Peer::voters(founders))
     }
 
     /// Opens or creates the log and starts the member. `machine` must be in its initial state,
@@ -274,7 +307,8 @@ impl NodeBuilder {
         self,
         machine: Typed<M>,
     ) -> Result<Node<M>, StartError> {
-        self.start_raw(Sessions::new(machine)).await.map(Node)
+        let raw = self.start_raw(Sessions::new(machine)).await?;
+        Ok(Node { raw })
     }
 
     /// Like [`Self::start`], for a state machine that applies batches of bytes.
@@ -285,38 +319,45 @@ impl NodeBuilder {
     where
         M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
     {
-        let (listen, address) = (std::mem::replace(&mut self.listen, Listen::Own), self.address());
-        let contacts = std::mem::take(&mut self.contacts);
         #[cfg(feature = "testing")]
         if let Some(network) = self.network.take() {
             return network.start(self.into_config()?, machine).await;
         }
+
+        // The configuration has no fields for these settings.
+        let listen = mem::replace(&mut self.listen, Listen::Own);
+        let own_address = self.own_member().map(|member| member.address.clone());
+        let contacts = mem::take(&mut self.contacts);
         let mut config = self.into_config()?;
+
+        // A member that joins already needs the secret of the shared port to call its contacts.
         if let Listen::Shared(port) = &listen {
             config.shared_port = Some(port.clone());
         }
         find_cluster(&mut config, &contacts).await?;
-        let listener = match (listen, address) {
-            (Listen::Shared(_), _) => return RawNode::start(config, machine).await,
-            (Listen::Bound(listener), _) => listener,
-            (Listen::At(address), _) | (Listen::Own, Some(address)) => bind(address).await?,
-            (Listen::Own, None) => unreachable!("this member was found among the members"),
-        };
-        let has_tls = config.tls.is_some();
-        if has_tls { &mut config.tls_listeners } else { &mut config.listeners }
-            .push(listener.into());
+
+        if let Some(listener) = listen.into_listener(own_address).await? {
+            if config.tls.is_some() {
+                config.tls_listeners.push(listener.into());
+            } else {
+                config.listeners.push(listener.into());
+            }
+        }
+
         RawNode::start(config, machine).await
     }
 
-    /// Returns the configuration of a founder without listeners.
+    /// Returns the configuration of a founder without listeners. Fails if the settings are invalid.
     fn into_config(self) -> Result<NodeConfig, ConfigError> {
-        let (cluster, peers) = self.check()?;
+        self.check()?;
+
+        let cluster = self.cluster_id();
         Ok(NodeConfig {
             token: cluster,
             cluster,
             member: self.id,
-            urls: self.urls(),
-            peers,
+            urls: self.own_urls(),
+            peers: self.peers(),
             founds: true,
             joined: None,
             force_new_cluster: self.force_new_cluster,
@@ -338,28 +379,60 @@ impl NodeBuilder {
     }
 }
 
+/// Validates one member, and checks that it shares nothing with the `earlier` ones in the list.
+fn check_member(member: &InitialMember, earlier: &[InitialMember]) -> Result<(), ConfigError> {
+    if member.id == NodeId::ZERO {
+        return Err(ConfigError::IdZero);
+    }
+    if earlier.iter().any(|other| other.id == member.id) {
+        return Err(ConfigError::DuplicateId { id: member.id });
+    }
+
+    check_address(&member.address)?;
+    if let Some(other) = earlier.iter().find(|other| other.address == member.address) {
+        return Err(ConfigError::DuplicateAddress {
+            address: member.address.clone(),
+            first: other.id,
+            second: member.id,
+        });
+    }
+
+    Ok(())
+}
+
 /// Sets the cluster of a member that joins, or that has joined earlier. Such a member cannot derive
 /// the cluster id from its settings.
 async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(), StartError> {
-    let (mut contacts, tls) = (rejoin_urls(&config.data_dir), config.tls.as_ref());
-    contacts.extend(addresses.iter().map(|address| peer_url(address, tls.is_some())));
+    // An earlier run may have saved the URLs of a cluster that this member must rejoin.
+    let mut contacts = rejoin_urls(&config.data_dir);
+    let has_tls = config.tls.is_some();
+    contacts.extend(addresses.iter().map(|address| peer_url(address, has_tls)));
     config.founds = contacts.is_empty();
-    match StoredIdentity::load(&config.data_dir, config.founds.then_some(config.cluster))? {
-        _ if config.founds => {}
-        Some(stored) => config.cluster = stored.cluster,
-        None => {
-            let joined = Joined::find_with(&Dialer::of(config), &contacts, &config.urls).await?;
-            (config.cluster, config.joined) = (joined.cluster, Some(joined));
-        }
+
+    // A founder needs this call too, because it deletes a blank log of another founding.
+    let own_founding = config.founds.then_some(config.cluster);
+    let stored = StoredIdentity::load(&config.data_dir, own_founding)?;
+    if config.founds {
+        return Ok(());
+    }
+
+    if let Some(stored) = stored {
+        config.cluster = stored.cluster;
+    } else {
+        let joined = Joined::find_with(&Dialer::of(config), &contacts, &config.urls).await?;
+        config.cluster = joined.cluster;
+        config.joined = Some(joined);
     }
     config.token = config.cluster;
     Ok(())
 }
 
+/// Binds the peer listener. The result is independent of this runtime, so the driver can use it.
 async fn bind(address: String) -> Result<TcpListener, StartError> {
-    let bound = tokio::net::TcpListener::bind(&address).await;
-    let bound = bound.and_then(tokio::net::TcpListener::into_std);
-    bound.map_err(|error| StartError::Listen { address, error })
+    tokio::net::TcpListener::bind(&address)
+        .await
+        .and_then(tokio::net::TcpListener::into_std)
+        .map_err(|error| StartError::Listen { address, error })
 }
 
 /// Returns the cluster id: the FNV-1a hash of the name and the sorted initial member ids. Logs
@@ -367,6 +440,7 @@ async fn bind(address: String) -> Result<TcpListener, StartError> {
 fn cluster_id(name: &str, mut members: Vec<NodeId>) -> u64 {
     members.sort_unstable();
     let ids = members.iter().flat_map(|id| id.value().to_be_bytes());
+
     // 0xff never occurs in UTF-8, so it separates the name from the ids.
     quorate_codec::fnv1a(name.bytes().chain([0xff]).chain(ids))
 }
@@ -384,11 +458,14 @@ mod tests {
     fn invalid_members_are_rejected_with_a_fix() {
         assert_eq!(rejection(1, &[]), ConfigError::NoMembers);
         assert_eq!(rejection(1, &[(0, "h:1"), (1, "h:2")]), ConfigError::IdZero);
+
         let twice = ConfigError::DuplicateId { id: NodeId::new(1) };
         assert_eq!(rejection(1, &[(1, "h:1"), (1, "h:2")]), twice);
+
         let non_member = rejection(3, &[(1, "h:1"), (2, "h:2")]);
         let known = "1, 2".to_owned();
         assert_eq!(non_member, ConfigError::NotAMember { id: NodeId::new(3), known });
+
         assert_eq!(
             rejection(1, &[(1, "h:1"), (2, "h:1")]).to_string(),
             "members 1 and 2 are both at h:1; each member needs its own address"
@@ -401,7 +478,7 @@ mod tests {
 
     #[test]
     fn timers_are_checked_as_well() {
-        let timing = Timing { heartbeat_interval: std::time::Duration::ZERO, ..Timing::default() };
+        let timing = Timing { heartbeat_interval: Duration::ZERO, ..Timing::default() };
         let builder = NodeBuilder::new(1, "").members([(1, "h:1")]).timing(timing);
         assert_eq!(builder.check().unwrap_err(), ConfigError::HeartbeatZero);
     }

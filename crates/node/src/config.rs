@@ -14,6 +14,9 @@ use quorate_tls::{Listener, Tls, Url};
 use crate::SharedPort;
 use crate::membership::join::Joined;
 
+/// The minimum size of the secret of a [`SharedPort`].
+const SECRET_BYTES_MIN: usize = 16;
+
 /// The full configuration of a node, for programs that assign cluster and member ids themselves.
 /// [`crate::NodeBuilder`] is simpler to use.
 #[derive(Debug)]
@@ -125,23 +128,28 @@ impl Timing {
         if self.heartbeat_interval.is_zero() {
             return Err(ConfigError::HeartbeatZero);
         }
-        if self.election_timeout < self.heartbeat_interval.saturating_mul(Self::HEARTBEATS_MIN) {
+
+        let election_timeout_min = self.heartbeat_interval.saturating_mul(Self::HEARTBEATS_MIN);
+        if self.election_timeout < election_timeout_min {
             return Err(ConfigError::HeartbeatTooLong {
                 heartbeat_interval: self.heartbeat_interval,
                 election_timeout: self.election_timeout,
             });
         }
+
         if self.election_timeout_max <= self.election_timeout {
             return Err(ConfigError::ElectionTimeoutRangeEmpty {
                 election_timeout: self.election_timeout,
                 election_timeout_max: self.election_timeout_max,
             });
         }
+
         if Self::ELECTION_TIMEOUT_MAX < self.election_timeout_max {
             return Err(ConfigError::ElectionTimeoutTooLong {
                 election_timeout_max: self.election_timeout_max,
             });
         }
+
         Ok(())
     }
 }
@@ -152,73 +160,100 @@ impl NodeConfig {
     /// # Errors
     /// Returns the first violated rule.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let found = self.joined.as_ref().map_or(self.member, |joined| joined.member);
-        if found != self.member {
-            return Err(ConfigError::OtherMember { id: self.member, found });
+        if let Some(joined) = &self.joined
+            && joined.member != self.member
+        {
+            return Err(ConfigError::OtherMember { id: self.member, found: joined.member });
         }
-        if self.member == NodeId::ZERO || self.peers.iter().any(|peer| peer.id == NodeId::ZERO) {
-            return Err(ConfigError::IdZero);
-        }
-        let mut seen = BTreeSet::from([self.member]);
-        for peer in &self.peers {
-            if !seen.insert(peer.id) {
-                return Err(ConfigError::DuplicateId { id: peer.id });
-            }
-            check_urls(peer.id, &peer.urls)?;
-        }
+        self.check_members()?;
+
         if !self.tls_listeners.is_empty() && self.tls.is_none() {
             return Err(ConfigError::TlsMissing);
         }
         if self.shared_port.as_ref().is_some_and(|port| port.secret.len() < SECRET_BYTES_MIN) {
             return Err(ConfigError::SecretTooShort);
         }
+
         self.timing.check()
     }
-}
 
-/// The minimum size of the secret of a [`SharedPort`].
-const SECRET_BYTES_MIN: usize = 16;
+    /// Checks that all ids are valid and unique, and that each peer has valid URLs.
+    fn check_members(&self) -> Result<(), ConfigError> {
+        if self.member == NodeId::ZERO || self.peers.iter().any(|peer| peer.id == NodeId::ZERO) {
+            return Err(ConfigError::IdZero);
+        }
+
+        let mut seen = BTreeSet::from([self.member]);
+        for peer in &self.peers {
+            let is_new = seen.insert(peer.id);
+            if !is_new {
+                return Err(ConfigError::DuplicateId { id: peer.id });
+            }
+            check_urls(peer.id, &peer.urls)?;
+        }
+        Ok(())
+    }
+}
 
 /// Validates the peer URLs of a member.
 pub(crate) fn check_urls(id: NodeId, urls: &[String]) -> Result<(), ConfigError> {
     if urls.is_empty() {
         return Err(ConfigError::Unreachable { id });
     }
+
     for url in urls {
-        let (address, form) = (url.clone(), "http://host:port");
-        Url::parse(url).map_err(|reason| ConfigError::Address { address, reason, form })?;
+        Url::parse(url).map_err(|reason| ConfigError::Address {
+            address: url.clone(),
+            reason,
+            form: "http://host:port",
+        })?;
     }
     Ok(())
 }
 
 /// Returns the peer URL for `host:port`. A URL is returned unchanged.
 pub(crate) fn peer_url(address: &str, has_tls: bool) -> String {
+    if address.contains("://") {
+        return address.to_owned();
+    }
+
     let scheme = if has_tls { "https" } else { "http" };
-    if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") }
+    format!("{scheme}://{address}")
 }
 
 /// Checks that `address` is a `host:port` that peers can connect to.
 pub(crate) fn check_address(address: &str) -> Result<(), ConfigError> {
-    let bad = |reason| {
-        Err(ConfigError::Address { address: address.to_owned(), reason, form: "host:port" })
-    };
+    check_host_and_port(address).map_err(|reason| ConfigError::Address {
+        address: address.to_owned(),
+        reason,
+        form: "host:port",
+    })
+}
+
+/// Like [`check_address`], but the error is only the reason.
+fn check_host_and_port(address: &str) -> Result<(), &'static str> {
     if address.contains('/') {
-        return bad("it has a scheme or a path");
+        return Err("it has a scheme or a path");
     }
-    let Some((host, port)) = address.rsplit_once(':') else { return bad("it has no port") };
+
+    // Split at the last colon, because an IPv6 address has colons of its own.
+    let Some((host, port)) = address.rsplit_once(':') else { return Err("it has no port") };
     if host.is_empty() {
-        return bad("it has no host");
+        return Err("it has no host");
     }
     if host.contains(char::is_whitespace) {
-        return bad("it contains a space");
+        return Err("it contains a space");
     }
-    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return bad("its IPv6 address is not in brackets");
+
+    let is_in_brackets = host.starts_with('[') && host.ends_with(']');
+    if host.contains(':') && !is_in_brackets {
+        return Err("its IPv6 address is not in brackets");
     }
+
     match port.parse::<u16>() {
-        Ok(0) => bad("peers cannot connect to port 0"),
+        Ok(0) => Err("peers cannot connect to port 0"),
         Ok(_) => Ok(()),
-        Err(_) => bad("its port is not a number from 1 to 65535"),
+        Err(_) => Err("its port is not a number from 1 to 65535"),
     }
 }
 
@@ -336,13 +371,15 @@ type Lookup = dyn Fn(NodeId) -> Option<String> + Send + Sync;
 /// A lookup of member names, so that log messages show `peer=n2` instead of an id. A member without
 /// a name is shown by its id in hexadecimal.
 #[derive(Clone, Default)]
-pub struct Names(Option<Arc<Lookup>>);
+pub struct Names {
+    lookup: Option<Arc<Lookup>>,
+}
 
 impl Names {
     /// Creates names backed by `lookup`. It is called for each log line that names a member, and
     /// must not block.
     pub fn new(lookup: impl Fn(NodeId) -> Option<String> + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(lookup)))
+        Self { lookup: Some(Arc::new(lookup)) }
     }
 
     /// Returns the name of a member, or its id.
@@ -351,8 +388,10 @@ impl Names {
         self.find(id).unwrap_or_else(|| format!("{:x}", id.value()))
     }
 
+    /// Returns the name of a member. An empty name counts as none.
     pub(crate) fn find(&self, id: NodeId) -> Option<String> {
-        self.0.as_ref().and_then(|lookup| lookup(id)).filter(|name| !name.is_empty())
+        let lookup = self.lookup.as_ref()?;
+        lookup(id).filter(|name| !name.is_empty())
     }
 }
 
@@ -403,8 +442,10 @@ mod tests {
         assert_eq!(check(1, vec![peer(2, &["http://h:1", "http://[::1]:2/"])]), Ok(()));
         assert_eq!(check(0, vec![]), Err(ConfigError::IdZero));
         assert_eq!(check(1, vec![peer(0, &["http://h:1"])]), Err(ConfigError::IdZero));
+
         let twice = Err(ConfigError::DuplicateId { id: NodeId::new(1) });
         assert_eq!(check(1, vec![peer(1, &["http://h:1"])]), twice);
+
         let unreachable = Err(ConfigError::Unreachable { id: NodeId::new(2) });
         assert_eq!(check(1, vec![peer(2, &[])]), unreachable);
     }
@@ -425,6 +466,7 @@ mod tests {
             };
             assert_eq!(reason, expected, "{address}");
         }
+
         let error = check(1, vec![peer(2, &["h:1"])]).unwrap_err().to_string();
         assert!(error.ends_with("https:// or http://; use http://host:port"), "{error}");
     }
@@ -434,11 +476,14 @@ mod tests {
         let timing = |heartbeat, election| {
             Timing::new(Duration::from_millis(heartbeat), Duration::from_millis(election)).check()
         };
+
         assert_eq!(timing(100, 1000), Ok(()));
         assert_eq!(timing(0, 1000), Err(ConfigError::HeartbeatZero));
         assert!(matches!(timing(400, 1000), Err(ConfigError::HeartbeatTooLong { .. })));
+
         let long = 10_000_000;
         assert!(matches!(timing(100, long), Err(ConfigError::ElectionTimeoutTooLong { .. })));
+
         let timing = Timing::default();
         let alike = Timing { election_timeout_max: timing.election_timeout, ..timing }.check();
         assert!(matches!(alike, Err(ConfigError::ElectionTimeoutRangeEmpty { .. })));
@@ -451,6 +496,7 @@ mod tests {
             2 => Some(String::new()),
             _ => None,
         });
+
         let shown = [1, 2, 0x1f].map(|id| names.of(NodeId::new(id)));
         assert_eq!(shown, ["n1", "2", "1f"]);
         assert_eq!(Names::default().of(NodeId::new(1)), "1");

@@ -181,6 +181,8 @@ impl Halted {
         if membership.is_member(member) {
             return None;
         }
+
+        // A member whose number remains has rejoined with another data directory.
         let is_replaced = membership.members().any(|id| id.value() == member.value());
         Some(if is_replaced { Self::Replaced } else { Self::Removed })
     }

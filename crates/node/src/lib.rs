@@ -40,8 +40,6 @@ mod status;
 pub mod testing;
 mod transport;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
 pub use config::{ConfigError, Names, NodeConfig, Peer, Timing};
@@ -78,10 +76,6 @@ pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, Ti
 pub use testing::Storage;
 pub use transport::SharedPort;
 pub use transport::calls::{CallError, PeerCall};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Returns a number that no other process chooses or guesses.
 fn random_id() -> u128 {

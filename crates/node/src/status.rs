@@ -1,20 +1,19 @@
 //! The status of a node: a summary that any thread can read, and a detailed view from the driver.
 
 use std::cmp::Reverse;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{EntryKind, Log, ReadJob};
+use parking_lot::Mutex;
+use quorate_log::{Entry, EntryKind, Log, ReadJob};
 use quorate_raft::{
-    Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
+    ElectionTimer, Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
 };
 use quorate_replica::{Replica, Upgrade, Version};
 
 use crate::Storage;
 use crate::driver::Machine;
-use crate::lock;
 use crate::transport::member_number;
 
 /// A summary of a node's state. The fields may be from slightly different moments. Before the
@@ -71,8 +70,11 @@ impl Leadership {
     }
 
     pub(crate) fn of(status: &Status) -> Self {
-        let leader = status.leader.map(NodeId::value);
-        Self { term: status.term.value(), leader, is_leader: status.role == RoleName::Leader }
+        Self {
+            term: status.term.value(),
+            leader: status.leader.map(NodeId::value),
+            is_leader: status.role == RoleName::Leader,
+        }
     }
 }
 
@@ -126,15 +128,18 @@ const MEMBER_KINDS: [MemberKind; 3] =
 const AWAITS_VOTE: u8 = 1 << 7;
 
 impl SharedStatus {
+    /// Publishes the part of the status that can change in every round.
     pub(crate) fn publish(&self, status: &Status, applied_index: u64, awaits_vote: bool) {
+        let leader = status.leader.map_or(NO_LEADER, NodeId::value);
         self.role.store(status.role as u8, Ordering::Relaxed);
         self.term.store(status.term.value(), Ordering::Relaxed);
-        let leader = status.leader.map_or(NO_LEADER, NodeId::value);
         self.leader.store(leader, Ordering::Relaxed);
+
         self.commit_index.store(status.commit_index.value(), Ordering::Relaxed);
         self.applied_index.store(applied_index, Ordering::Relaxed);
         self.last_term.store(status.last.term.value(), Ordering::Relaxed);
         self.last_index.store(status.last.index.value(), Ordering::Relaxed);
+
         let flag = if awaits_vote { AWAITS_VOTE } else { 0 };
         self.member_kind.store(status.member_kind as u8 | flag, Ordering::Relaxed);
     }
@@ -143,35 +148,36 @@ impl SharedStatus {
     pub(crate) fn publish_space(&self, space: &Space) {
         self.disk_full.store(space.disk_full, Ordering::Relaxed);
         self.rejects_writes.store(space.rejects_writes, Ordering::Relaxed);
-        lock(&self.full).clone_from(&space.full);
+        self.full.lock().clone_from(&space.full);
     }
 
     pub(crate) fn publish_versions(&self, cluster: Version, upgrade: Upgrade) {
         self.cluster_version.store(cluster.to_number(), Ordering::Relaxed);
-        *lock(&self.upgrade) = upgrade;
+        *self.upgrade.lock() = upgrade;
     }
 
     pub(crate) fn upgrade(&self) -> Upgrade {
-        lock(&self.upgrade).clone()
+        self.upgrade.lock().clone()
     }
 
     /// Returns the members whose disks are known to be full.
     pub(crate) fn full(&self) -> Vec<NodeId> {
-        lock(&self.full).clone()
+        self.full.lock().clone()
     }
 
     pub(crate) fn publish_founders_missing(&self, missing: &[NodeId]) {
-        *lock(&self.founders_missing) = missing.to_vec();
+        *self.founders_missing.lock() = missing.to_vec();
     }
 
     pub(crate) fn founders_missing(&self) -> Vec<NodeId> {
-        lock(&self.founders_missing).clone()
+        self.founders_missing.lock().clone()
     }
 
     /// Returns the published status. The fields may be from slightly different moments.
     pub(crate) fn read(&self) -> NodeStatus {
         let leader = self.leader.load(Ordering::Relaxed);
         let member_kind = self.member_kind.load(Ordering::Relaxed);
+
         NodeStatus {
             role: ROLES[usize::from(self.role.load(Ordering::Relaxed))],
             term: self.term.load(Ordering::Relaxed),
@@ -238,6 +244,12 @@ pub struct TimerDetail {
     pub limit: Duration,
 }
 
+impl TimerDetail {
+    fn of(timer: &ElectionTimer, now: Instant) -> Self {
+        Self { elapsed: now.since(timer.set_at), limit: timer.due_at.since(timer.set_at) }
+    }
+}
+
 /// A peer, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerDetail {
@@ -251,6 +263,18 @@ pub struct PeerDetail {
     pub state: ReplicationState,
     /// The time since the last message from the peer.
     pub silence: Duration,
+}
+
+impl PeerDetail {
+    fn of(peer: &PeerView, now: Instant) -> Self {
+        Self {
+            id: member_number(peer.id),
+            match_index: peer.match_index.value(),
+            next_index: peer.next_index.value(),
+            state: peer.state,
+            silence: now.since(peer.heard_at),
+        }
+    }
 }
 
 /// An entry of the log.
@@ -268,27 +292,38 @@ pub struct EntryDetail {
     pub body: Bytes,
 }
 
-impl NodeDetail {
-    /// Captures the state at `now`. Also returns the read of at most `entries_max` entries.
-    pub(crate) fn of<M: Machine>(
+impl EntryDetail {
+    fn of(entry: Entry, commit_index: u64) -> Self {
+        let index = entry.id.index.value();
+        Self {
+            index,
+            term: entry.id.term.value(),
+            is_committed: index <= commit_index,
+            kind: entry.kind,
+            body: entry.body,
+        }
+    }
+}
+
+/// A [`NodeDetail`] whose entries are not read yet, because the driver must not block on the disk.
+pub(crate) struct PendingDetail {
+    detail: NodeDetail,
+    /// The read of the entries, or `None` if there are none to show.
+    read: Option<ReadJob<Storage>>,
+}
+
+impl PendingDetail {
+    /// Captures the state at `now`, and prepares the read of at most `entries_max` entries.
+    pub(crate) fn capture<M: Machine>(
         replica: &Replica<Storage, M>,
         now: Instant,
         entries_max: u64,
-    ) -> (Self, Option<ReadJob<Storage>>) {
+    ) -> Self {
         let status = replica.status();
         let raft = replica.raft();
-        let timer = raft.election_timer().map(|timer| TimerDetail {
-            elapsed: now.since(timer.set_at),
-            limit: timer.due_at.since(timer.set_at),
-        });
-        let peers = current_peers(raft.peer_views()).into_iter().map(|peer| PeerDetail {
-            id: member_number(peer.id),
-            match_index: peer.match_index.value(),
-            next_index: peer.next_index.value(),
-            state: peer.state,
-            silence: now.since(peer.heard_at),
-        });
-        let detail = Self {
+        let peers = current_peers(raft.peer_views());
+
+        let detail = NodeDetail {
             role: status.role,
             term: status.term.value(),
             voted_for: status.voted_for.map(member_number),
@@ -301,40 +336,48 @@ impl NodeDetail {
             applied_index: replica.applied().index.value(),
             snapshot_index: replica.last_included().index.value(),
             member_kind: status.member_kind,
-            election_timer: timer,
-            peers: peers.collect(),
+            election_timer: raft.election_timer().map(|timer| TimerDetail::of(&timer, now)),
+            peers: peers.iter().map(|peer| PeerDetail::of(peer, now)).collect(),
             entries: Vec::new(),
         };
-        (detail, last_entries(replica.log(), entries_max))
+
+        Self { detail, read: last_entries(replica.log(), entries_max) }
     }
 
-    /// Adds the entries of `read`, blocking on the disk. If the log cannot be read, adds nothing.
-    /// The error is reported when the replica reads these entries to replicate or apply them.
-    pub(crate) fn with_entries(self, read: Option<ReadJob<Storage>>) -> Self {
-        let blocks = read.and_then(|read| read.run().ok()).unwrap_or_default();
-        let entries = blocks.iter().flat_map(|block| block.entries());
-        let detail = |entry: quorate_log::Entry| EntryDetail {
-            index: entry.id.index.value(),
-            term: entry.id.term.value(),
-            is_committed: entry.id.index.value() <= self.commit_index,
-            kind: entry.kind,
-            body: entry.body,
-        };
-        Self { entries: entries.map(detail).collect(), ..self }
+    /// Returns the view with its entries, blocking on the disk. If the log cannot be read, the view
+    /// has no entries. The replica reports that error when it reads these entries itself.
+    pub(crate) fn read_entries(self) -> NodeDetail {
+        let Self { mut detail, read } = self;
+        let Some(read) = read else { return detail };
+        let Ok(blocks) = read.run() else { return detail };
+
+        for entry in blocks.iter().flat_map(|block| block.entries()) {
+            detail.entries.push(EntryDetail::of(entry, detail.commit_index));
+        }
+        detail
     }
 }
 
 /// Returns the read of the last entries of the log, within [`SHOWN_BYTES_MAX`].
 fn last_entries(log: &Log<Storage>, entries_max: u64) -> Option<ReadJob<Storage>> {
-    let (base, end) = (log.base().index, log.last().index.next());
-    let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);
-    let fits = |&first: &u64| {
-        let (count, bytes) = log.fit(Index::new(first), end.value() - first, u64::MAX);
-        count == end.value() - first && bytes <= SHOWN_BYTES_MAX
-    };
-    let newest = end.value().checked_sub(1).filter(|newest| oldest <= *newest)?;
-    let first = (oldest..newest).find(fits).unwrap_or(newest);
-    log.begin_read(Index::new(first), end, u64::MAX).ok()
+    let newest = log.last().index.value();
+    let end = newest + 1;
+    let first_in_log = log.base().index.value() + 1;
+    let oldest = end.saturating_sub(entries_max).max(first_in_log);
+    if newest < oldest {
+        return None;
+    }
+
+    // The newest entry is shown even if it exceeds the limit by itself.
+    let first = (oldest..newest).find(|first| can_show(log, *first, end)).unwrap_or(newest);
+    log.begin_read(Index::new(first), Index::new(end), u64::MAX).ok()
+}
+
+/// Returns whether the log has the entries `first..end`, and they fit into [`SHOWN_BYTES_MAX`].
+fn can_show(log: &Log<Storage>, first: u64, end: u64) -> bool {
+    let wanted = end - first;
+    let (count, bytes) = log.fit(Index::new(first), wanted, u64::MAX);
+    count == wanted && bytes <= SHOWN_BYTES_MAX
 }
 
 /// Returns one peer for each member. While a data directory is replaced, its member has several
@@ -359,6 +402,7 @@ mod tests {
             heard_at: Instant::new(Duration::from_secs(heard_at)),
             advanced_at: Instant::default(),
         };
+
         let peers = [peer(2, 1, 5), peer(2, 2, 9), peer(2, 3, 7), peer(3, 1, 8)];
         assert_eq!(current_peers(peers.into()), [peers[1], peers[3]]);
     }

@@ -29,23 +29,30 @@ pub(super) struct IdentityFile {
 impl IdentityFile {
     pub(super) fn open(data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(IDENTITY_FILE);
-        Ok(Self { file: File::open(&path)?, path })
+        let file = File::open(&path)?;
+        Ok(Self { path, file })
     }
 
     /// Stops the member once the file is no longer at its path, or a segment is lost.
     pub(super) async fn watch<M: Machine>(self, inbox: Arc<Inbox<M>>, interval: Duration) {
         let identity = Arc::new(self);
-        let mut known = BTreeSet::new();
+        let mut known_segments = BTreeSet::new();
+
         loop {
             // A hung disk must not block the driver.
-            let checked = identity.clone();
-            let check = spawn_blocking(move || (checked.is_gone(), checked.segments()));
-            let (is_gone, segments) = check.await.unwrap_or_default();
-
-            if is_gone || segments.as_ref().is_some_and(|now| has_lost_segment(&known, now)) {
+            let inspected = identity.clone();
+            let found = spawn_blocking(move || inspected.inspect()).await.unwrap_or_default();
+            if found.is_identity_gone {
                 break;
             }
-            known = segments.unwrap_or(known);
+
+            if let Some(segments) = found.segments {
+                if has_lost_segment(&known_segments, &segments) {
+                    break;
+                }
+                known_segments = segments;
+            }
+
             sleep(interval).await;
         }
 
@@ -57,17 +64,18 @@ impl IdentityFile {
         )));
     }
 
+    /// Inspects the data directory, blocking on the disk.
+    fn inspect(&self) -> Inspection {
+        Inspection { is_identity_gone: self.is_gone(), segments: self.segments() }
+    }
+
     /// Returns the numbers of the log's segments, or `None` if they are uncertain. A listing is not
     /// atomic, so two of them must agree.
     fn segments(&self) -> Option<BTreeSet<u32>> {
-        let list = || {
-            let mut numbers = BTreeSet::new();
-            for entry in fs::read_dir(self.path.parent()?).ok()? {
-                numbers.extend(entry.ok()?.file_name().to_str().and_then(segment_number));
-            }
-            Some(numbers)
-        };
-        list().filter(|first| list().as_ref() == Some(first))
+        let data_dir = self.path.parent()?;
+        let first = list_segments(data_dir).ok()?;
+        let second = list_segments(data_dir).ok()?;
+        (first == second).then_some(first)
     }
 
     /// Returns true only with proof. Any other error may be temporary, and the log reports it.
@@ -78,6 +86,26 @@ impl IdentityFile {
             (Ok(_), Err(_)) => false,
         }
     }
+}
+
+/// The result of one look at the data directory. The default proves no loss.
+#[derive(Debug, Default)]
+struct Inspection {
+    is_identity_gone: bool,
+    /// The numbers of the log's segments, or `None` if they are uncertain.
+    segments: Option<BTreeSet<u32>>,
+}
+
+/// Returns the numbers of the segments in one listing of `data_dir`.
+fn list_segments(data_dir: &Path) -> io::Result<BTreeSet<u32>> {
+    let mut numbers = BTreeSet::new();
+    for entry in fs::read_dir(data_dir)? {
+        let name = entry?.file_name();
+        if let Some(number) = name.to_str().and_then(segment_number) {
+            numbers.insert(number);
+        }
+    }
+    Ok(numbers)
 }
 
 /// Returns true if a segment has disappeared that no compaction can have removed. A compaction
@@ -95,6 +123,7 @@ mod tests {
     fn only_the_oldest_segments_may_disappear() {
         let is_lost =
             |now: &[u32]| has_lost_segment(&[1, 2, 3].into(), &now.iter().copied().collect());
+
         for now in [&[1, 2, 3, 4][..], &[2, 3], &[3], &[5, 6]] {
             assert!(!is_lost(now), "{now:?}");
         }

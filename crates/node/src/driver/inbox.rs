@@ -1,11 +1,12 @@
 //! The driver's event queue, which it processes in batches.
 
 use std::any::Any;
+use std::mem;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
@@ -20,9 +21,8 @@ use super::replies::{Query, ReadWaiter, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
 use crate::Storage;
 use crate::error::Halted;
-use crate::lock;
 use crate::membership::change::{Change, ChangeWaiter};
-use crate::status::NodeDetail;
+use crate::status::PendingDetail;
 
 /// An input of the driver.
 pub(crate) enum Event<M: RawStateMachine> {
@@ -46,7 +46,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A peer that is about to force a new cluster requests the state of the log.
     Survey(oneshot::Sender<Survivor>),
     /// A client requests the detailed status, with at most this number of log entries.
-    Detail(u64, oneshot::Sender<(NodeDetail, Option<ReadJob<Storage>>)>),
+    Detail(u64, oneshot::Sender<PendingDetail>),
     /// A client requests a membership change.
     Change(Change, ChangeWaiter),
     /// One peer rejected a connection, claiming that this member was removed from the cluster.
@@ -86,7 +86,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A client requests the deltas of the newest checkpoint.
     Deltas(oneshot::Sender<Deltas<Storage>>),
     /// The application requests the state for a backup.
-    Backup(oneshot::Sender<(EntryId, Version, WriteSnapshot)>),
+    Backup(BackupWaiter),
     /// The application requests a read of the applied entries in this range.
     ReadLog(Range<Index>, oneshot::Sender<Result<ReadJob<Storage>, ReadError>>),
     /// The application requests a snapshot.
@@ -96,6 +96,9 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// The application requests a shutdown.
     Stop,
 }
+
+/// A caller that waits for the result of [`crate::RawNode::capture`].
+pub(crate) type BackupWaiter = oneshot::Sender<(EntryId, Version, WriteSnapshot)>;
 
 /// Two views of the members, and their leader.
 #[derive(Clone, Debug)]
@@ -111,6 +114,12 @@ pub(crate) struct MembersView {
 /// The name of a proposal before it has a sequence number. Tickets ascend in the order of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProposalTicket(u64);
+
+impl ProposalTicket {
+    const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
 
 /// The driver's event queue. Only a push to an empty queue needs to wake the driver.
 ///
@@ -130,9 +139,11 @@ struct Queue<M: RawStateMachine> {
 }
 
 impl<M: RawStateMachine> Queue<M> {
+    /// Adds a proposal, and returns its ticket.
     fn push_proposal(&mut self, command: Bytes, waiter: ReplyWaiter<M::Reply>) -> ProposalTicket {
-        self.last_ticket.0 += 1;
-        let ticket = self.last_ticket;
+        let ticket = self.last_ticket.next();
+        self.last_ticket = ticket;
+
         self.events.push(Event::Propose(command, Proposer { ticket, waiter }));
         ticket
     }
@@ -182,8 +193,8 @@ impl<M: RawStateMachine> Inbox<M> {
         let begun = Instant::now();
         self.push_with(|queue| {
             let ticket = queue.push_proposal(command, waiter);
-            let shared = queue.timelines.writes.get_or_insert_with(|| Timeline::new(begun));
-            (ticket, Stopwatch { begun, timeline: shared.clone(), report })
+            let timeline = queue.timelines.writes.get_or_insert_with(|| Timeline::new(begun));
+            (ticket, Stopwatch { begun, timeline: timeline.clone(), report })
         })
     }
 
@@ -196,14 +207,15 @@ impl<M: RawStateMachine> Inbox<M> {
         let begun = Instant::now();
         self.push_with(|queue| {
             queue.events.push(event);
-            let shared = queue.timelines.reads.get_or_insert_with(|| Timeline::new(begun));
-            Stopwatch { begun, timeline: shared.clone(), report }
+            let timeline = queue.timelines.reads.get_or_insert_with(|| Timeline::new(begun));
+            Stopwatch { begun, timeline: timeline.clone(), report }
         })
     }
 
-    /// Lets `push` add an event, and wakes the driver if necessary.
+    /// Lets `push` add an event, and wakes the driver if necessary. Returns `None` if the driver
+    /// has exited.
     fn push_with<T>(&self, push: impl FnOnce(&mut Queue<M>) -> T) -> Option<T> {
-        let mut guard = lock(&self.queue);
+        let mut guard = self.queue.lock();
         let queue = guard.as_mut()?;
         let was_empty = queue.events.is_empty();
         let pushed = push(queue);
@@ -228,14 +240,17 @@ impl<M: RawStateMachine> Inbox<M> {
     /// Swaps the queued events with `into`, which must be empty. Returns their timelines.
     pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
         debug_assert!(into.is_empty(), "the previous batch was processed");
-        let mut guard = lock(&self.queue);
+
+        let mut guard = self.queue.lock();
         let Some(queue) = guard.as_mut() else { return RoundTimelines::default() };
-        std::mem::swap(&mut queue.events, into);
-        std::mem::take(&mut queue.timelines)
+
+        mem::swap(&mut queue.events, into);
+        mem::take(&mut queue.timelines)
     }
 
     /// Closes the queue and returns the remaining events.
     pub(crate) fn close(&self) -> Vec<Event<M>> {
-        lock(&self.queue).take().map(|queue| queue.events).unwrap_or_default()
+        let queue = self.queue.lock().take();
+        queue.map(|queue| queue.events).unwrap_or_default()
     }
 }

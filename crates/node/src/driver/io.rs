@@ -1,14 +1,16 @@
 //! The threads for the disk and the state machine, so that neither blocks the driver.
 
 use std::io::{self, Write};
+use std::mem;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_log::{SyncFailure, SyncJob, Synced};
 use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
 
@@ -20,6 +22,10 @@ use crate::metrics::NodeMetrics;
 /// The retry interval for a write to a full disk. The thread must poll, because no event signals
 /// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
+
+/// The nice value of a thread with [`Priority::Low`].
+#[cfg(target_os = "linux")]
+const LOW_PRIORITY_NICE: i32 = 10;
 
 /// A function that queues a job, or runs it. The result arrives in the inbox.
 type Worker<J> = Box<dyn Fn(J) + Send>;
@@ -47,26 +53,21 @@ impl<M: Machine> Workers<M> {
         metrics: &Arc<NodeMetrics>,
         is_inline: bool,
     ) -> io::Result<Self> {
-        let is_stopping = Arc::<AtomicBool>::default();
-        let (flag, shared, own) = (is_stopping.clone(), metrics.clone(), inbox.clone());
-        let sync = move |job| Event::Synced(run_sync_job(job, &own, &flag, &shared));
-        let (flag, shared) = (is_stopping.clone(), metrics.clone());
-        let download = Arc::new(Mutex::new(Instant::now()));
-        let snapshot = move |job| {
-            Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag, &shared, &download)))
-        };
-        let shared = metrics.clone();
-        let apply = move |job: ApplyJob<_, M>| {
-            Event::Applied(Box::new(shared.measure_apply(job.is_restore(), || job.run())))
-        };
-        let read = |job: AppendJob<_>| Event::AppendRead(Box::new(job.run()));
-        let spawner = Spawner { inbox, is_inline };
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let runner = Arc::new(Runner {
+            inbox: inbox.clone(),
+            metrics: metrics.clone(),
+            is_stopping: is_stopping.clone(),
+            download_begun: Mutex::new(Instant::now()),
+            is_inline,
+        });
+
         Ok(Self {
-            log_writes: spawner.spawn("quorate-disk", || (), sync)?,
-            apply: spawner.spawn("quorate-apply", || (), apply)?,
-            log_reads: spawner.spawn("quorate-read", || (), read)?,
-            checkpoints: spawner.spawn("quorate-snapshot", lower_priority, snapshot.clone())?,
-            transfers: spawner.spawn("quorate-snapio", lower_priority, snapshot)?,
+            log_writes: runner.spawn("quorate-disk", Priority::Normal, Runner::run_sync)?,
+            apply: runner.spawn("quorate-apply", Priority::Normal, Runner::run_apply)?,
+            log_reads: runner.spawn("quorate-read", Priority::Normal, Runner::run_read)?,
+            checkpoints: runner.spawn("quorate-snapshot", Priority::Low, Runner::run_snapshot)?,
+            transfers: runner.spawn("quorate-snapio", Priority::Low, Runner::run_snapshot)?,
             is_stopping,
             in_flight: 0,
         })
@@ -77,22 +78,33 @@ impl<M: Machine> Workers<M> {
         (self.log_writes)(job);
     }
 
+    /// Submits a job of the state machine. After [`Self::end`], drops it.
     pub(crate) fn apply(&mut self, job: ApplyJob<Storage, M>) {
-        self.in_flight += u32::from(self.submit(&self.apply, job));
+        if self.is_accepting() {
+            (self.apply)(job);
+            self.in_flight += 1;
+        }
     }
 
+    /// Submits a read of entries for a peer. After [`Self::end`], drops it.
     pub(crate) fn read(&mut self, job: AppendJob<Storage>) {
-        self.in_flight += u32::from(self.submit(&self.log_reads, job));
+        if self.is_accepting() {
+            (self.log_reads)(job);
+            self.in_flight += 1;
+        }
     }
 
+    /// Submits a snapshot job. After [`Self::end`], drops it.
     pub(crate) fn snapshot(&mut self, job: SnapshotJob<Storage>) {
-        let worker = if job.is_long() { &self.checkpoints } else { &self.transfers };
-        self.in_flight += u32::from(self.submit(worker, job));
+        if self.is_accepting() {
+            let worker = if job.is_long() { &self.checkpoints } else { &self.transfers };
+            worker(job);
+            self.in_flight += 1;
+        }
     }
 
-    /// Returns whether the job was queued. After [`Self::end`], jobs are dropped.
-    fn submit<J>(&self, worker: &Worker<J>, job: J) -> bool {
-        (!self.is_stopping.load(Ordering::Relaxed)).then(|| worker(job)).is_some()
+    fn is_accepting(&self) -> bool {
+        !self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Records that a job has finished.
@@ -111,113 +123,170 @@ impl<M: Machine> Workers<M> {
     }
 }
 
-/// Runs a job, retrying while the disk is full. This is safe because nothing was acknowledged yet.
-fn run_sync_job<M: Machine>(
-    mut job: SyncJob<Storage>,
-    inbox: &Inbox<M>,
-    is_stopping: &AtomicBool,
-    metrics: &NodeMetrics,
-) -> Result<Synced<Storage>, SyncFailure<Storage>> {
-    let mut is_logged = false;
-    loop {
-        let (begun, bytes) = (Instant::now(), job.bytes());
-        match job.run() {
-            Ok(synced) => {
-                let duration = begun.elapsed();
-                metrics.syncs.record(duration);
-                metrics.writes.record(duration);
-                metrics.log_bytes.add(bytes);
-                if is_logged {
-                    tracing::info!("the disk has space again");
-                }
-                return Ok(synced);
-            }
-            Err(full @ SyncFailure::Full { .. }) if is_stopping.load(Ordering::Relaxed) => {
-                return Err(full);
-            }
-            Err(SyncFailure::Full { job: again, file, error }) => {
-                if !is_logged {
-                    tracing::error!(file, %error, "the disk is full: writes wait for space");
-                    is_logged = true;
-                    // Wake the driver, which reports the full disk.
-                    inbox.poke();
-                }
-                thread::sleep(FULL_PAUSE);
-                job = *again;
-            }
-            Err(failed @ SyncFailure::Failed { .. }) => return Err(failed),
-        }
-    }
-}
-
-struct Spawner<'a, M: Machine> {
-    inbox: &'a Arc<Inbox<M>>,
+/// The state that the workers share, with one method for each kind of job.
+struct Runner<M: Machine> {
+    inbox: Arc<Inbox<M>>,
+    metrics: Arc<NodeMetrics>,
+    is_stopping: Arc<AtomicBool>,
+    /// The start of the current download, which spans several jobs.
+    download_begun: Mutex<Instant>,
+    /// True if jobs run on the thread that submits them.
     is_inline: bool,
 }
 
-impl<M: Machine> Spawner<'_, M> {
-    /// Starts a thread that calls `prepare` once, and then `run` for each job.
+impl<M: Machine> Runner<M> {
+    /// Starts a worker that calls `run` for each job, and pushes the result to the inbox.
     fn spawn<J: Send + 'static>(
-        &self,
+        self: &Arc<Self>,
         name: &str,
-        prepare: fn(),
-        run: impl Fn(J) -> Event<M> + Send + 'static,
+        priority: Priority,
+        run: fn(&Self, J) -> Event<M>,
     ) -> io::Result<Worker<J>> {
-        let inbox = self.inbox.clone();
-        let run = move |job| {
-            inbox.push(catch_unwind(AssertUnwindSafe(|| run(job))).unwrap_or_else(Event::Panicked));
+        let runner = self.clone();
+        let run_and_report = move |job: J| {
+            // The driver resumes a panic. It would otherwise wait for the result forever.
+            let result = catch_unwind(AssertUnwindSafe(|| run(&runner, job)));
+            runner.inbox.push(result.unwrap_or_else(Event::Panicked));
         };
         if self.is_inline {
-            return Ok(Box::new(run));
+            return Ok(Box::new(run_and_report));
         }
-        let (jobs, queue) = channel();
-        thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
-            prepare();
-            queue.into_iter().for_each(run);
-        })?;
-        // The thread runs as long as the sender exists.
-        Ok(Box::new(move |job| drop(jobs.send(job))))
-    }
-}
 
-/// Runs a job. A checkpoint fails as soon as the member is shutting down.
-fn run_snapshot_job(
-    mut job: SnapshotJob<Storage>,
-    is_stopping: &Arc<AtomicBool>,
-    metrics: &NodeMetrics,
-    download_begun: &Mutex<Instant>,
-) -> SnapshotDone<Storage> {
-    let download_begun = || download_begun.lock().unwrap_or_else(PoisonError::into_inner);
-    if let SnapshotJob::Write(write) = &mut job {
-        let head = std::mem::replace(&mut write.head, Box::new(|_| Ok(())));
-        let flag = is_stopping.clone();
-        write.head = Box::new(move |out| head(&mut Interruptible { out, is_stopping: &flag }));
+        let (sender, jobs) = channel();
+        let thread = thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
+        thread.spawn(move || {
+            if priority == Priority::Low {
+                lower_priority();
+            }
+            for job in jobs {
+                run_and_report(job);
+            }
+        })?;
+
+        // The thread runs as long as the sender exists.
+        Ok(Box::new(move |job| drop(sender.send(job))))
     }
-    let begun = Instant::now();
-    loop {
-        let step_begun = Instant::now();
-        match job.step() {
-            ControlFlow::Continue(rest) => job = rest,
-            ControlFlow::Break(done) => {
-                if let SnapshotDone::Written(Ok(_)) = done {
-                    metrics.checkpoints.record(begun.elapsed());
-                    metrics.checkpoint_commits.record(step_begun.elapsed());
-                    metrics.snapshot_syncs.record(step_begun.elapsed());
-                } else if let SnapshotDone::Begun(_) = done {
-                    *download_begun() = begun;
-                } else if let SnapshotDone::Finished(Ok(_)) = done {
-                    metrics.download_syncs.record(begun.elapsed());
-                    metrics.downloads.record(download_begun().elapsed());
+
+    fn run_sync(&self, job: SyncJob<Storage>) -> Event<M> {
+        Event::Synced(self.sync_with_retries(job))
+    }
+
+    fn run_apply(&self, job: ApplyJob<Storage, M>) -> Event<M> {
+        let done = self.metrics.measure_apply(job.is_restore(), || job.run());
+        Event::Applied(Box::new(done))
+    }
+
+    fn run_read(&self, job: AppendJob<Storage>) -> Event<M> {
+        Event::AppendRead(Box::new(job.run()))
+    }
+
+    fn run_snapshot(&self, job: SnapshotJob<Storage>) -> Event<M> {
+        let job = self.make_interruptible(job);
+        Event::SnapshotDone(Box::new(self.run_snapshot_steps(job)))
+    }
+
+    /// Runs a log write, retrying while the disk is full. This is safe because nothing was
+    /// acknowledged yet. A shutdown ends the retries.
+    fn sync_with_retries(
+        &self,
+        mut job: SyncJob<Storage>,
+    ) -> Result<Synced<Storage>, SyncFailure<Storage>> {
+        let mut was_full = false;
+
+        loop {
+            let begun = Instant::now();
+            let bytes = job.bytes();
+
+            match job.run() {
+                Ok(synced) => {
+                    self.metrics.on_sync(begun.elapsed(), bytes);
+                    if was_full {
+                        tracing::info!("the disk has space again");
+                    }
+                    return Ok(synced);
                 }
-                return done;
+                Err(SyncFailure::Full { job: retry, file, error })
+                    if !self.is_stopping.load(Ordering::Relaxed) =>
+                {
+                    if !was_full {
+                        was_full = true;
+                        tracing::error!(file, %error, "the disk is full: writes wait for space");
+                        // Wake the driver, which reports the full disk.
+                        self.inbox.poke();
+                    }
+
+                    thread::sleep(FULL_PAUSE);
+                    job = *retry;
+                }
+                Err(failure) => return Err(failure),
             }
         }
-        if let Err(error) = check_running(is_stopping) {
-            return SnapshotDone::Written(Err(error));
+    }
+
+    /// Makes the write of a checkpoint's head fail as soon as the member is shutting down. The
+    /// whole head is written in one step, so the check between steps could come too late.
+    fn make_interruptible(&self, mut job: SnapshotJob<Storage>) -> SnapshotJob<Storage> {
+        if let SnapshotJob::Write(write) = &mut job {
+            let write_head = mem::replace(&mut write.head, Box::new(|_| Ok(())));
+            let is_stopping = self.is_stopping.clone();
+            write.head = Box::new(move |out| {
+                write_head(&mut Interruptible { out, is_stopping: &is_stopping })
+            });
+        }
+        job
+    }
+
+    /// Runs a snapshot job to its end, or until the member is shutting down.
+    fn run_snapshot_steps(&self, mut job: SnapshotJob<Storage>) -> SnapshotDone<Storage> {
+        let begun = Instant::now();
+
+        loop {
+            let step_begun = Instant::now();
+            match job.step() {
+                ControlFlow::Continue(rest) => job = rest,
+                ControlFlow::Break(done) => {
+                    self.record_snapshot_job(&done, begun, step_begun);
+                    return done;
+                }
+            }
+
+            // Only the write of a checkpoint has more than one step.
+            if let Err(error) = check_running(&self.is_stopping) {
+                return SnapshotDone::Written(Err(error));
+            }
+        }
+    }
+
+    /// Records the durations of a finished checkpoint or download.
+    fn record_snapshot_job(
+        &self,
+        done: &SnapshotDone<Storage>,
+        begun: Instant,
+        last_step_begun: Instant,
+    ) {
+        match done {
+            SnapshotDone::Written(Ok(_)) => {
+                self.metrics.checkpoints.record(begun.elapsed());
+                // The last step writes the snapshot file, which commits the checkpoint.
+                self.metrics.checkpoint_commits.record(last_step_begun.elapsed());
+                self.metrics.snapshot_syncs.record(last_step_begun.elapsed());
+            }
+            SnapshotDone::Begun(_) => *self.download_begun.lock() = begun,
+            SnapshotDone::Finished(Ok(_)) => {
+                self.metrics.download_syncs.record(begun.elapsed());
+                self.metrics.downloads.record(self.download_begun.lock().elapsed());
+            }
+            SnapshotDone::Written(Err(_))
+            | SnapshotDone::Finished(Err(_))
+            | SnapshotDone::PartWritten(_)
+            | SnapshotDone::Read { .. }
+            | SnapshotDone::Verified { .. }
+            | SnapshotDone::Pruned(_) => {}
         }
     }
 }
 
+/// Fails if the member is shutting down.
 fn check_running(is_stopping: &AtomicBool) -> io::Result<()> {
     if is_stopping.load(Ordering::Relaxed) {
         return Err(io::Error::other("the member is shutting down"));
@@ -225,11 +294,19 @@ fn check_running(is_stopping: &AtomicBool) -> io::Result<()> {
     Ok(())
 }
 
-/// Lowers the priority of this thread, because snapshots are less urgent than client requests. Only
-/// Linux sets the priority per thread; elsewhere it would affect the whole process.
+/// The scheduling priority of a worker's thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Priority {
+    Normal,
+    /// The priority of snapshots, which are less urgent than client requests.
+    Low,
+}
+
+/// Lowers the priority of this thread. Only Linux sets the priority per thread; elsewhere it would
+/// affect the whole process.
 fn lower_priority() {
     #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::setpriority_process(None, 10) {
+    if let Err(error) = rustix::process::setpriority_process(None, LOW_PRIORITY_NICE) {
         tracing::debug!(%error, "cannot lower the priority of a snapshot thread");
     }
 }

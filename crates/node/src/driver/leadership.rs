@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::{Instant, Membership, NodeId};
 
-use super::{Driver, Machine};
+use super::{Driver, Machine, logging};
 use crate::transport::member_number;
 
 /// The number of election timeouts before a missing leader is logged. A healthy cluster elects a
@@ -41,7 +41,7 @@ pub(super) enum Report {
     /// There is still no leader after this time.
     Missing(Duration),
     /// There is a leader again after this time without one.
-    Back(NodeId, Duration),
+    Back { leader: NodeId, outage: Duration },
 }
 
 impl Leadership {
@@ -49,11 +49,12 @@ impl Leadership {
     /// a cluster, and the first report is due sooner.
     pub(super) fn new(now: Instant, election_timeout: Duration, is_blank: bool) -> Self {
         let report_delay = election_timeout * ELECTIONS;
-        let founding = election_timeout * ELECTIONS_AT_FOUNDING;
-        let report_at = now.after(if is_blank { founding } else { report_delay });
+        let first_delay =
+            if is_blank { election_timeout * ELECTIONS_AT_FOUNDING } else { report_delay };
+
         Self {
             missing_since: Some(now),
-            report_at,
+            report_at: now.after(first_delay),
             report_delay,
             is_reported: false,
             founders_missing: Vec::new(),
@@ -67,27 +68,39 @@ impl Leadership {
 
     /// Records the leader known at `now`, and returns a report if one is due.
     pub(super) fn update(&mut self, now: Instant, leader: Option<NodeId>) -> Option<Report> {
-        match (leader, self.missing_since) {
-            (Some(_), None) => None,
-            (Some(leader), Some(since)) => {
-                self.missing_since = None;
-                // The first election after a start is expected, so it is not reported.
-                let is_reported = std::mem::replace(&mut self.is_reported, true);
-                is_reported.then(|| Report::Back(leader, now.since(since)))
-            }
-            (None, None) => {
-                self.missing_since = Some(now);
-                self.report_at = now.after(self.report_delay);
-                None
-            }
-            (None, Some(_)) if now < self.report_at => None,
-            (None, Some(since)) => {
-                let missing = now.since(since);
-                self.report_at = now.after(missing.min(REPORT_INTERVAL_MAX));
-                self.is_reported = true;
-                Some(Report::Missing(missing))
-            }
+        match leader {
+            Some(leader) => self.on_leader(now, leader),
+            None => self.on_no_leader(now),
         }
+    }
+
+    fn on_leader(&mut self, now: Instant, leader: NodeId) -> Option<Report> {
+        let missing_since = self.missing_since.take()?;
+
+        // The first election after a start is expected, so it is not reported.
+        if !self.is_reported {
+            self.is_reported = true;
+            return None;
+        }
+
+        Some(Report::Back { leader, outage: now.since(missing_since) })
+    }
+
+    fn on_no_leader(&mut self, now: Instant) -> Option<Report> {
+        let Some(missing_since) = self.missing_since else {
+            self.missing_since = Some(now);
+            self.report_at = now.after(self.report_delay);
+            return None;
+        };
+        if now < self.report_at {
+            return None;
+        }
+
+        // The interval doubles up to its limit, so that a long outage does not flood the log.
+        let outage = now.since(missing_since);
+        self.report_at = now.after(outage.min(REPORT_INTERVAL_MAX));
+        self.is_reported = true;
+        Some(Report::Missing(outage))
     }
 }
 
@@ -95,57 +108,73 @@ impl<M: Machine> Driver<M> {
     /// Logs a warning if there has been no leader for a long time, and logs when a leader is known
     /// again.
     pub(super) fn report_leadership(&mut self, now: Instant, leader: Option<NodeId>) {
-        let missing = self.founders_missing();
-        if missing != self.leadership.founders_missing {
-            self.shared.status.publish_founders_missing(&missing);
-            self.leadership.founders_missing.clone_from(&missing);
+        let founders_missing = self.founders_missing();
+        if founders_missing != self.leadership.founders_missing {
+            self.shared.status.publish_founders_missing(&founders_missing);
+            self.leadership.founders_missing.clone_from(&founders_missing);
         }
-        match self.leadership.update(now, leader) {
-            None => {}
-            Some(Report::Back(leader, missing)) => {
-                let (leader, missing) = (self.shared.peers.name(leader), HumanDuration(missing));
-                tracing::info!("{leader} leads, after {missing} without a leader");
+
+        let Some(report) = self.leadership.update(now, leader) else { return };
+        match report {
+            Report::Back { leader, outage } => {
+                let leader = self.shared.peers.name(leader);
+                let outage = HumanDuration(outage);
+                tracing::info!("{leader} leads, after {outage} without a leader");
             }
-            Some(Report::Missing(_)) if !missing.is_empty() => {
-                let names = missing.iter().map(|id| self.shared.peers.name(*id));
-                let names = names.collect::<Vec<_>>().join(", ");
-                if self.replica.history().is_restored() {
-                    tracing::warn!(
-                        "waiting for {names}: a restored cluster starts once all its members run \
-                         with the same backup. To continue without a member, omit it from \
-                         --initial-cluster, both for a new restore and for the start. \
-                         Alternatively, start one member with --force-new-cluster and add the \
-                         others"
-                    );
-                } else {
-                    tracing::warn!(
-                        "waiting for a leader, or for {names}: a new cluster starts once all \
-                         initial members are running"
-                    );
-                }
-            }
-            Some(Report::Missing(_)) if self.is_waiting_to_rejoin() => tracing::warn!(
+            Report::Missing(outage) if founders_missing.is_empty() => self.warn_no_leader(outage),
+            Report::Missing(_) => self.warn_founders_missing(&founders_missing),
+        }
+    }
+
+    /// Warns that the cluster cannot start without the initial members `missing`.
+    fn warn_founders_missing(&self, missing: &[NodeId]) {
+        let names = logging::names(missing, &self.shared.peers);
+
+        if self.replica.history().is_restored() {
+            tracing::warn!(
+                "waiting for {names}: a restored cluster starts once all its members run with the \
+                 same backup. To continue without a member, omit it from --initial-cluster, both \
+                 for a new restore and for the start. Alternatively, start one member with \
+                 --force-new-cluster and add the others"
+            );
+        } else {
+            tracing::warn!(
+                "waiting for a leader, or for {names}: a new cluster starts once all initial \
+                 members are running"
+            );
+        }
+    }
+
+    /// Warns that there has been no leader during `outage`, and names the likely cause.
+    fn warn_no_leader(&self, outage: Duration) {
+        if self.is_waiting_to_rejoin() {
+            tracing::warn!(
                 "the data directory is empty, but other members have the cluster's data; waiting \
                  for their leader. If they cannot form a majority, see 'When a majority is lost' \
                  in docs/operating/backup.md"
-            ),
-            Some(Report::Missing(missing))
-                if self.replica.raft().membership().incoming.is_empty() =>
-            {
-                let missing = HumanDuration(missing);
-                tracing::warn!("no leader for {missing}: this member has no data yet");
-            }
-            Some(Report::Missing(missing)) => {
-                let own = self.replica.raft().id();
-                let is_linked = !self.transport.is_isolated();
-                let is_reachable = |id| id == own || is_linked && self.transport.is_connected(id);
-                let reach = Reach::of(self.replica.raft().membership(), is_reachable);
-                let missing = HumanDuration(missing);
-                tracing::warn!(
-                    "no leader for {missing}: {reach}; writes and linearizable reads time out"
-                );
-            }
+            );
+            return;
         }
+
+        let outage = HumanDuration(outage);
+        let membership = self.replica.raft().membership();
+        if membership.incoming.is_empty() {
+            tracing::warn!("no leader for {outage}: this member has no data yet");
+            return;
+        }
+
+        let reach = Reach::of(membership, |id| self.can_reach(id));
+        tracing::warn!("no leader for {outage}: {reach}; writes and linearizable reads time out");
+    }
+
+    /// Returns whether `id` is this member, or a peer that exchanges messages with it.
+    fn can_reach(&self, id: NodeId) -> bool {
+        if id == self.replica.raft().id() {
+            return true;
+        }
+
+        // An isolated member keeps its connections, but drops their messages.
+        !self.transport.is_isolated() && self.transport.is_connected(id)
     }
 
     /// Returns whether this member has no data and does not try to found a cluster.
@@ -158,6 +187,8 @@ impl<M: Machine> Driver<M> {
         if !self.replica.raft().is_blank() {
             return Vec::new();
         }
+
+        // The core lists the other founders by their numbers, without data directory ids.
         let own = member_number(self.replica.raft().id());
         let founders = self.replica.peers().filter(|id| *id == member_number(*id) && *id != own);
         founders.filter(|id| !self.transport.is_connected(*id)).collect()
@@ -175,13 +206,20 @@ impl Reach {
     /// Computes the reachable voters. In a joint configuration, uses the outgoing voters if only
     /// they lack a reachable majority, and otherwise the incoming voters.
     fn of(membership: &Membership, is_reachable: impl Fn(NodeId) -> bool) -> Self {
-        let count = |voters: &BTreeSet<NodeId>| Self {
-            reachable: voters.iter().filter(|id| is_reachable(**id)).count(),
-            voters: voters.len(),
-        };
-        let (incoming, outgoing) = (count(&membership.incoming), count(&membership.outgoing));
-        let is_outgoing = membership.is_joint() && outgoing.reachable < outgoing.needed();
-        if is_outgoing && incoming.needed() <= incoming.reachable { outgoing } else { incoming }
+        let incoming = Self::count(&membership.incoming, &is_reachable);
+        let outgoing = Self::count(&membership.outgoing, &is_reachable);
+
+        let is_outgoing_blocked = membership.is_joint() && !outgoing.has_majority();
+        if is_outgoing_blocked && incoming.has_majority() { outgoing } else { incoming }
+    }
+
+    fn count(voters: &BTreeSet<NodeId>, is_reachable: impl Fn(NodeId) -> bool) -> Self {
+        let reachable = voters.iter().filter(|id| is_reachable(**id)).count();
+        Self { reachable, voters: voters.len() }
+    }
+
+    const fn has_majority(self) -> bool {
+        self.needed() <= self.reachable
     }
 
     /// Returns the size of a majority.
@@ -202,12 +240,20 @@ struct HumanDuration(Duration);
 
 impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = self.0.as_millis();
+        let Self(duration) = self;
+        let millis = duration.as_millis();
+
+        // Round to the nearest tenth of a second.
         let tenths = (millis + 50) / 100;
-        match (tenths / 10, tenths % 10) {
-            (0, _) => write!(f, "{millis} ms"),
-            (seconds @ 1..10, tenth @ 1..) => write!(f, "{seconds}.{tenth} s"),
-            (seconds, _) => write!(f, "{seconds} s"),
+        let seconds = tenths / 10;
+        let tenth = tenths % 10;
+
+        if seconds == 0 {
+            write!(f, "{millis} ms")
+        } else if seconds < 10 && tenth != 0 {
+            write!(f, "{seconds}.{tenth} s")
+        } else {
+            write!(f, "{seconds} s")
         }
     }
 }
@@ -232,15 +278,18 @@ mod tests {
         let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
         assert_eq!(leadership.update(at(900), Some(ONE)), None, "the first election is not logged");
         assert_eq!(leadership.deadline(), Instant::NEVER);
+
         assert_eq!(leadership.update(at(10_000), None), None);
         assert_eq!(leadership.deadline(), at(15_000));
         assert_eq!(leadership.update(at(14_999), None), None);
+
         assert_eq!(leadership.update(at(15_000), None), missing(5_000));
         assert_eq!(leadership.deadline(), at(20_000));
         assert_eq!(leadership.update(at(20_000), None), missing(10_000));
         assert_eq!(leadership.update(at(110_000), None), missing(100_000));
         assert_eq!(leadership.deadline(), at(170_000), "at least once a minute");
-        let back = Report::Back(TWO, Duration::from_secs(101));
+
+        let back = Report::Back { leader: TWO, outage: Duration::from_secs(101) };
         assert_eq!(leadership.update(at(111_000), Some(TWO)), Some(back));
         assert_eq!(leadership.update(at(111_001), Some(TWO)), None);
     }
@@ -249,7 +298,8 @@ mod tests {
     fn a_member_that_never_finds_a_leader_reports_it_too() {
         let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
         assert_eq!(leadership.update(at(5_000), None), missing(5_000));
-        let back = Report::Back(ONE, Duration::from_secs(6));
+
+        let back = Report::Back { leader: ONE, outage: Duration::from_secs(6) };
         assert_eq!(leadership.update(at(6_000), Some(ONE)), Some(back));
     }
 
@@ -259,8 +309,10 @@ mod tests {
         let reach = |membership: &Membership, up: &[u64]| {
             Reach::of(membership, |id| up.contains(&id.value())).to_string()
         };
+
         let three = Membership::of_voters(ids(&[1, 2, 3]));
         assert_eq!(reach(&three, &[1]), "1 of 3 voters reachable, 2 needed");
+
         let joint = Membership { incoming: ids(&[1, 4]), outgoing: ids(&[1, 2, 3]), ..three };
         assert_eq!(reach(&joint, &[1, 4]), "1 of 3 voters reachable, 2 needed");
         assert_eq!(reach(&joint, &[1, 2]), "1 of 2 voters reachable, 2 needed");

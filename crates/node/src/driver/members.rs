@@ -10,13 +10,14 @@ use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Upgrade, Vers
 use tokio::task::JoinHandle;
 
 use super::inbox::{Event, MembersView};
+use super::replies::respond;
 use super::{Driver, Machine, logging};
+use crate::config::Peer;
 use crate::error::Halted;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::join::save_rejoin_urls;
 use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
-use crate::metrics::NodeMetrics;
 use crate::transport::{self, Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
@@ -25,8 +26,8 @@ const SHUTDOWN_TIMEOUTS_MAX: u32 = 5;
 /// The driver's membership state.
 #[derive(Debug)]
 pub(super) struct MembershipState {
-    /// The callers that wait for a change, each with the first entry of that change.
-    waiters: Vec<(EntryId, ChangeWaiter)>,
+    /// The changes that this member has started as the leader, and whose callers wait.
+    changes: Vec<PendingChange>,
     /// The member metadata known at startup, by member number. It is the fallback for members that
     /// have no metadata in the log.
     initial: BTreeMap<NodeId, Bytes>,
@@ -40,9 +41,19 @@ pub(super) struct MembershipState {
     check: Option<JoinHandle<()>>,
     /// The pending shutdown, if this member was removed.
     shutdown: Option<PendingShutdown>,
-    /// The cluster version that was last published, and the time of the next publication.
-    published: (Version, Instant),
+    /// The cluster version that was last published.
+    published_version: Version,
+    /// The time of the next publication of the versions.
+    publish_at: Instant,
     election_timeout: Duration,
+}
+
+/// A caller that waits for the outcome of a change.
+#[derive(Debug)]
+struct PendingChange {
+    /// The first entry of the change.
+    entry: EntryId,
+    waiter: ChangeWaiter,
 }
 
 /// The shutdown of a removed member. It is delayed so that the other members learn of the removal
@@ -58,18 +69,19 @@ struct PendingShutdown {
 
 impl MembershipState {
     pub(super) fn new(initial: BTreeMap<NodeId, Bytes>, election_timeout: Duration) -> Self {
+        let initial =
+            initial.into_iter().map(|(id, context)| (member_number(id), context)).collect();
+
         Self {
-            waiters: Vec::new(),
-            initial: initial
-                .into_iter()
-                .map(|(id, context)| (member_number(id), context))
-                .collect(),
+            changes: Vec::new(),
+            initial,
             to_promote: Vec::new(),
             promote_at: Instant::default(),
             last_removed: None,
             check: None,
             shutdown: None,
-            published: Default::default(),
+            published_version: Version::default(),
+            publish_at: Instant::default(),
             election_timeout,
         }
     }
@@ -86,29 +98,28 @@ impl MembershipState {
         if members.membership.incoming.is_empty() {
             members.membership = Membership::of_voters(self.initial.keys().copied());
         }
-        for id in members.membership.members().collect::<Vec<_>>() {
-            if let Some(known) = self.initial.get(&member_number(id)) {
-                members.contexts.entry(id).or_insert_with(|| known.clone());
+
+        for id in members.membership.members() {
+            if let Some(context) = self.initial.get(&member_number(id)) {
+                members.contexts.entry(id).or_insert_with(|| context.clone());
             }
         }
         members
     }
 }
 
-/// Returns the id, including the data directory, of the voter with the number `member`. Returns
-/// `member` unchanged if there is no such voter.
-pub(super) fn voter(membership: &Membership, member: NodeId) -> NodeId {
-    let mut voters = membership.incoming.iter().copied();
-    voters.find(|id| id.value() == member.value()).unwrap_or(member)
-}
-
 impl<M: Machine> Driver<M> {
     pub(super) fn members_view(&self) -> MembersView {
         MembersView {
-            current: self.membership.complete(self.replica.members()),
+            current: self.current_members(),
             applied: self.membership.complete(self.replica.members_applied()),
             leader: self.replica.raft().active_leader(self.clock.now()),
         }
+    }
+
+    /// Returns the members in effect, completed with the metadata known at startup.
+    fn current_members(&self) -> Members {
+        self.membership.complete(self.replica.members())
     }
 
     /// Returns whether this member is meant to vote, but its vote does not count yet.
@@ -136,36 +147,49 @@ impl<M: Machine> Driver<M> {
             return;
         }
 
-        let members = self.membership.complete(self.replica.members());
+        let members = self.current_members();
         if !self.replica.raft().is_leader() {
             let leader = self.replica.raft().leader();
+
+            // A cluster in memory has no URLs that the caller could follow.
             #[cfg(feature = "testing")]
             if let Some(port) = &self.transport.port {
-                return port.forward(leader, change, waiter);
+                port.forward(leader, change, waiter);
+                return;
             }
-            let leader = leader.and_then(|id| Some((id, urls(members.contexts.get(&id)?))));
-            waiter.send(ChangeReply::Redirect(leader)).ok();
+
+            let leader = leader.and_then(|id| find_peer(&members, id));
+            respond(waiter, ChangeReply::Redirect(leader.map(|peer| (peer.id, peer.urls))));
             return;
         }
+
         match self.begin_change(now, change, &members) {
-            Ok(Some(entry)) => self.membership.waiters.push((entry, waiter)),
-            Ok(None) => drop(waiter.send(ChangeReply::Done)),
+            Ok(Some(entry)) => self.membership.changes.push(PendingChange { entry, waiter }),
+            Ok(None) => respond(waiter, ChangeReply::Done),
             Err(error) => {
-                // The caller retries by itself until the leader is ready.
-                if matches!(change, Change::Promote { .. })
-                    && error.kind != ChangeErrorKind::NotLeader
-                {
-                    let NodeMetrics { promotions_early, promotions_rejected, .. } =
-                        &*self.shared.metrics;
-                    let is_early = error.kind == ChangeErrorKind::NotReady;
-                    if is_early { promotions_early } else { promotions_rejected }.increment();
+                if let Change::Promote { .. } = change {
+                    self.count_rejected_promotion(&error);
                 }
-                waiter.send(ChangeReply::Failed(error)).ok();
+                respond(waiter, ChangeReply::Failed(error));
             }
         }
     }
 
-    /// Returns the first entry of the change, or `None` if there is nothing to do.
+    fn count_rejected_promotion(&self, error: &ChangeError) {
+        // This is no rejection, because the caller retries by itself until the leader is ready.
+        if error.kind == ChangeErrorKind::NotLeader {
+            return;
+        }
+
+        if error.kind == ChangeErrorKind::NotReady {
+            self.shared.metrics.promotions_early.increment();
+        } else {
+            self.shared.metrics.promotions_rejected.increment();
+        }
+    }
+
+    /// Proposes a change of `members`. Returns its first entry, or `None` if there is nothing to
+    /// do. Fails if the change is invalid, or if the replica rejects it.
     fn begin_change(
         &mut self,
         now: Instant,
@@ -175,18 +199,21 @@ impl<M: Machine> Driver<M> {
         if *change == Change::FinalizeUpgrade {
             return Ok(self.replica.finalize_upgrade(now)?);
         }
+
         let plan = change.plan(members)?;
+
+        // If a member's metadata is known only from the startup configuration, write it to the log
+        // so that future members know it.
         let mut contexts = plan.contexts;
         for id in plan.target.voters.iter().chain(&plan.target.learners) {
-            // If a member's metadata is known only from the startup configuration, write it to the
-            // log so that future members know it.
-            if let Some(known) = members.contexts.get(id)
-                && !self.replica.members().contexts.contains_key(id)
-            {
-                contexts.entry(*id).or_insert_with(|| known.clone());
+            let is_in_log = self.replica.members().contexts.contains_key(id);
+            if !is_in_log && let Some(context) = members.contexts.get(id) {
+                contexts.entry(*id).or_insert_with(|| context.clone());
             }
         }
+
         let entry = self.replica.change_membership(now, &plan.target, contexts)?;
+
         logging::change(change, &self.shared.peers);
         if let Change::Promote { .. } = change {
             self.shared.metrics.promotions.increment();
@@ -196,31 +223,49 @@ impl<M: Machine> Driver<M> {
 
     /// Publishes the versions after a change of the cluster version, and once per heartbeat.
     pub(super) fn publish_versions(&mut self, now: Instant) {
-        let (version, (published, due)) =
-            (self.replica.cluster_version(), self.membership.published);
-        if version != published || due <= now {
-            self.membership.published = (version, now.after(self.heartbeat_interval));
-            self.transport.local().publish_greeting(self.replica.greeting(now));
-            let upgrade = self.replica.upgrade(now);
-            if let Upgrade::Ready { target, delay } = upgrade
-                && self.replica.raft().is_leader()
-                && !matches!(self.shared.status.upgrade(), Upgrade::Ready { .. })
-            {
-                let delay = delay.map_or("never".to_owned(), |it| format!("{}s", it.as_secs()));
-                tracing::info!(%target, delay, "all members are ready to finalize the upgrade");
-            }
-            self.shared.status.publish_versions(version, upgrade);
+        let version = self.replica.cluster_version();
+        if version == self.membership.published_version && now < self.membership.publish_at {
+            return;
         }
+        self.membership.published_version = version;
+        self.membership.publish_at = now.after(self.heartbeat_interval);
+
+        self.transport.local().publish_greeting(self.replica.greeting(now));
+
+        let upgrade = self.replica.upgrade(now);
+        self.maybe_log_upgrade_ready(&upgrade);
+        self.shared.status.publish_versions(version, upgrade);
+    }
+
+    /// Logs an upgrade that has become ready since the last publication.
+    fn maybe_log_upgrade_ready(&self, upgrade: &Upgrade) {
+        let Upgrade::Ready { target, delay } = upgrade else { return };
+
+        // Only the leader knows which members respond.
+        if !self.replica.raft().is_leader() {
+            return;
+        }
+        let was_ready = matches!(self.shared.status.upgrade(), Upgrade::Ready { .. });
+        if was_ready {
+            return;
+        }
+
+        let delay = match delay {
+            Some(delay) => format!("{}s", delay.as_secs()),
+            None => "never".to_owned(),
+        };
+        tracing::info!(%target, delay, "all members are ready to finalize the upgrade");
     }
 
     /// Answers the callers whose change has finished.
     pub(super) fn answer_changes(&mut self) {
         let replica = &self.replica;
-        let is_finished = |(entry, _): &mut (EntryId, ChangeWaiter)| {
-            replica.change_outcome(*entry) != ChangeOutcome::Pending
-        };
-        for (entry, waiter) in self.membership.waiters.extract_if(.., is_finished) {
-            let changed = match replica.change_outcome(entry) {
+        let finished = self.membership.changes.extract_if(.., |change| {
+            replica.change_outcome(change.entry) != ChangeOutcome::Pending
+        });
+
+        for change in finished {
+            let reply = match replica.change_outcome(change.entry) {
                 ChangeOutcome::Done => ChangeReply::Done,
                 ChangeOutcome::Lost => ChangeReply::Failed(ChangeError::not_leader()),
                 ChangeOutcome::Unknown | ChangeOutcome::Pending => {
@@ -228,23 +273,26 @@ impl<M: Machine> Driver<M> {
                     ChangeReply::Failed(ChangeError::new(ChangeErrorKind::Unknown, text))
                 }
             };
-            waiter.send(changed).ok();
+            respond(change.waiter, reply);
         }
     }
 
-    /// Promotes one waiting learner that has caught up, if any.
+    /// Promotes one waiting learner that has caught up, if any. Tries once per heartbeat.
     pub(super) fn promote_learners(&mut self, now: Instant) {
-        if self.membership.to_promote.is_empty()
-            || now < self.membership.promote_at
-            || !self.replica.raft().is_leader()
-            || self.replica.raft().is_change_pending()
-        {
+        if self.membership.to_promote.is_empty() || now < self.membership.promote_at {
             return;
         }
+
+        let raft = self.replica.raft();
+        if !raft.is_leader() || raft.is_change_pending() {
+            return;
+        }
+
         self.membership.promote_at = now.after(self.heartbeat_interval);
-        let members = self.membership.complete(self.replica.members());
+        let members = self.current_members();
         for id in self.membership.to_promote.clone() {
             match self.begin_change(now, &Change::Promote { id }, &members) {
+                // Only one change can be pending, so the other learners wait.
                 Ok(_) => return,
                 Err(error) => tracing::debug!(%error, "cannot promote the learner yet"),
             }
@@ -253,31 +301,35 @@ impl<M: Machine> Driver<M> {
 
     /// Updates the connections and the waiting learners if the membership has changed.
     pub(super) fn sync_membership(&mut self, now: Instant, events: &[CoreEvent]) {
-        let is_changed = events.iter().any(|event| {
-            matches!(
-                event,
-                CoreEvent::MembershipChanged { .. } | CoreEvent::MembershipCommitted { .. }
-            )
-        });
-        if events.iter().any(|event| matches!(event, CoreEvent::Removed { .. })) {
-            let (own, members) = (self.replica.raft().id(), self.replica.members());
-            let reason = Halted::of_member(own, &members.membership).unwrap_or(Halted::Removed);
+        let is_removed = events.iter().any(|event| matches!(event, CoreEvent::Removed { .. }));
+        if is_removed {
+            let own = self.replica.raft().id();
+            let membership = &self.replica.members().membership;
+            let reason = Halted::of_member(own, membership).unwrap_or(Halted::Removed);
             self.on_removed(now, reason);
         }
+
         self.reject_removed();
-        if is_changed || !self.peers_and_leader().eq(self.peers.iter().copied()) {
+
+        // The peers can also change without an event, for example with a new leader.
+        if events.iter().any(is_membership_change) || self.have_peers_changed() {
             self.connect();
         }
+    }
+
+    fn have_peers_changed(&self) -> bool {
+        !self.peers_and_leader().eq(self.peers.iter().copied())
     }
 
     /// Returns the peers and the leader. An outdated or lost log may not list the leader, but this
     /// member needs a connection to the leader to catch up.
     fn peers_and_leader(&self) -> impl Iterator<Item = NodeId> {
         let raft = self.replica.raft();
-        let is_unknown = |leader: &NodeId| {
+        let unlisted_leader = raft.leader().filter(|leader| {
             *leader != raft.id() && !self.replica.peers().any(|peer| peer == *leader)
-        };
-        self.replica.peers().chain(raft.leader().filter(is_unknown))
+        });
+
+        self.replica.peers().chain(unlisted_leader)
     }
 
     /// Makes the transport reject the members whose removal is final, which normally means applied.
@@ -286,57 +338,74 @@ impl<M: Machine> Driver<M> {
     /// removed members are rejected immediately. If they could still connect, they could overwrite
     /// the removal entry before it is applied.
     pub(super) fn reject_removed(&mut self) {
-        let (current, own) = (self.replica.members(), self.replica.raft().id());
+        let current = self.replica.members();
+        let own = self.replica.raft().id();
         let is_sole_member = current.membership == Membership::of_voters([own]);
         let members = if is_sole_member { current } else { self.replica.members_applied() };
+
         let last_removed = members.removed.last().copied();
-        if last_removed != self.membership.last_removed {
-            self.membership.last_removed = last_removed;
-            let (ids, present) = (&members.removed, &members.membership);
-            self.transport.reject(Removed {
-                ids: ids.iter().copied().collect(),
-                members: present.members().map(NodeId::value).collect(),
-            });
-            self.admit_members();
+        if last_removed == self.membership.last_removed {
+            return;
         }
+        self.membership.last_removed = last_removed;
+
+        self.transport.reject(Removed {
+            ids: members.removed.iter().copied().collect(),
+            members: members.membership.members().map(NodeId::value).collect(),
+        });
+        self.admit_members();
     }
 
     /// Makes the transport admit the known members, including those whose removal is not final.
     fn admit_members(&self) {
         let MembersView { current, applied, .. } = self.members_view();
+
+        // The sources go from the oldest to the newest, so that newer URLs replace older ones.
         let mut known = PeerUrls::new();
         if self.replica.raft().member_kind() == MemberKind::NonMember {
             known.extend(self.membership.initial.iter().map(|(id, context)| (*id, urls(context))));
         }
         known.extend(peer_urls(&applied));
         known.extend(peer_urls(&current));
+
         self.transport.admit(known);
     }
 
-    /// Connects to the current members.
+    /// Connects to the current members, and updates the learners that wait for promotion.
     pub(super) fn connect(&mut self) {
         self.admit_members();
         self.peers = self.peers_and_leader().collect();
-        let own = self.replica.raft().id();
-        let members = self.membership.complete(self.replica.members());
-        let contexts = &members.contexts;
-        let known = |id: &NodeId| contexts.get(id).map(urls).filter(|urls| !urls.is_empty());
-        let mut peers: BTreeMap<_, _> = self.peers.iter().map(|id| (*id, known(id))).collect();
-        let kind = self.replica.raft().member_kind();
-        if kind == MemberKind::NonMember {
-            // The membership in the log may be outdated, so also try the members known at startup.
+
+        let members = self.current_members();
+        let targets = self.connection_targets(&members);
+        self.transport.connect_to(&targets);
+
+        let learners = members.membership.learners.iter().copied();
+        self.membership.to_promote =
+            learners.filter(|id| is_auto_promoted(&members, *id)).collect();
+        // The next attempt is due at once.
+        self.membership.promote_at = Instant::default();
+    }
+
+    /// Returns the members to connect to, each with its URLs if they are known.
+    fn connection_targets(&self, members: &Members) -> BTreeMap<NodeId, Option<Vec<String>>> {
+        let mut targets = BTreeMap::new();
+        for id in &self.peers {
+            let known_urls = members.contexts.get(id).map(urls);
+            targets.insert(*id, known_urls.filter(|urls| !urls.is_empty()));
+        }
+
+        // The membership in the log may be outdated, so also try the members known at startup.
+        if self.replica.raft().member_kind() == MemberKind::NonMember {
             for (id, context) in &self.membership.initial {
-                peers.entry(*id).or_insert_with(|| Some(urls(context)));
+                targets.entry(*id).or_insert_with(|| Some(urls(context)));
             }
         }
-        peers.retain(|id, _| id.value() != own.value());
-        self.transport.connect_to(&peers);
-        let awaits_promotion = |id: &NodeId| {
-            MemberMetadata::of(&members, *id).is_some_and(|metadata| metadata.auto_promote)
-        };
-        let learners = members.membership.learners.iter().copied();
-        self.membership.to_promote = learners.filter(awaits_promotion).collect();
-        self.membership.promote_at = Instant::default();
+
+        // This member may be listed under another data directory id, so compare the numbers.
+        let own = self.replica.raft().id();
+        targets.retain(|id, _| id.value() != own.value());
+        targets
     }
 
     /// Handles a call from a cluster that lists this member under other ids than the settings
@@ -348,83 +417,111 @@ impl<M: Machine> Driver<M> {
         history: HistoryId,
         urls: &[String],
     ) {
+        // If this member has founded a cluster by itself, the replica's next poll fails.
         if self.peers.is_empty() {
             self.replica.contacted(now, peer, history);
         }
-        let can_join = !history.is_restored() && !urls.is_empty() && !self.stopping;
-        if can_join && self.replica.history() == HistoryId::EMPTY {
-            self.reason = match save_rejoin_urls(&self.data_dir, urls) {
-                Ok(()) => Halted::MustRejoin,
-                Err(error) => Halted::Failed(format!(
-                    "cannot prepare to rejoin the cluster ({error}); check the disk"
-                )),
-            };
-            self.stop();
+
+        let is_joinable = !history.is_restored() && !urls.is_empty();
+        let is_empty = self.replica.history() == HistoryId::EMPTY;
+        let must_rejoin = is_joinable && is_empty && !self.is_stopping;
+        if !must_rejoin {
+            return;
         }
+
+        // The next start finds these URLs, and joins the cluster through them.
+        self.reason = match save_rejoin_urls(&self.data_dir, urls) {
+            Ok(()) => Halted::MustRejoin,
+            Err(error) => Halted::Failed(format!(
+                "cannot prepare to rejoin the cluster ({error}); check the disk"
+            )),
+        };
+        self.stop();
     }
 
     /// Handles a peer's claim that this member was removed. If its log has no data yet, this member
     /// stops. Otherwise it first asks the other voters to confirm the removal.
     pub(super) fn on_rejected(&mut self) {
-        if !self.stopping && self.replica.raft().is_blank() {
+        if !self.is_stopping && self.replica.raft().is_blank() {
             // If the member was added again, its peers call during the delay.
             self.on_removed(self.clock.now(), Halted::NotAFounder);
         }
         if !self.can_check() {
             return;
         }
-        let members = self.membership.complete(self.replica.members());
+
+        let members = self.current_members();
         if self.replica.is_only_voter() {
             // No other voter can confirm a removal, but the learners may have become voters.
             let learners = members.membership.learners.iter();
-            let urls_of = |id: &NodeId| Some((*id, urls(members.contexts.get(id)?)));
-            return self.check_only_voter(learners.filter_map(urls_of).collect());
+            let learners = learners.filter_map(|id| find_peer(&members, *id)).collect();
+            self.check_only_voter(learners);
+            return;
         }
-        let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
+
+        let local = self.transport.local().clone();
+        let inbox = self.shared.inbox.clone();
         self.membership.check = Some(tokio::spawn(removal::check(local, members, inbox)));
     }
 
     /// Asks `peers` for the current members, because one of them contradicts this member's log. An
     /// old copy of the only voter follows no leader, so no heartbeat reveals it.
-    pub(super) fn check_only_voter(&mut self, peers: Vec<(NodeId, Vec<String>)>) {
-        let since = self.replica.raft().membership_index();
-        // During this leader's own change, a list may still show the earlier membership. Before its
-        // election, the check must not wait, because nothing is applied yet.
-        let is_changing = self.replica.raft().is_leader() && self.replica.applied().index < since;
-        let is_blank = self.replica.raft().is_blank();
-        if !self.can_check() || !self.replica.is_only_voter() || is_changing || is_blank {
+    pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
+        let raft = self.replica.raft();
+        let is_only_voter_with_data = self.replica.is_only_voter() && !raft.is_blank();
+        if !is_only_voter_with_data || !self.can_check() {
             return;
         }
-        let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
+
+        // During this leader's own change, a list may still show the earlier membership. Before its
+        // election, the check must not wait, because nothing is applied yet.
+        let since = raft.membership_index();
+        let is_changing = raft.is_leader() && self.replica.applied().index < since;
+        if is_changing {
+            return;
+        }
+
+        let local = self.transport.local().clone();
+        let inbox = self.shared.inbox.clone();
         self.membership.check = Some(tokio::spawn(async move {
-            for (peer, urls) in peers {
-                if let Ok(current) = transport::members::list_at(&local, peer, &urls).await {
-                    return inbox.push(Event::Listed(since, Box::new(current)));
+            for peer in peers {
+                let listed = transport::members::list_at(&local, peer.id, &peer.urls).await;
+                if let Ok(current) = listed {
+                    inbox.push(Event::Listed(since, Box::new(current)));
+                    return;
                 }
             }
         }));
     }
 
+    /// Returns whether a check with the peers may start. At most one runs at a time.
     fn can_check(&self) -> bool {
+        let is_leaving = self.is_stopping || self.membership.shutdown.is_some();
         let is_checking = self.membership.check.as_ref().is_some_and(|task| !task.is_finished());
-        !self.stopping && self.membership.shutdown.is_none() && !is_checking
+        !is_leaving && !is_checking
     }
 
     /// Schedules the shutdown after the log or a quorum has confirmed that this member was removed
     /// or replaced.
     pub(super) fn on_removed(&mut self, now: Instant, halted: Halted) {
+        if self.membership.shutdown.is_some() {
+            return;
+        }
+
+        if halted == Halted::Replaced {
+            tracing::warn!(
+                error = ID_MISMATCH,
+                "this data directory was replaced by a newer one; shutting down"
+            );
+        } else {
+            tracing::warn!("{REMOVED}; shutting down");
+        }
+
         let election_timeout = self.membership.election_timeout;
-        self.membership.shutdown.get_or_insert_with(|| {
-            if halted == Halted::Replaced {
-                tracing::warn!(
-                    error = ID_MISMATCH,
-                    "this data directory was replaced by a newer one; shutting down"
-                );
-            } else {
-                tracing::warn!("{REMOVED}; shutting down");
-            }
-            let latest = now.after(election_timeout * SHUTDOWN_TIMEOUTS_MAX);
-            PendingShutdown { halted, at: now.after(election_timeout), latest }
+        self.membership.shutdown = Some(PendingShutdown {
+            halted,
+            at: now.after(election_timeout),
+            latest: now.after(election_timeout * SHUTDOWN_TIMEOUTS_MAX),
         });
     }
 
@@ -435,10 +532,34 @@ impl<M: Machine> Driver<M> {
         if now < shutdown.at {
             return None;
         }
+
         if self.replica.raft().is_leader() && now < shutdown.latest {
             shutdown.at = now.after(self.heartbeat_interval);
             return None;
         }
+
         Some(shutdown.halted.clone())
     }
+}
+
+/// Returns the id, including the data directory, of the voter with the number `member`. Returns
+/// `member` unchanged if there is no such voter.
+pub(super) fn voter(membership: &Membership, member: NodeId) -> NodeId {
+    let mut voters = membership.incoming.iter().copied();
+    voters.find(|id| id.value() == member.value()).unwrap_or(member)
+}
+
+/// Returns the member `id` with its URLs, or `None` if `members` has no metadata for it.
+fn find_peer(members: &Members, id: NodeId) -> Option<Peer> {
+    let context = members.contexts.get(&id)?;
+    Some(Peer { id, urls: urls(context) })
+}
+
+/// Returns whether the learner `id` becomes a voter as soon as it has caught up.
+fn is_auto_promoted(members: &Members, id: NodeId) -> bool {
+    MemberMetadata::of(members, id).is_some_and(|metadata| metadata.auto_promote)
+}
+
+fn is_membership_change(event: &CoreEvent) -> bool {
+    matches!(event, CoreEvent::MembershipChanged { .. } | CoreEvent::MembershipCommitted { .. })
 }

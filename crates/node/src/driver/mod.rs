@@ -13,40 +13,43 @@ mod start;
 pub(crate) mod timeline;
 
 use std::future::poll_fn;
+use std::mem;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use quorate_log::{DiskSpace, SyncFailure};
-use quorate_raft::{Instant, Message, NodeId, Status};
+use quorate_log::{DiskSpace, SyncFailure, Synced};
+use quorate_raft::{Event as CoreEvent, Instant, Message, NodeId, ReadTicket, Status};
 use quorate_replica::{
-    ApplyJob, Availability, Body, Effects, EnqueueError, PeerMessage, Pulled, RawStateMachine,
-    Replica,
+    AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Notice, PeerMessage, Pulled,
+    RawStateMachine, Replica,
 };
 use rustix::time::{ClockId, clock_gettime};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
-use self::inbox::{Event, Inbox, ProposalTicket};
+use self::inbox::{BackupWaiter, Event, Inbox, ProposalTicket};
 use self::io::Workers;
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
-use self::pending::{PendingRequests, PendingTransfers, Proposer};
-use self::replies::{Answers, Outbox, Reader};
+use self::pending::{PendingRequests, PendingTransfers, Proposer, TransferWaiter};
+use self::replies::{Answers, Outbox, ReadWaiter, Reader, respond};
 pub use self::start::new_directory_id;
 pub(crate) use self::start::start;
 #[cfg(feature = "testing")]
 pub(crate) use self::start::start_in_memory;
 use self::timeline::{Timeline, Timelines};
 use crate::Storage;
+use crate::config::Peer;
 use crate::error::{Error, Halted};
 use crate::metrics::NodeMetrics;
-use crate::status::{NodeDetail, SharedStatus, Space};
+use crate::status::{PendingDetail, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
 /// The interval at which the driver reads its processor time, because that needs a system call.
@@ -77,7 +80,7 @@ impl<M: Machine> Drop for Shared<M> {
     /// Fails all queued and future requests, even if the driver panicked.
     fn drop(&mut self) {
         drop(self.inbox.close());
-        self.outbox.deliver(&mut Answers { is_last: true, ..Answers::default() });
+        self.outbox.deliver(&mut Answers::last());
     }
 }
 
@@ -99,6 +102,7 @@ struct Driver<M: Machine> {
     pending: PendingRequests<M>,
     timelines: Timelines,
     transfers: PendingTransfers,
+    /// The other members and the leader, as of the last update of the connections.
     peers: Vec<NodeId>,
     sync_in_flight: bool,
     /// The disk space as last published.
@@ -108,13 +112,16 @@ struct Driver<M: Machine> {
     heartbeat_interval: Duration,
     /// The time at which a requested stop abandons its checkpoint.
     stop_at: Option<Instant>,
-    stopping: bool,
+    /// True once the driver waits only for its jobs in flight.
+    is_stopping: bool,
     /// The reason to report after a clean shutdown.
     reason: Halted,
     data_dir: PathBuf,
-    /// This buffer and the following ones are reused between rounds.
+
+    /// The events of this round. This buffer and the following ones are reused between rounds.
     events: Vec<Event<M>>,
     commands: Vec<Bytes>,
+    /// The caller of each of the `commands`, in the same order.
     proposers: Vec<Proposer<M::Reply>>,
     abandoned: Vec<ProposalTicket>,
     readers: Vec<Reader<M>>,
@@ -125,9 +132,11 @@ impl<M: Machine> Driver<M> {
     /// Runs the event loop, and returns the reason why it stopped.
     async fn run(mut self) -> Halted {
         let mut timer = pin!(sleep(Duration::ZERO));
+
         let reason = loop {
             let next = self.round();
             self.turns.end(&self.shared.metrics);
+
             match next {
                 Ok(NextRound::Now) => yield_now().await,
                 Ok(NextRound::Later) => self.wait(timer.as_mut()).await,
@@ -135,37 +144,31 @@ impl<M: Machine> Driver<M> {
                 Err(failure) => break Halted::Failed(failure.to_string()),
             }
         };
+
         self.halt(reason)
     }
 
     /// Waits for an event or a deadline. The peer streams share this thread, and always run first.
     async fn wait(&mut self, mut timer: Pin<&mut Sleep>) {
-        let mut deadline = self.replica.deadline();
-        if !self.stopping {
-            deadline = deadline.min(self.membership.deadline()).min(self.leadership.deadline());
-            deadline = self.stop_at.map_or(deadline, |stop_at| deadline.min(stop_at));
-        }
-        let (due, mut event) = (self.clock.at(deadline), pin!(self.shared.inbox.wait()));
-        if event.as_mut().now_or_never().is_some() {
-            if !self.transport.is_in_memory() {
-                yield_now().await;
-            }
-        } else {
-            // Most rounds postpone the deadline. Moving the timer each time costs system calls.
-            let expired = poll_fn(|context| {
-                let is_early = timer.as_mut().poll(context).is_ready() && timer.deadline() < due;
-                if is_early || due < timer.deadline() {
-                    timer.as_mut().reset(due);
-                }
-                timer.as_mut().poll(context)
-            });
+        let deadline = self.deadline();
+        let due = self.clock.at(deadline);
+
+        let mut event = pin!(self.shared.inbox.wait());
+        let has_event = event.as_mut().now_or_never().is_some();
+        if !has_event {
+            let expired = poll_fn(|context| poll_timer(timer.as_mut(), due, context));
             tokio::select! {
                 biased;
                 () = event => {}
                 () = expired => {}
             }
+        } else if !self.transport.is_in_memory() {
+            // Otherwise a steady flow of events would starve the peer streams.
+            yield_now().await;
         }
-        if self.clock.now().since(deadline) > self.heartbeat_interval {
+
+        let lateness = self.clock.now().since(deadline);
+        if lateness > self.heartbeat_interval {
             // The process was paused or busy. Read the messages that are waiting in the sockets
             // before a timer concludes that the peers are silent.
             yield_now().await;
@@ -173,11 +176,26 @@ impl<M: Machine> Driver<M> {
         }
     }
 
+    /// Returns the time at which a round is due even without an event.
+    fn deadline(&self) -> Instant {
+        if self.is_stopping {
+            return self.replica.deadline();
+        }
+
+        self.replica
+            .deadline()
+            .min(self.membership.deadline())
+            .min(self.leadership.deadline())
+            .min(self.stop_at.unwrap_or(Instant::NEVER))
+    }
+
     /// Handles the queued events and executes their effects.
     fn round(&mut self) -> Result<NextRound, Failure> {
-        let mut events = std::mem::take(&mut self.events);
+        let mut events = mem::take(&mut self.events);
         let timelines = self.shared.inbox.take(&mut events);
-        let sequence = self.pending.next();
+        // Note the sequence number before the events, because a flush proposes commands early.
+        let first_sequence = self.pending.next_sequence();
+
         // Read the clock only after collecting the events. Leases are measured from `now`, so `now`
         // must not precede the arrival of any event.
         let now = self.clock.now();
@@ -186,90 +204,82 @@ impl<M: Machine> Driver<M> {
             self.handle_event(now, event)?;
         }
         self.events = events;
-        if !self.stopping
-            && let Some(reason) = self.shutdown_due(now)
-        {
-            self.reason = reason;
-            self.stop();
-        }
-        if self.stop_at.is_some_and(|at| at <= now || !self.replica.is_taking_snapshot()) {
-            self.stop();
-        }
-        if self.stopping && !self.sync_in_flight && self.workers.is_idle() {
+
+        self.maybe_stop(now);
+        if self.can_exit() {
             return Ok(NextRound::Never);
         }
+
         self.propose(now);
         self.abandon();
-        if sequence < self.pending.next() {
-            self.timelines.writes.add(self.pending.next() - 1, timelines.writes);
+        let next_sequence = self.pending.next_sequence();
+        if first_sequence < next_sequence {
+            self.timelines.writes.add(next_sequence - 1, timelines.writes);
         }
         self.read(now, timelines.reads);
+
         self.promote_learners(now);
         if self.replica.deadline() <= now {
             self.replica.timeout(now);
         }
+
         let effects = self.replica.poll(now)?;
         self.execute_effects(now, effects)
     }
 
+    /// Handles one event. An error is fatal for the member.
     fn handle_event(&mut self, now: Instant, event: Event<M>) -> Result<(), Failure> {
         match event {
+            // Proposals and reads are only collected here, so that the round can batch them.
             Event::Propose(command, proposer) => {
                 self.commands.push(command);
                 self.proposers.push(proposer);
             }
             Event::Abandon(ticket) => self.abandoned.push(ticket),
-            Event::ReadWithin(staleness, waiter) if self.replica.is_fresh(now, staleness) => {
-                self.answers.reads.push((waiter, Ok(())));
-            }
-            Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
-                self.readers.push(Reader::Confirm(waiter));
-            }
+            Event::Flush(waiter) => self.on_flush(now, waiter),
+            Event::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
+            Event::ReadWithin(staleness, waiter) => self.on_read_within(now, staleness, waiter),
             Event::Query(query) => self.readers.push(Reader::Query(query)),
-            Event::StaleQuery(query) => self.pending.query(query, &mut self.answers),
-            Event::Members(waiter) => drop(waiter.send(self.members_view())),
-            Event::Survey(waiter) => drop(waiter.send(self.as_survivor())),
+            Event::StaleQuery(query) => self.pending.add_query(query, &mut self.answers),
+
+            // Requests for the local state.
+            Event::Members(waiter) => respond(waiter, self.members_view()),
+            Event::Survey(waiter) => respond(waiter, self.as_survivor()),
+            Event::Deltas(waiter) => respond(waiter, self.replica.deltas()),
+            Event::ReadLog(range, waiter) => respond(waiter, self.replica.read_applied(range)),
             Event::Detail(entries_max, waiter) => {
-                waiter.send(NodeDetail::of(&self.replica, now, entries_max)).ok();
+                respond(waiter, PendingDetail::capture(&self.replica, now, entries_max));
             }
+            Event::Backup(waiter) => self.on_backup(waiter),
+
+            // Requests that control the member or the cluster.
             Event::Change(change, waiter) => self.on_change(now, &change, waiter),
-            Event::Rejected => self.on_rejected(),
-            Event::Removed(reason) => self.on_removed(now, reason),
-            Event::TransferLeadership(to, waiter) => {
-                let to = to.map(|to| voter(self.replica.raft().membership(), to));
-                self.transfers.add(self.replica.transfer(now, to), waiter);
-            }
-            Event::Flush(waiter) => {
-                // Propose the earlier commands of this round now. The flush waits only for commands
-                // that already have sequence numbers.
-                self.propose(now);
-                self.pending.flush(waiter);
-            }
-            Event::Message(_) if self.transport.is_isolated() => {}
-            Event::Message(message) => {
-                self.record_round_trip(now, &message);
-                self.replica.receive(now, message);
-            }
-            Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
-            Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
-            Event::Unlisted(peer, urls) => self.check_only_voter(vec![(peer, urls)]),
-            Event::EtcdCalled(urls) => self.replica.contacted_by_etcd(urls),
+            Event::TransferLeadership(to, waiter) => self.on_transfer(now, to, waiter),
+            Event::TakeSnapshot => self.replica.take_snapshot(),
+            Event::Impair(impairment) => self.replica.impair(impairment),
+            Event::Stop => self.on_stop(now),
             Event::Failed(reason) => return Err(reason.into()),
-            Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
+
+            // The traffic of the peers.
+            Event::Message(message) => self.on_message(now, message),
             Event::Connected(peer, greeting) => {
                 self.replica.greeted(now, peer, greeting);
                 self.replica.connected(now, peer);
             }
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
-            Event::Synced(Ok(synced)) => {
-                self.sync_in_flight = false;
-                self.replica.synced(now, synced);
-            }
-            // The shutdown aborted a write that was waiting for disk space.
-            Event::Synced(Err(SyncFailure::Full { .. })) if self.stopping => {
-                self.sync_in_flight = false
-            }
-            Event::Synced(Err(failure)) => return Err(failure.to_string().into()),
+
+            // Signs that this member's settings or log contradict the cluster.
+            Event::Rejected => self.on_rejected(),
+            Event::Removed(reason) => self.on_removed(now, reason),
+            Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
+            Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
+            Event::Unlisted(id, urls) => self.check_only_voter(vec![Peer { id, urls }]),
+            Event::EtcdCalled(urls) => self.replica.contacted_by_etcd(urls),
+            Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
+
+            // The results of background jobs.
+            Event::Synced(result) => self.on_synced(now, result)?,
+            Event::AppendRead(read) => self.on_append_read(*read)?,
             Event::SnapshotDone(done) => {
                 self.workers.on_done();
                 self.replica.snapshot_done(now, *done);
@@ -278,31 +288,108 @@ impl<M: Machine> Driver<M> {
                 self.workers.on_done();
                 self.replica.apply_done(now, *done)?;
             }
-            Event::AppendRead(read) => {
-                self.workers.on_done();
-                if let Some(append) = self.replica.append_read(*read)? {
-                    self.transport.send(append);
-                }
-            }
             Event::Panicked(panic) => std::panic::resume_unwind(panic),
-            Event::Deltas(waiter) => drop(waiter.send(self.replica.deltas())),
-            Event::Backup(waiter) => {
-                self.replica.backup(|last, version, it| drop(waiter.send((last, version, it))));
-            }
-            Event::ReadLog(range, waiter) => drop(waiter.send(self.replica.read_applied(range))),
-            Event::TakeSnapshot => self.replica.take_snapshot(),
-            Event::Impair(impairment) => self.replica.impair(impairment),
-            Event::Stop => {
-                self.replica.prepare_stop();
-                self.stop_at.get_or_insert(now.after(LAST_CHECKPOINT_MAX));
-            }
+        }
+
+        Ok(())
+    }
+
+    fn on_flush(&mut self, now: Instant, waiter: oneshot::Sender<()>) {
+        // Propose the earlier commands of this round now. The flush waits only for commands that
+        // already have sequence numbers.
+        self.propose(now);
+        self.pending.add_flush(waiter);
+    }
+
+    /// Confirms a read at once if the state is fresh enough. Otherwise it needs a read index.
+    fn on_read_within(&mut self, now: Instant, staleness: Duration, waiter: ReadWaiter) {
+        if self.replica.is_fresh(now, staleness) {
+            self.answers.add_read(waiter, Ok(()));
+        } else {
+            self.readers.push(Reader::Confirm(waiter));
+        }
+    }
+
+    /// Requests a capture of the state. The apply job that captures it answers the caller.
+    fn on_backup(&mut self, waiter: BackupWaiter) {
+        self.replica.backup(|last, version, state| respond(waiter, (last, version, state)));
+    }
+
+    fn on_transfer(&mut self, now: Instant, to: Option<NodeId>, waiter: TransferWaiter) {
+        // Callers know only member numbers, but the core's ids include the data directory.
+        let target = to.map(|member| voter(self.replica.raft().membership(), member));
+        let begun = self.replica.transfer(now, target);
+        self.transfers.add(begun, waiter);
+    }
+
+    /// Handles a requested stop, which first leaves a limited time for a last checkpoint.
+    fn on_stop(&mut self, now: Instant) {
+        self.replica.prepare_stop();
+        self.stop_at.get_or_insert(now.after(LAST_CHECKPOINT_MAX));
+    }
+
+    fn on_message(&mut self, now: Instant, message: PeerMessage) {
+        if self.transport.is_isolated() {
+            return;
+        }
+
+        self.record_round_trip(now, &message);
+        self.replica.receive(now, message);
+    }
+
+    /// Handles the end of a log write. A failed write is fatal.
+    fn on_synced(
+        &mut self,
+        now: Instant,
+        result: Result<Synced<Storage>, SyncFailure<Storage>>,
+    ) -> Result<(), Failure> {
+        self.sync_in_flight = false;
+
+        match result {
+            Ok(synced) => self.replica.synced(now, synced),
+            // The shutdown aborted a write that was waiting for disk space.
+            Err(SyncFailure::Full { .. }) if self.is_stopping => {}
+            Err(failure) => return Err(failure.to_string().into()),
         }
         Ok(())
     }
 
+    /// Sends the entries that were read from disk for a peer. An unreadable log is fatal.
+    fn on_append_read(&mut self, read: AppendRead) -> Result<(), Failure> {
+        self.workers.on_done();
+
+        if let Some(append) = self.replica.append_read(read)? {
+            self.transport.send(append);
+        }
+        Ok(())
+    }
+
+    /// Begins the shutdown if that of a removed member, or a requested one, is due.
+    fn maybe_stop(&mut self, now: Instant) {
+        if !self.is_stopping
+            && let Some(reason) = self.shutdown_due(now)
+        {
+            self.reason = reason;
+            self.stop();
+        }
+
+        if let Some(stop_at) = self.stop_at {
+            let awaits_checkpoint = now < stop_at && self.replica.is_taking_snapshot();
+            if !awaits_checkpoint {
+                self.stop();
+            }
+        }
+    }
+
+    /// Begins the shutdown. The rounds continue until [`Self::can_exit`].
     fn stop(&mut self) {
-        self.stopping = true;
+        self.is_stopping = true;
         self.workers.end();
+    }
+
+    /// Returns whether the shutdown has begun and all jobs have finished.
+    fn can_exit(&self) -> bool {
+        self.is_stopping && !self.sync_in_flight && self.workers.is_idle()
     }
 
     /// Proposes the commands of this round as one batch.
@@ -310,16 +397,19 @@ impl<M: Machine> Driver<M> {
         if self.commands.is_empty() {
             return;
         }
+
         match self.replica.enqueue(now, self.commands.drain(..)) {
-            Ok(first) => self.pending.propose(first, self.proposers.drain(..)),
-            Err(rejected) => self.reject(rejected),
+            Ok(first) => self.pending.add_proposers(first, self.proposers.drain(..)),
+            Err(error) => self.reject_proposals(error),
         }
     }
 
-    fn reject(&mut self, rejected: EnqueueError) {
+    /// Fails all commands of this round with `error`.
+    fn reject_proposals(&mut self, error: EnqueueError) {
         self.commands.clear();
-        let rejections = self.proposers.drain(..).map(|it| (it.waiter, Err(rejected.into())));
-        self.answers.replies.extend(rejections);
+        for proposer in self.proposers.drain(..) {
+            self.answers.add_reply(proposer.waiter, Err(Error::Rejected(error)));
+        }
     }
 
     /// Reports the abandoned commands of this round, which all have a sequence number by now.
@@ -336,17 +426,25 @@ impl<M: Machine> Driver<M> {
         if self.readers.is_empty() {
             return;
         }
+
+        // The search for abandoned reads visits every reader, so it runs only at the limit.
+        if !self.pending.has_capacity(self.readers.len()) {
+            self.pending.drop_abandoned_reads();
+        }
         if !self.pending.has_capacity(self.readers.len()) {
             for reader in self.readers.drain(..) {
                 reader.reject(Error::Rejected(EnqueueError::Overloaded), &mut self.answers);
             }
             return;
         }
+
         let ticket = self.replica.read(now);
-        self.timelines.reads.add(ticket.0, timeline);
-        self.pending.read(ticket, std::mem::take(&mut self.readers));
+        let ReadTicket(number) = ticket;
+        self.timelines.reads.add(number, timeline);
+        self.pending.add_readers(ticket, mem::take(&mut self.readers));
     }
 
+    /// Starts the jobs of a round, sends its messages, and answers its finished requests.
     fn execute_effects(
         &mut self,
         now: Instant,
@@ -364,70 +462,167 @@ impl<M: Machine> Driver<M> {
             notices,
             more,
         } = effects;
+
+        // Start the write first, so that the disk syncs while the entries travel to the peers.
         if let Some(job) = job {
             self.sync_in_flight = true;
             self.workers.sync(job);
         }
-        if let Some(ticket) = reads {
-            self.pending.serve(ticket, &mut self.answers);
-        }
-        if let Some(machine) = self.replica.machine().or(apply.as_ref().and_then(ApplyJob::machine))
-        {
-            self.pending.run_queries(machine, &mut self.answers);
-        }
+
+        // Queries need the state machine, which leaves this thread with the apply job.
+        self.serve_reads(reads, apply.as_ref());
         if let Some(job) = apply {
             self.workers.apply(job);
         }
         for job in snapshot_jobs {
             self.workers.snapshot(job);
         }
+
+        // Update the transport before sending, because a message may be for a new member.
         self.transport.local().publish_history(self.replica.history());
         self.sync_membership(now, &events);
-        for message in messages {
-            self.transport.send(message);
-        }
-        for index in 0..self.peers.len() {
-            self.replicate(now, self.peers[index])?;
-        }
-        for event in events {
-            if let quorate_raft::Event::BecameCandidate { .. } = event {
-                self.shared.metrics.campaigns.increment();
-            }
-            if !self.stopping {
-                logging::event(&event, &self.shared.peers);
-            }
-            self.peer_warnings.event(now, &event, &self.shared.peers);
-        }
-        for notice in &notices {
-            self.shared.metrics.on_notice(notice);
-            logging::note(notice, &self.shared.peers);
-        }
+        self.send_messages(now, messages)?;
+        self.report(now, &events, &notices);
+
         for (sequence, reply) in replies {
             self.pending.reply(sequence, reply, &mut self.answers);
         }
         if let Some(through) = unanswered {
             self.pending.fail_unknown(through, &mut self.answers);
         }
-        let (began, progress) =
-            (self.clock.epoch + now.since_epoch(), self.replica.request_progress());
-        self.timelines.advance(began, progress, reads);
-        let applied = self.replica.applied().index.value();
+        self.finish_round(now, reads);
+
+        Ok(if more { NextRound::Now } else { NextRound::Later })
+    }
+
+    /// Releases the readers up to the ticket `released`, and runs the waiting queries.
+    fn serve_reads(&mut self, released: Option<ReadTicket>, apply: Option<&ApplyJob<Storage, M>>) {
+        if let Some(ticket) = released {
+            self.pending.serve(ticket, &mut self.answers);
+        }
+
+        // A job that has not started yet can lend the state machine. If an earlier job is still
+        // running, the queries wait for a later round.
+        let machine = self.replica.machine().or(apply.and_then(ApplyJob::machine));
+        if let Some(machine) = machine {
+            self.pending.run_queries(machine, &mut self.answers);
+        }
+    }
+
+    /// Sends the messages of a round, and then the pending entries of each peer.
+    fn send_messages(&mut self, now: Instant, messages: Vec<PeerMessage>) -> Result<(), Failure> {
+        for message in messages {
+            self.transport.send(message);
+        }
+
+        for position in 0..self.peers.len() {
+            self.replicate(now, self.peers[position])?;
+        }
+        Ok(())
+    }
+
+    /// Sends pending entries to a peer while its stream has capacity.
+    fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
+        while self.transport.has_capacity(peer) {
+            match self.replica.pull(now, peer)? {
+                Some(Pulled::Message(message)) => self.transport.send(message),
+                Some(Pulled::Read(job)) => self.workers.read(job),
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts and logs the events of the core and the notices of the replica.
+    fn report(&mut self, now: Instant, events: &[CoreEvent], notices: &[Notice]) {
+        for event in events {
+            if let CoreEvent::BecameCandidate { .. } = event {
+                self.shared.metrics.campaigns.increment();
+            }
+            if !self.is_stopping {
+                logging::event(event, &self.shared.peers);
+            }
+            self.peer_warnings.on_event(now, event, &self.shared.peers);
+        }
+
+        for notice in notices {
+            self.shared.metrics.on_notice(notice);
+            logging::notice(notice, &self.shared.peers);
+        }
+    }
+
+    /// Publishes the state after the round that began at `now`, and delivers the round's answers.
+    /// `released` is the ticket of the last read that the round has served.
+    fn finish_round(&mut self, now: Instant, released: Option<ReadTicket>) {
+        let round_begun = self.clock.epoch + now.since_epoch();
+        let progress = self.replica.request_progress();
+        self.timelines.advance(round_begun, progress, released);
+
         let status = self.replica.status();
-        if !self.stopping {
+        if !self.is_stopping {
             self.report_leadership(now, status.leader);
         }
+
         // Publish the status first, because a client may read it right after its reply.
-        self.shared.status.publish(&status, applied, self.awaits_vote());
-        publish(&self.shared.leadership, crate::Leadership::of(&status));
-        publish(&self.shared.availability, self.replica.availability());
-        self.publish_space(now);
-        self.publish_versions(now);
-        self.publish_metrics(&status);
+        self.publish_status(now, &status);
+
         self.answer_changes();
         self.transfers.answer(&status, self.replica.raft().transferring());
         self.pending.answer_flushes(progress.finished);
         self.shared.outbox.deliver(&mut self.answers);
-        Ok(if more { NextRound::Now } else { NextRound::Later })
+    }
+
+    /// Publishes everything that other threads can read without waiting for the driver.
+    fn publish_status(&mut self, now: Instant, status: &Status) {
+        let applied_index = self.replica.applied().index.value();
+        self.shared.status.publish(status, applied_index, self.awaits_vote());
+
+        publish(&self.shared.leadership, crate::Leadership::of(status));
+        publish(&self.shared.availability, self.replica.availability());
+
+        self.publish_space(now);
+        self.publish_versions(now);
+        self.publish_metrics(status);
+    }
+
+    /// Publishes which disks are full.
+    fn publish_space(&mut self, now: Instant) {
+        let space = Space {
+            disk_full: self.replica.log().disk_space() == DiskSpace::Full,
+            rejects_writes: !self.replica.has_disk_space(now),
+            full: self.replica.members_with_full_disk(now).map(member_number).collect(),
+        };
+        if space == self.space {
+            return;
+        }
+
+        let was_full = self.space.disk_full;
+        if space.disk_full && !was_full {
+            tracing::error!("the disk is full: writes are rejected; free some space");
+        } else if was_full && !space.disk_full {
+            tracing::info!("the disk has space again: writes are accepted");
+        }
+
+        self.shared.status.publish_space(&space);
+        self.space = space;
+    }
+
+    /// Publishes the gauges after a round.
+    fn publish_metrics(&mut self, status: &Status) {
+        let metrics = &self.shared.metrics;
+        metrics.on_leader(&mut self.last_leader, status.leader);
+        metrics.last_index.set(status.last.index.value());
+        metrics.durable_index.set(status.durable_index.value());
+        metrics.snapshot_index.set(self.replica.last_included().index.value());
+        metrics.proposals_pending.set(self.replica.pending_proposals());
+        metrics.reads_waiting.set(self.pending.reader_count() as u64);
+
+        for &peer in &self.peers {
+            // While a data directory is replaced, its member has several ids.
+            let ids = self.peers.iter().filter(|id| id.value() == peer.value());
+            let match_index = ids.filter_map(|id| self.replica.raft().match_index(*id)).max();
+            self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
+        }
     }
 
     /// Counts one late heartbeat for each peer if the leader has missed a whole interval.
@@ -445,84 +640,68 @@ impl<M: Machine> Driver<M> {
             self.transport.on_round_trip(message.from, now.since(*sent_at));
         }
     }
+}
 
-    /// Publishes the gauges after a round.
-    fn publish_metrics(&mut self, status: &Status) {
-        let metrics = &self.shared.metrics;
-        metrics.on_leader(&mut self.last_leader, status.leader);
-        metrics.last_index.set(status.last.index.value());
-        metrics.durable_index.set(status.durable_index.value());
-        metrics.snapshot_index.set(self.replica.last_included().index.value());
-        metrics.proposals_pending.set(self.replica.pending_proposals());
-        metrics.reads_waiting.set(self.pending.reads() as u64);
-        for &peer in &self.peers {
-            // While a data directory is replaced, its member has several ids.
-            let ids = self.peers.iter().filter(|id| id.value() == peer.value());
-            let match_index = ids.filter_map(|id| self.replica.raft().match_index(*id)).max();
-            self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
-        }
+/// Polls a reused timer until the time `due`.
+///
+/// Most rounds postpone the deadline, and moving the timer each time costs system calls. The timer
+/// therefore moves only if it would expire too late, or once it has expired too early.
+fn poll_timer(
+    mut timer: Pin<&mut Sleep>,
+    due: tokio::time::Instant,
+    context: &mut Context<'_>,
+) -> Poll<()> {
+    let has_expired = timer.as_mut().poll(context).is_ready();
+    let was_early = has_expired && timer.deadline() < due;
+    let is_late = due < timer.deadline();
+    if was_early || is_late {
+        timer.as_mut().reset(due);
     }
 
-    /// Publishes which disks are full.
-    fn publish_space(&mut self, now: Instant) {
-        let space = Space {
-            disk_full: self.replica.log().disk_space() == DiskSpace::Full,
-            rejects_writes: !self.replica.has_disk_space(now),
-            full: self.replica.members_with_full_disk(now).map(member_number).collect(),
-        };
-        if space == self.space {
-            return;
-        }
-        match (self.space.disk_full, space.disk_full) {
-            (false, true) => {
-                tracing::error!("the disk is full: writes are rejected; free some space");
-            }
-            (true, false) => tracing::info!("the disk has space again: writes are accepted"),
-            (false, false) | (true, true) => {}
-        }
-        self.shared.status.publish_space(&space);
-        self.space = space;
-    }
-
-    /// Sends pending entries to a peer while its stream has capacity.
-    fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
-        while self.transport.has_capacity(peer) {
-            match self.replica.pull(now, peer)? {
-                Some(Pulled::Message(message)) => self.transport.send(message),
-                Some(Pulled::Read(job)) => self.workers.read(job),
-                None => break,
-            }
-        }
-        Ok(())
-    }
+    timer.poll(context)
 }
 
 /// Wakes the receivers of a channel only if its value changes.
 fn publish<T: Copy + PartialEq>(channel: &watch::Sender<T>, current: T) {
-    channel.send_if_modified(|known| std::mem::replace(known, current) != current);
+    channel.send_if_modified(|known| {
+        let is_changed = *known != current;
+        *known = current;
+        is_changed
+    });
 }
 
 /// The measurement of *turns*. A turn is a round, with the work of the peer streams before it.
 struct Turns {
+    /// The end of the previous turn.
     ended_at: std::time::Instant,
-    /// The time of the last sample, and the thread's processor time at that moment.
-    sample: (std::time::Instant, Duration),
+    /// The time of the last sample.
+    sampled_at: std::time::Instant,
+    /// The thread's processor time at the last sample.
+    cpu_time: Duration,
 }
 
 impl Turns {
     fn new() -> Self {
         let now = std::time::Instant::now();
-        Self { ended_at: now, sample: (now, thread_cpu_time()) }
+        Self { ended_at: now, sampled_at: now, cpu_time: thread_cpu_time() }
     }
 
     /// Records the processor time of a turn, with an error below [`CPU_SAMPLE_INTERVAL`].
     fn end(&mut self, metrics: &NodeMetrics) {
-        let (now, (sampled_at, before)) = (std::time::Instant::now(), self.sample);
-        if CPU_SAMPLE_INTERVAL <= now - sampled_at {
-            self.sample = (now, thread_cpu_time());
-            metrics.turn_max.record(self.sample.1.saturating_sub(before).min(now - self.ended_at));
-        }
+        let now = std::time::Instant::now();
+        let turn_duration = now - self.ended_at;
         self.ended_at = now;
+        if now - self.sampled_at < CPU_SAMPLE_INTERVAL {
+            return;
+        }
+
+        let cpu_time = thread_cpu_time();
+        let used = cpu_time.saturating_sub(self.cpu_time);
+        self.sampled_at = now;
+        self.cpu_time = cpu_time;
+
+        // The sample may span several turns, but this one cannot have used more than its duration.
+        metrics.turn_max.record(used.min(turn_duration));
     }
 }
 
@@ -558,6 +737,7 @@ impl Clock {
     pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
         // Cap distant deadlines, so that they stay within the range of the timer.
         const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
+
         self.epoch + instant.since_epoch().min(self.epoch.elapsed() + FAR)
     }
 }
@@ -596,6 +776,7 @@ mod tests {
         let uptime = Duration::from_hours(24 * 365 * 2);
         let clock = Clock { epoch: tokio::time::Instant::now() - uptime };
         let due = uptime + Duration::from_secs(1);
+
         assert_eq!(clock.at(Instant::new(due)), clock.epoch + due);
         assert!(clock.at(Instant::new(Duration::MAX)) > clock.epoch + due);
     }

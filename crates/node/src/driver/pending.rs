@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::Machine;
 use super::inbox::ProposalTicket;
-use super::replies::{Answers, Query, Reader, ReplyWaiter};
+use super::replies::{Answers, Query, Reader, ReplyWaiter, respond};
 use crate::error::{Error, LeadershipTransferError};
 use crate::transport::member_number;
 
@@ -21,61 +21,88 @@ pub(crate) struct Proposer<R> {
     pub(super) waiter: ReplyWaiter<R>,
 }
 
+/// A proposer whose command the replica has accepted.
+struct PendingProposal<R> {
+    sequence: u64,
+    proposer: Proposer<R>,
+}
+
+/// The readers of one round, which share a read index.
+struct ReadBatch<M> {
+    ticket: ReadTicket,
+    readers: Vec<Reader<M>>,
+}
+
+/// A caller that waits until all earlier commands are answered.
+struct PendingFlush {
+    /// The sequence number of the first command that the caller does not wait for.
+    end: u64,
+    waiter: oneshot::Sender<()>,
+}
+
+/// The proposals, reads and flushes that wait for the replica.
 pub(super) struct PendingRequests<M: Machine> {
-    /// The waiting proposers. Their tickets and their sequence numbers both ascend.
-    proposers: VecDeque<(u64, Proposer<M::Reply>)>,
+    /// The unanswered proposals. Their tickets and their sequence numbers both ascend.
+    proposals: VecDeque<PendingProposal<M::Reply>>,
     /// The sequence number of the next command.
-    next: u64,
-    /// The waiting readers, by ticket.
-    readers: VecDeque<(ReadTicket, Vec<Reader<M>>)>,
+    next_sequence: u64,
+    /// The waiting readers, in the order of their tickets.
+    read_batches: VecDeque<ReadBatch<M>>,
     /// The queries that wait only for the state machine to finish a job.
     queries: Vec<Box<dyn Query<M>>>,
-    /// The total number of waiting readers.
-    reads: usize,
-    /// The callers of `flush`, each with a sequence number. A caller waits until all commands
-    /// before its number are answered.
-    flushes: VecDeque<(u64, oneshot::Sender<()>)>,
+    /// The total number of readers in `read_batches`.
+    reader_count: usize,
+    flushes: VecDeque<PendingFlush>,
 }
 
 impl<M: Machine> PendingRequests<M> {
     pub(super) fn new() -> Self {
         Self {
-            proposers: VecDeque::new(),
-            next: 1,
-            readers: VecDeque::new(),
+            proposals: VecDeque::new(),
+            next_sequence: 1,
+            read_batches: VecDeque::new(),
             queries: Vec::new(),
-            reads: 0,
+            reader_count: 0,
             flushes: VecDeque::new(),
         }
     }
 
-    /// Returns the sequence of the next command.
-    pub(super) const fn next(&self) -> u64 {
-        self.next
+    /// Returns the sequence number of the next command.
+    pub(super) const fn next_sequence(&self) -> u64 {
+        self.next_sequence
     }
 
     /// Registers the proposers of consecutive commands, starting at sequence `first`.
-    pub(super) fn propose(
+    pub(super) fn add_proposers(
         &mut self,
         first: u64,
         proposers: impl ExactSizeIterator<Item = Proposer<M::Reply>>,
     ) {
-        assert_eq!(first, self.next, "sequences are handed out in order");
-        self.next += proposers.len() as u64;
-        self.proposers.extend((first..).zip(proposers));
+        assert_eq!(first, self.next_sequence, "sequences are handed out in order");
+        self.next_sequence += proposers.len() as u64;
+
+        for (sequence, proposer) in (first..).zip(proposers) {
+            self.proposals.push_back(PendingProposal { sequence, proposer });
+        }
     }
 
     /// Returns the sequence of an unanswered command, and forgets its caller if that has left.
     pub(super) fn abandon(&mut self, ticket: ProposalTicket) -> Option<u64> {
-        let position = self.proposers.binary_search_by_key(&ticket, |(_, it)| it.ticket).ok()?;
-        let (sequence, proposer) = &self.proposers[position];
-        let sequence = *sequence;
-        if proposer.waiter.is_closed() {
-            self.proposers.remove(position);
+        let position = self
+            .proposals
+            .binary_search_by_key(&ticket, |proposal| proposal.proposer.ticket)
+            .ok()?;
+        let proposal = &self.proposals[position];
+        let sequence = proposal.sequence;
+
+        // A caller that has only cancelled still wants the reply if the command is applied.
+        if proposal.proposer.waiter.is_closed() {
+            self.proposals.remove(position);
         }
         Some(sequence)
     }
 
+    /// Answers the proposer of an applied command, unless that has left.
     pub(super) fn reply(
         &mut self,
         sequence: u64,
@@ -84,62 +111,63 @@ impl<M: Machine> PendingRequests<M> {
     ) {
         // Commands are applied in order, so an earlier one that still waits was cancelled.
         self.fail_unknown(sequence - 1, answers);
-        if let Some((_, proposer)) = self.proposers.pop_front_if(|(first, _)| *first == sequence) {
-            answers.replies.push((proposer.waiter, Ok(reply)));
+
+        if let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence == sequence) {
+            answers.add_reply(proposal.proposer.waiter, Ok(reply));
         }
     }
 
     /// Fails the unanswered commands up to `through` with [`Error::Unknown`].
     pub(super) fn fail_unknown(&mut self, through: u64, answers: &mut Answers<M::Reply>) {
-        while let Some((_, proposer)) = self.proposers.pop_front_if(|(first, _)| *first <= through)
+        while let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence <= through)
         {
-            answers.replies.push((proposer.waiter, Err(Error::Unknown)));
+            answers.add_reply(proposal.proposer.waiter, Err(Error::Unknown));
         }
     }
 
     /// Returns the number of waiting readers.
-    pub(super) fn reads(&self) -> usize {
-        self.reads
+    pub(super) fn reader_count(&self) -> usize {
+        self.reader_count
     }
 
     /// Returns whether `readers` more reads fit within the limit.
-    pub(super) fn has_capacity(&mut self, readers: usize) -> bool {
-        if self.reads + readers > READS_MAX {
-            self.drop_abandoned_reads();
-        }
-        self.reads + readers <= READS_MAX
+    pub(super) fn has_capacity(&self, readers: usize) -> bool {
+        self.reader_count + readers <= READS_MAX
     }
 
     /// Drops abandoned reads. Without a leader, reads pile up while their clients time out.
-    fn drop_abandoned_reads(&mut self) {
-        for (_, readers) in &mut self.readers {
-            readers.retain(|reader| !reader.is_abandoned());
+    pub(super) fn drop_abandoned_reads(&mut self) {
+        for batch in &mut self.read_batches {
+            batch.readers.retain(|reader| !reader.is_abandoned());
         }
-        self.readers.retain(|(_, readers)| !readers.is_empty());
-        self.reads = self.readers.iter().map(|(_, readers)| readers.len()).sum();
+
+        self.read_batches.retain(|batch| !batch.readers.is_empty());
+        self.reader_count = self.read_batches.iter().map(|batch| batch.readers.len()).sum();
     }
 
     /// Registers readers that wait for `ticket`.
-    pub(super) fn read(&mut self, ticket: ReadTicket, readers: Vec<Reader<M>>) {
-        self.reads += readers.len();
-        self.readers.push_back((ticket, readers));
+    pub(super) fn add_readers(&mut self, ticket: ReadTicket, readers: Vec<Reader<M>>) {
+        self.reader_count += readers.len();
+        self.read_batches.push_back(ReadBatch { ticket, readers });
     }
 
     /// Serves the readers of all tickets up to `through`.
     pub(super) fn serve(&mut self, through: ReadTicket, answers: &mut Answers<M::Reply>) {
-        while let Some((_, readers)) = self.readers.pop_front_if(|(ticket, _)| *ticket <= through) {
-            self.reads -= readers.len();
-            for reader in readers {
+        while let Some(batch) = self.read_batches.pop_front_if(|oldest| oldest.ticket <= through) {
+            self.reader_count -= batch.readers.len();
+
+            for reader in batch.readers {
                 match reader {
-                    Reader::Confirm(waiter) => answers.reads.push((waiter, Ok(()))),
-                    Reader::Query(query) => self.query(query, answers),
+                    Reader::Confirm(waiter) => answers.add_read(waiter, Ok(())),
+                    Reader::Query(query) => self.add_query(query, answers),
                 }
             }
         }
     }
 
-    /// Registers a query that may run on the current state or any later one.
-    pub(super) fn query(&mut self, query: Box<dyn Query<M>>, answers: &mut Answers<M::Reply>) {
+    /// Registers a query that may run on the current state or any later one. Rejects it if too many
+    /// queries wait.
+    pub(super) fn add_query(&mut self, query: Box<dyn Query<M>>, answers: &mut Answers<M::Reply>) {
         if self.queries.len() < READS_MAX {
             self.queries.push(query);
         } else {
@@ -147,30 +175,35 @@ impl<M: Machine> PendingRequests<M> {
         }
     }
 
+    /// Runs the registered queries whose callers still wait.
     pub(super) fn run_queries(&mut self, machine: &M, answers: &mut Answers<M::Reply>) {
-        for mut query in self.queries.drain(..).filter(|query| !query.is_abandoned()) {
-            query.run(machine);
-            answers.queries.push(query);
+        for mut query in self.queries.drain(..) {
+            if !query.is_abandoned() {
+                query.run(machine);
+                answers.add_query(query);
+            }
         }
     }
 
     /// Registers a caller that waits until all earlier commands are answered.
-    pub(super) fn flush(&mut self, waiter: oneshot::Sender<()>) {
-        self.flushes.push_back((self.next(), waiter));
+    pub(super) fn add_flush(&mut self, waiter: oneshot::Sender<()>) {
+        self.flushes.push_back(PendingFlush { end: self.next_sequence, waiter });
     }
 
     /// Answers the flushes that wait for no command after `finished`.
     pub(super) fn answer_flushes(&mut self, finished: u64) {
-        while let Some((_, waiter)) = self.flushes.pop_front_if(|(end, _)| *end <= finished + 1) {
-            waiter.send(()).ok();
+        while let Some(flush) = self.flushes.pop_front_if(|oldest| oldest.end <= finished + 1) {
+            respond(flush.waiter, ());
         }
     }
 
     /// Fails all proposals and reads with [`Error::Stopped`].
     pub(super) fn reject_all(self, answers: &mut Answers<M::Reply>) {
-        let waiters = self.proposers.into_iter().map(|(_, proposer)| proposer.waiter);
-        answers.replies.extend(waiters.map(|waiter| (waiter, Err(Error::Stopped))));
-        for reader in self.readers.into_iter().flat_map(|(_, readers)| readers) {
+        for proposal in self.proposals {
+            answers.add_reply(proposal.proposer.waiter, Err(Error::Stopped));
+        }
+
+        for reader in self.read_batches.into_iter().flat_map(|batch| batch.readers) {
             reader.reject(Error::Stopped, answers);
         }
     }
@@ -179,20 +212,23 @@ impl<M: Machine> PendingRequests<M> {
 /// A caller that waits for a leadership transfer.
 pub(crate) type TransferWaiter = oneshot::Sender<Result<u64, LeadershipTransferError>>;
 
-/// The callers that wait for a leadership transfer, each with its target.
+/// The leadership transfers whose callers wait for the outcome.
 #[derive(Debug, Default)]
-pub(crate) struct PendingTransfers(Vec<(NodeId, TransferWaiter)>);
+pub(crate) struct PendingTransfers {
+    transfers: Vec<PendingTransfer>,
+}
 
 impl PendingTransfers {
     /// Registers `waiter` if the transfer has started. Otherwise sends the rejection to `waiter`.
     pub(crate) fn add(&mut self, begun: Result<NodeId, TransferError>, waiter: TransferWaiter) {
         match begun {
-            Ok(to) => self.0.push((to, waiter)),
-            Err(mut rejected) => {
-                if let TransferError::NotLeader { leader: Some(leader) } = &mut rejected {
+            Ok(to) => self.transfers.push(PendingTransfer { to, waiter }),
+            Err(mut error) => {
+                // Callers know members only by their numbers.
+                if let TransferError::NotLeader { leader: Some(leader) } = &mut error {
                     *leader = member_number(*leader);
                 }
-                waiter.send(Err(LeadershipTransferError::Rejected(rejected))).ok();
+                respond(waiter, Err(LeadershipTransferError::Rejected(error)));
             }
         }
     }
@@ -200,23 +236,38 @@ impl PendingTransfers {
     /// Answers the callers whose transfer has ended. `transferring` is the target of the transfer
     /// in progress.
     pub(crate) fn answer(&mut self, status: &Status, transferring: Option<NodeId>) {
-        for (to, waiter) in self.0.extract_if(.., |(to, _)| is_over(*to, status, transferring)) {
-            let outcome = match status.leader {
-                Some(leader) if leader == to => Ok(to.value()),
-                Some(_) | None => Err(LeadershipTransferError::NotElected { to: to.value() }),
+        let ended =
+            self.transfers.extract_if(.., |transfer| transfer.is_over(status, transferring));
+
+        for PendingTransfer { to, waiter } in ended {
+            let outcome = if status.leader == Some(to) {
+                Ok(to.value())
+            } else {
+                Err(LeadershipTransferError::NotElected { to: to.value() })
             };
-            waiter.send(outcome).ok();
+            respond(waiter, outcome);
         }
     }
 }
 
-/// Returns whether the transfer to `to` has ended. Returns false while there is no leader, because
-/// `to` may still win the election.
-fn is_over(to: NodeId, status: &Status, transferring: Option<NodeId>) -> bool {
-    match status.leader {
-        Some(leader) if leader == to => true,
-        Some(leader) if leader == status.id => transferring != Some(to),
-        Some(_) => true,
-        None => false,
+/// A leadership transfer that has started.
+#[derive(Debug)]
+struct PendingTransfer {
+    to: NodeId,
+    waiter: TransferWaiter,
+}
+
+impl PendingTransfer {
+    /// Returns whether the transfer has succeeded or failed.
+    fn is_over(&self, status: &Status, transferring: Option<NodeId>) -> bool {
+        match status.leader {
+            Some(leader) if leader == self.to => true,
+            // This member still leads, so the transfer lasts until the core gives it up.
+            Some(leader) if leader == status.id => transferring != Some(self.to),
+            // A third member was elected.
+            Some(_) => true,
+            // The target may still win the election.
+            None => false,
+        }
     }
 }

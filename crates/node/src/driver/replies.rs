@@ -4,13 +4,13 @@
 //! of a round with one wake-up, and a task in the clients' runtime completes the requests.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::Arc;
+use std::{mem, thread};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::error::Error;
-use crate::lock;
 
 /// A caller that waits for the reply to a command.
 pub(crate) type ReplyWaiter<R> = oneshot::Sender<Result<R, Error>>;
@@ -18,15 +18,27 @@ pub(crate) type ReplyWaiter<R> = oneshot::Sender<Result<R, Error>>;
 /// A caller that waits for a read to be confirmed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
 
+/// Sends `value` to a caller at once. If the caller has stopped waiting, drops the value.
+pub(super) fn respond<T>(waiter: oneshot::Sender<T>, value: T) {
+    waiter.send(value).ok();
+}
+
+/// A result with its reply channel.
+struct Answer<T> {
+    waiter: ReplyWaiter<T>,
+    result: Result<T, Error>,
+}
+
 /// A batch of results with their reply channels.
 pub(crate) struct Answers<R> {
-    pub(crate) replies: Vec<(ReplyWaiter<R>, Result<R, Error>)>,
-    pub(crate) reads: Vec<(ReadWaiter, Result<(), Error>)>,
-    pub(crate) queries: Vec<Box<dyn Finished>>,
+    replies: Vec<Answer<R>>,
+    reads: Vec<Answer<()>>,
+    queries: Vec<Box<dyn Finished>>,
     /// True in the last batch before the driver exits.
     pub(crate) is_last: bool,
 }
 
+// A derived implementation would require `R: Default`.
 impl<R> Default for Answers<R> {
     fn default() -> Self {
         Self { replies: Vec::new(), reads: Vec::new(), queries: Vec::new(), is_last: false }
@@ -34,17 +46,52 @@ impl<R> Default for Answers<R> {
 }
 
 impl<R> Answers<R> {
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns a batch without results that ends the task of the [`Outbox`].
+    pub(super) fn last() -> Self {
+        Self { is_last: true, ..Self::default() }
+    }
+
+    pub(super) fn add_reply(&mut self, waiter: ReplyWaiter<R>, result: Result<R, Error>) {
+        self.replies.push(Answer { waiter, result });
+    }
+
+    pub(super) fn add_read(&mut self, waiter: ReadWaiter, result: Result<(), Error>) {
+        self.reads.push(Answer { waiter, result });
+    }
+
+    pub(super) fn add_query(&mut self, query: Box<dyn Finished>) {
+        self.queries.push(query);
+    }
+
+    /// Replaces the results of all reads and queries with [`Error::Stopped`].
+    pub(super) fn fail_reads(&mut self) {
+        for read in &mut self.reads {
+            read.result = Err(Error::Stopped);
+        }
+
+        // Dropping a query closes its reply channel, which its caller sees as `Error::Stopped`.
+        self.queries.clear();
+    }
+
+    fn is_empty(&self) -> bool {
         self.replies.is_empty() && self.reads.is_empty() && self.queries.is_empty() && !self.is_last
     }
 
+    /// Moves the results of `later` to the end of this batch.
+    fn append(&mut self, later: &mut Self) {
+        self.replies.append(&mut later.replies);
+        self.reads.append(&mut later.reads);
+        self.queries.append(&mut later.queries);
+        self.is_last |= later.is_last;
+    }
+
     /// Completes all requests, skipping callers that have stopped waiting.
-    pub(crate) fn complete(&mut self) {
-        for (waiter, reply) in self.replies.drain(..) {
-            waiter.send(reply).ok();
+    fn complete(&mut self) {
+        for reply in self.replies.drain(..) {
+            respond(reply.waiter, reply.result);
         }
-        for (waiter, answer) in self.reads.drain(..) {
-            waiter.send(answer).ok();
+        for read in self.reads.drain(..) {
+            respond(read.waiter, read.result);
         }
         for query in self.queries.drain(..) {
             query.deliver();
@@ -66,11 +113,15 @@ impl<R: Send + 'static> Outbox<R> {
         outbox
     }
 
+    /// Completes the requests of each batch, up to the last one.
     async fn complete_all(self: Arc<Self>) {
         let mut answers = Answers::default();
+
         while !answers.is_last {
             self.wake.notified().await;
-            std::mem::swap(&mut *lock(&self.answers), &mut answers);
+
+            // Hold the lock only for the swap, so that waking the callers never blocks the driver.
+            mem::swap(&mut *self.answers.lock(), &mut answers);
             answers.complete();
         }
     }
@@ -80,16 +131,16 @@ impl<R: Send + 'static> Outbox<R> {
         if round.is_empty() {
             return;
         }
-        let mut answers = lock(&self.answers);
-        if answers.is_empty() {
-            std::mem::swap(&mut *answers, round);
+
+        let mut queued = self.answers.lock();
+        if queued.is_empty() {
+            // A swap copies nothing, and gives the driver empty buffers to reuse.
+            mem::swap(&mut *queued, round);
         } else {
-            answers.replies.append(&mut round.replies);
-            answers.reads.append(&mut round.reads);
-            answers.queries.append(&mut round.queries);
-            answers.is_last |= round.is_last;
+            queued.append(round);
         }
-        drop(answers);
+        drop(queued);
+
         self.wake.notify_one();
     }
 }
@@ -133,15 +184,15 @@ where
     T: Send + 'static,
     F: FnOnce(&M) -> T + Send + 'static,
 {
-    let (waiter, result) = oneshot::channel();
-    (Box::new(ClosureQuery { closure: Some(closure), result: None, waiter }), result)
+    let (waiter, receiver) = oneshot::channel();
+    let query = ClosureQuery { closure: Some(closure), result: None, waiter };
+    (Box::new(query), receiver)
 }
 
 impl<F: Send, T: Send> Finished for ClosureQuery<F, T> {
     fn deliver(self: Box<Self>) {
         if let Some(result) = self.result {
-            // The caller may have stopped waiting.
-            self.waiter.send(result).ok();
+            respond(self.waiter, result);
         }
     }
 
@@ -156,11 +207,11 @@ where
     T: Send,
 {
     fn run(&mut self, machine: &M) {
-        if let Some(closure) = self.closure.take() {
-            // The closure only reads, so a panic leaves the state intact and must not stop the
-            // member.
-            self.result = Some(catch_unwind(AssertUnwindSafe(|| Ok(closure(machine)))));
-        }
+        let Some(closure) = self.closure.take() else { return };
+
+        // The closure only reads, so a panic leaves the state intact and must not stop the member.
+        let result = catch_unwind(AssertUnwindSafe(|| Ok(closure(machine))));
+        self.result = Some(result);
     }
 
     fn fail(&mut self, error: Error) {
@@ -189,10 +240,10 @@ impl<M> Reader<M> {
     /// Fails the read with `error`.
     pub(crate) fn reject<R>(self, error: Error, answers: &mut Answers<R>) {
         match self {
-            Self::Confirm(waiter) => answers.reads.push((waiter, Err(error))),
+            Self::Confirm(waiter) => answers.add_read(waiter, Err(error)),
             Self::Query(mut query) => {
                 query.fail(error);
-                answers.queries.push(query);
+                answers.add_query(query);
             }
         }
     }

@@ -29,6 +29,7 @@ pub struct Stages {
     pub ended: Instant,
 }
 
+/// A stage of a request. Its value is its position in the arrays of this module.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Leader,
@@ -36,33 +37,54 @@ enum Stage {
     Apply,
 }
 
+/// The number of variants of [`Stage`].
+const STAGE_COUNT: usize = 3;
+
+/// The end of a stage that the batch has not passed yet.
+const UNFINISHED: u64 = u64::MAX;
+
 /// The progress of one batch.
 #[derive(Debug)]
 pub(crate) struct Timeline {
     created: Instant,
     /// The end of each stage in nanoseconds after `created`, or [`UNFINISHED`].
-    ends: [AtomicU64; 3],
+    ends: [AtomicU64; STAGE_COUNT],
 }
-
-const UNFINISHED: u64 = u64::MAX;
 
 impl Timeline {
     pub(crate) fn new(created: Instant) -> Arc<Self> {
-        Arc::new(Self { created, ends: [UNFINISHED; 3].map(AtomicU64::new) })
+        Arc::new(Self { created, ends: [UNFINISHED; STAGE_COUNT].map(AtomicU64::new) })
     }
 
+    /// Records that the batch passed `stage` at `now`.
+    fn end_stage(&self, stage: Stage, now: Instant) {
+        let elapsed = now - self.created;
+        let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(UNFINISHED);
+        self.ends[stage as usize].store(nanos, Ordering::Relaxed);
+    }
+
+    /// Returns the stages of a request of this batch that began at `begun`. Calls `now` only if a
+    /// stage is unfinished.
     fn stages(&self, begun: Instant, now: impl Fn() -> Instant) -> Stages {
+        let mut durations = [Duration::ZERO; STAGE_COUNT];
         let mut ended = begun;
-        let mut is_unfinished = false;
-        let [leader, log, apply] = self.ends.each_ref().map(|end| {
-            let previous = ended;
-            match end.load(Ordering::Relaxed) {
-                _ if is_unfinished => {}
-                UNFINISHED => (ended, is_unfinished) = (now(), true),
-                nanos => ended = previous.max(self.created + Duration::from_nanos(nanos)),
+
+        for (duration, end) in durations.iter_mut().zip(&self.ends) {
+            let stage_begun = ended;
+            let nanos = end.load(Ordering::Relaxed);
+            if nanos == UNFINISHED {
+                // The request ends in this stage, so the later stages take no time.
+                ended = now();
+                *duration = ended - stage_begun;
+                break;
             }
-            ended - previous
-        });
+
+            let recorded_end = self.created + Duration::from_nanos(nanos);
+            ended = recorded_end.max(stage_begun);
+            *duration = ended - stage_begun;
+        }
+
+        let [leader, log, apply] = durations;
         Stages { leader, log, apply, ended }
     }
 }
@@ -76,7 +98,8 @@ pub(crate) struct Stopwatch<F: FnMut(Stages)> {
 
 impl<F: FnMut(Stages)> Drop for Stopwatch<F> {
     fn drop(&mut self) {
-        (self.report)(self.timeline.stages(self.begun, Instant::now));
+        let stages = self.timeline.stages(self.begun, Instant::now);
+        (self.report)(stages);
     }
 }
 
@@ -105,14 +128,18 @@ impl Timelines {
         released: Option<ReadTicket>,
     ) {
         let (term, sent) = progress.sent;
-        if std::mem::replace(&mut self.term, term) != term {
+        if self.term != term {
+            self.term = term;
             // The old leader did not commit the remaining writes, so they waited for the new one.
             self.writes.passed[Stage::Leader as usize] = self.writes.passed[Stage::Log as usize];
         }
+
         self.writes.pass(Stage::Leader, sent, || now);
         self.writes.pass(Stage::Log, progress.committed.max(progress.finished), || now);
         // Short commands are applied during the round, so `now` is too early.
         self.writes.pass(Stage::Apply, progress.finished, Instant::now);
+
+        // A read writes nothing to the log, so it passes the first two stages together.
         if let Some(ReadTicket(confirmed)) = progress.confirmed.max(released) {
             self.reads.pass(Stage::Leader, confirmed, || now);
             self.reads.pass(Stage::Log, confirmed, || now);
@@ -126,35 +153,54 @@ impl Timelines {
 /// Batches that pass the stages in order.
 #[derive(Debug, Default)]
 pub(super) struct Batches {
-    /// Each batch with its last sequence number or its ticket.
-    pending: VecDeque<(u64, Arc<Timeline>)>,
+    pending: VecDeque<Batch>,
     /// The last number that has passed each stage.
-    passed: [u64; 3],
+    passed: [u64; STAGE_COUNT],
 }
 
 impl Batches {
+    /// Tracks a new batch if it has a timeline. First forgets the oldest batches that are over.
     pub(super) fn add(&mut self, number: u64, timeline: Option<Arc<Timeline>>) {
         let applied = self.passed[Stage::Apply as usize];
-        let is_over = |(last, timeline): &mut (u64, Arc<Timeline>)| {
-            *last <= applied || Arc::strong_count(timeline) == 1
-        };
-        while self.pending.pop_front_if(is_over).is_some() {}
-        if self.pending.len() < BATCHES_MAX {
-            self.pending.extend(timeline.map(|timeline| (number, timeline)));
+        while self.pending.front().is_some_and(|oldest| oldest.is_over(applied)) {
+            self.pending.pop_front();
+        }
+
+        if let Some(timeline) = timeline
+            && self.pending.len() < BATCHES_MAX
+        {
+            self.pending.push_back(Batch { number, timeline });
         }
     }
 
+    /// Ends `stage` for the batches up to the number `through`. Calls `now` only after progress.
     fn pass(&mut self, stage: Stage, through: u64, now: impl FnOnce() -> Instant) {
         let passed = self.passed[stage as usize];
         if through <= passed {
             return;
         }
         self.passed[stage as usize] = through;
-        let (now, first) = (now(), self.pending.partition_point(|(last, _)| *last <= passed));
-        for (_, timeline) in self.pending.range(first..).take_while(|(last, _)| *last <= through) {
-            let nanos = u64::try_from((now - timeline.created).as_nanos()).unwrap_or(UNFINISHED);
-            timeline.ends[stage as usize].store(nanos, Ordering::Relaxed);
+
+        let now = now();
+        let first = self.pending.partition_point(|batch| batch.number <= passed);
+        for batch in self.pending.range(first..).take_while(|batch| batch.number <= through) {
+            batch.timeline.end_stage(stage, now);
         }
+    }
+}
+
+/// The writes or the reads of one round.
+#[derive(Debug)]
+struct Batch {
+    /// The last sequence number of the writes, or the ticket of the reads.
+    number: u64,
+    timeline: Arc<Timeline>,
+}
+
+impl Batch {
+    /// Returns whether the batch is applied, or all its callers have dropped their stopwatches.
+    fn is_over(&self, applied: u64) -> bool {
+        self.number <= applied || Arc::strong_count(&self.timeline) == 1
     }
 }
 
@@ -166,11 +212,14 @@ mod tests {
     fn each_second_belongs_to_the_stage_in_which_it_passed() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let [first, second, read] = [start; 3].map(Timeline::new);
+        let first = Timeline::new(start);
+        let second = Timeline::new(start);
+        let read = Timeline::new(start);
         let seconds = |timeline: &Timeline| {
             let stages = timeline.stages(start, || at(100));
             [stages.leader, stages.log, stages.apply].map(|time| time.as_secs())
         };
+
         let mut timelines = Timelines::default();
         timelines.writes.add(3, Some(first.clone()));
         timelines.writes.add(5, Some(second.clone()));
@@ -180,13 +229,17 @@ mod tests {
             let progress = RequestProgress { sent, committed, finished: 0, confirmed };
             timelines.advance(at(now), progress, None);
         };
+
         advance(1, 1, 3, 0, None);
         assert_eq!([seconds(&first), seconds(&second)], [[1, 99, 0], [100, 0, 0]]);
+
         advance(10, 1, 5, 3, None);
         assert_eq!([seconds(&first), seconds(&second)], [[1, 9, 90], [10, 90, 0]]);
+
         advance(30, 2, 5, 3, Some(ReadTicket(9)));
         assert_eq!([seconds(&first), seconds(&second)], [[1, 9, 90], [30, 70, 0]]);
         assert_eq!(seconds(&read), [30, 0, 70]);
+
         timelines.writes.pass(Stage::Apply, 3, || at(50));
         assert_eq!(seconds(&first), [1, 9, 40]);
 

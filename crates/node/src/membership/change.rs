@@ -120,9 +120,9 @@ impl ChangeErrorKind {
         1 + u32::try_from(position).expect("the code fits into u32")
     }
 
+    /// Reverses [`Self::number`]. A code that this release lacks becomes [`Self::Unknown`].
     pub(crate) fn of_number(number: u32) -> Self {
-        let position = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
-        position.and_then(|position| KINDS.get(position)).copied().unwrap_or(Self::Unknown)
+        KINDS.into_iter().find(|kind| kind.number() == number).unwrap_or(Self::Unknown)
     }
 }
 
@@ -158,21 +158,7 @@ impl ChangeError {
 impl From<ChangeRejected> for ChangeError {
     fn from(rejected: ChangeRejected) -> Self {
         let kind = match &rejected {
-            ChangeRejected::Core(error) => match error {
-                CoreError::NotLeader { .. }
-                | CoreError::Transferring { .. }
-                | CoreError::TermNotCommitted => ChangeErrorKind::NotLeader,
-                CoreError::InProgress { .. } | CoreError::Unexpected { .. } => {
-                    ChangeErrorKind::InProgress
-                }
-                CoreError::NoVoters | CoreError::Overlap { .. } => ChangeErrorKind::Invalid,
-                CoreError::TooManyVoters { .. } | CoreError::TooManyMembers { .. } => {
-                    ChangeErrorKind::TooMany
-                }
-                CoreError::NotALearner { .. } => ChangeErrorKind::NotALearner,
-                CoreError::Lagging { .. } | CoreError::Silent { .. } => ChangeErrorKind::NotReady,
-                CoreError::QuorumUnreachable => ChangeErrorKind::Unreachable,
-            },
+            ChangeRejected::Core(error) => kind_of_core_error(error),
             ChangeRejected::WasRemoved { .. } => ChangeErrorKind::WasRemoved,
             ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 ChangeErrorKind::Invalid
@@ -183,7 +169,24 @@ impl From<ChangeRejected> for ChangeError {
             ChangeRejected::NotUpgraded { .. } => ChangeErrorKind::NotUpgraded,
             ChangeRejected::DiskFull => ChangeErrorKind::DiskFull,
         };
+
         Self::new(kind, rejected.to_string())
+    }
+}
+
+fn kind_of_core_error(error: &CoreError) -> ChangeErrorKind {
+    match error {
+        CoreError::NotLeader { .. }
+        | CoreError::Transferring { .. }
+        | CoreError::TermNotCommitted => ChangeErrorKind::NotLeader,
+        CoreError::InProgress { .. } | CoreError::Unexpected { .. } => ChangeErrorKind::InProgress,
+        CoreError::NoVoters | CoreError::Overlap { .. } => ChangeErrorKind::Invalid,
+        CoreError::TooManyVoters { .. } | CoreError::TooManyMembers { .. } => {
+            ChangeErrorKind::TooMany
+        }
+        CoreError::NotALearner { .. } => ChangeErrorKind::NotALearner,
+        CoreError::Lagging { .. } | CoreError::Silent { .. } => ChangeErrorKind::NotReady,
+        CoreError::QuorumUnreachable => ChangeErrorKind::Unreachable,
     }
 }
 
@@ -208,75 +211,123 @@ pub(crate) struct Plan {
     pub(crate) contexts: BTreeMap<NodeId, Bytes>,
 }
 
+impl Plan {
+    /// Returns the plan that changes nothing. During a joint configuration, its target is the
+    /// membership that follows.
+    fn unchanged(current: &Membership) -> Self {
+        let target = MembershipChange {
+            voters: current.incoming.clone(),
+            learners: current.learners.union(&current.learners_next).copied().collect(),
+            expected: None,
+        };
+        Self { target, contexts: BTreeMap::new() }
+    }
+
+    /// Adds a learner. Fails if its number was ever used, or if its URLs are invalid or taken.
+    fn add_learner(
+        &mut self,
+        members: &Members,
+        id: NodeId,
+        urls: &[String],
+        auto_promote: bool,
+    ) -> Result<(), ChangeError> {
+        if has_member(&members.membership, id) {
+            let text = format!("member {:x} already exists", id.value());
+            return Err(ChangeError::new(ChangeErrorKind::Exists, text));
+        }
+        if members.removed.iter().any(|removed| removed.value() == id.value()) {
+            return Err(ChangeRejected::WasRemoved { member: id }.into());
+        }
+        check_urls(members, id, urls)?;
+
+        let metadata = MemberMetadata { urls: urls.to_vec(), auto_promote };
+        self.target.learners.insert(id);
+        self.contexts.insert(id, metadata.encode());
+        Ok(())
+    }
+
+    /// Turns a learner into a voter. Fails while the member has two data directories.
+    fn promote(&mut self, members: &Members, member: NodeId) -> Result<(), ChangeError> {
+        let ids: Vec<_> = ids_of(&members.membership, member).collect();
+        let id = match ids[..] {
+            [] => return Err(ChangeError::not_found(member)),
+            [id] => id,
+            [..] => {
+                let text = format!(
+                    "member {:x} is replacing a lost data directory; retry later",
+                    member.value()
+                );
+                return Err(ChangeError::new(ChangeErrorKind::NotReady, text));
+            }
+        };
+
+        let was_learner = self.target.learners.remove(&id);
+        if !was_learner {
+            let text = format!("member {:x} is already a voter", id.value());
+            return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
+        }
+        self.target.voters.insert(id);
+
+        // If the flag remained, the leader would undo a later demotion.
+        if let Some(known) = MemberMetadata::of(members, id) {
+            let metadata = MemberMetadata { auto_promote: false, ..known };
+            self.contexts.insert(id, metadata.encode());
+        }
+        Ok(())
+    }
+
+    /// Removes all data directories of a member.
+    fn remove(&mut self, members: &Members, member: NodeId) -> Result<(), ChangeError> {
+        if !has_member(&members.membership, member) {
+            return Err(ChangeError::not_found(member));
+        }
+
+        self.target.voters.retain(|voter| voter.value() != member.value());
+        self.target.learners.retain(|learner| learner.value() != member.value());
+        Ok(())
+    }
+
+    /// Sets the peer URLs for all data directories of a member.
+    fn update_urls(
+        &mut self,
+        members: &Members,
+        member: NodeId,
+        urls: &[String],
+    ) -> Result<(), ChangeError> {
+        if !has_member(&members.membership, member) {
+            return Err(ChangeError::not_found(member));
+        }
+        check_urls(members, member, urls)?;
+
+        for id in ids_of(&members.membership, member) {
+            let known = MemberMetadata::of(members, id).unwrap_or_default();
+            let metadata = MemberMetadata { urls: urls.to_vec(), ..known };
+            self.contexts.insert(id, metadata.encode());
+        }
+        Ok(())
+    }
+}
+
 impl Change {
     /// Computes the result of this change from the current members.
     pub(crate) fn plan(&self, members: &Members) -> Result<Plan, ChangeError> {
-        let now = &members.membership;
-        let mut target = MembershipChange {
-            voters: now.incoming.clone(),
-            learners: now.learners.union(&now.learners_next).copied().collect(),
-            expected: None,
-        };
-        let mut contexts = BTreeMap::new();
+        let mut plan = Plan::unchanged(&members.membership);
+
         match self {
-            Self::Add { id, urls, promote } => {
-                if ids_of(now, *id).next().is_some() {
-                    let text = format!("member {:x} already exists", id.value());
-                    return Err(ChangeError::new(ChangeErrorKind::Exists, text));
-                }
-                if members.removed.iter().any(|removed| removed.value() == id.value()) {
-                    return Err(ChangeRejected::WasRemoved { member: *id }.into());
-                }
-                check_urls(members, *id, urls)?;
-                target.learners.insert(*id);
-                let context = MemberMetadata { urls: urls.clone(), auto_promote: *promote };
-                contexts.insert(*id, context.encode());
-            }
-            Self::Promote { id } => {
-                let ids: Vec<_> = ids_of(now, *id).collect();
-                let id = match ids[..] {
-                    [] => return Err(ChangeError::not_found(*id)),
-                    [id] => id,
-                    [..] => {
-                        let text = format!(
-                            "member {:x} is replacing a lost data directory; retry later",
-                            id.value()
-                        );
-                        return Err(ChangeError::new(ChangeErrorKind::NotReady, text));
-                    }
-                };
-                if !target.learners.remove(&id) {
-                    let text = format!("member {:x} is already a voter", id.value());
-                    return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
-                }
-                target.voters.insert(id);
-                if let Some(known) = MemberMetadata::of(members, id) {
-                    contexts.insert(id, MemberMetadata { auto_promote: false, ..known }.encode());
-                }
-            }
-            Self::Remove { id } | Self::Update { id, .. } if ids_of(now, *id).next().is_none() => {
-                return Err(ChangeError::not_found(*id));
-            }
-            Self::Remove { id } => {
-                target.voters.retain(|voter| voter.value() != id.value());
-                target.learners.retain(|learner| learner.value() != id.value());
-            }
-            Self::Update { id, urls } => {
-                check_urls(members, *id, urls)?;
-                for id in ids_of(now, *id) {
-                    let known = MemberMetadata::of(members, id).unwrap_or_default();
-                    contexts.insert(id, MemberMetadata { urls: urls.clone(), ..known }.encode());
-                }
-            }
+            Self::Add { id, urls, promote } => plan.add_learner(members, *id, urls, *promote)?,
+            Self::Promote { id } => plan.promote(members, *id)?,
+            Self::Remove { id } => plan.remove(members, *id)?,
+            Self::Update { id, urls } => plan.update_urls(members, *id, urls)?,
             Self::Set { voters, learners, expected } => {
-                target = set(now, voters, learners);
-                target.expected = *expected;
+                plan.target = target_of(&members.membership, voters, learners);
+                plan.target.expected = *expected;
             }
             Self::FinalizeUpgrade => {}
         }
-        Ok(Plan { target, contexts })
+        Ok(plan)
     }
 
+    /// Encodes this change for the leader. The request names members only by their numbers.
     pub(crate) fn to_request(&self) -> ChangeRequest {
         let values = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.value()).collect();
         let change = match self {
@@ -295,9 +346,11 @@ impl Change {
             }),
             Self::FinalizeUpgrade => Wire::FinalizeUpgrade(true),
         };
+
         ChangeRequest { change: Some(change) }
     }
 
+    /// Reverses [`Self::to_request`]. Returns `None` if the kind of change is unknown.
     pub(crate) fn of_request(request: ChangeRequest) -> Option<Self> {
         let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
         Some(match request.change? {
@@ -323,32 +376,44 @@ fn ids_of(membership: &Membership, member: NodeId) -> impl Iterator<Item = NodeI
     membership.members().filter(move |id| id.value() == member.value())
 }
 
+/// Returns whether any id has this member's number.
+fn has_member(membership: &Membership, member: NodeId) -> bool {
+    ids_of(membership, member).next().is_some()
+}
+
 /// Returns the target membership with these voters and learners, which are specified by member
 /// number. An existing member keeps its data directory id.
-fn set(
-    now: &Membership,
+fn target_of(
+    current: &Membership,
     voters: &BTreeSet<NodeId>,
     learners: &BTreeSet<NodeId>,
 ) -> MembershipChange {
     let mut target = MembershipChange::default();
+
     for voter in voters {
         let (voting, others): (BTreeSet<_>, BTreeSet<_>) =
-            ids_of(now, *voter).partition(|id| now.incoming.contains(id));
-        match (voting.is_empty(), others.is_empty()) {
-            (false, _) => {
-                target.voters.extend(voting);
-                target.learners.extend(others);
-            }
-            (true, false) => target.voters.extend(others),
-            (true, true) => {
-                target.voters.insert(*voter);
-            }
+            ids_of(current, *voter).partition(|id| current.incoming.contains(id));
+
+        if !voting.is_empty() {
+            // The member keeps its one vote. A directory that is replacing it remains a learner.
+            target.voters.extend(voting);
+            target.learners.extend(others);
+        } else if !others.is_empty() {
+            target.voters.extend(others);
+        } else {
+            // The member is unknown. The core rejects it, because it is not a learner.
+            target.voters.insert(*voter);
         }
     }
+
     for learner in learners {
-        let known: Vec<_> = ids_of(now, *learner).collect();
-        target.learners.extend(if known.is_empty() { vec![*learner] } else { known });
+        if has_member(current, *learner) {
+            target.learners.extend(ids_of(current, *learner));
+        } else {
+            target.learners.insert(*learner);
+        }
     }
+
     target
 }
 
@@ -360,10 +425,11 @@ fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), Chan
     }
     crate::config::check_urls(id, urls)
         .map_err(|error| ChangeError::new(ChangeErrorKind::Invalid, error.to_string()))?;
-    for (other, context) in members.contexts.iter().filter(|(other, _)| other.value() != id.value())
-    {
-        let known = MemberMetadata::decode(context).unwrap_or_default();
-        if let Some(url) = urls.iter().find(|url| known.urls.contains(url)) {
+
+    let others = members.contexts.iter().filter(|(other, _)| other.value() != id.value());
+    for (other, context) in others {
+        let taken = super::urls(context);
+        if let Some(url) = urls.iter().find(|url| taken.contains(url)) {
             let text = format!("{url} is already the address of member {:x}", other.value());
             return Err(ChangeError::new(ChangeErrorKind::AddressTaken, text));
         }
@@ -397,6 +463,7 @@ mod tests {
         assert_eq!(plan.target.learners, [].into());
         let context = MemberMetadata::decode(&plan.contexts[&TWO]).unwrap();
         assert_eq!((context.urls.len(), context.auto_promote), (1, false));
+
         let plan = Change::Remove { id: TWO }.plan(&members()).unwrap();
         assert_eq!(plan.target.learners, [].into());
     }
@@ -406,13 +473,16 @@ mod tests {
         let urls = |url: &str| vec![url.to_owned()];
         let add = |id, url| Change::Add { id, urls: urls(url), promote: false };
         let three = NodeId::new(3);
+
         assert_eq!(rejection(&add(ONE, "http://h:3")), ChangeErrorKind::Exists);
         assert_eq!(rejection(&add(three, "http://h:2")), ChangeErrorKind::AddressTaken);
         assert_eq!(rejection(&add(three, "h:3")), ChangeErrorKind::Invalid);
         assert_eq!(rejection(&add(NodeId::ZERO, "http://h:3")), ChangeErrorKind::Invalid);
+
         assert_eq!(rejection(&Change::Promote { id: ONE }), ChangeErrorKind::NotALearner);
         assert_eq!(rejection(&Change::Promote { id: three }), ChangeErrorKind::NotFound);
         assert_eq!(rejection(&Change::Remove { id: three }), ChangeErrorKind::NotFound);
+
         let update = Change::Update { id: ONE, urls: urls("http://h:2") };
         assert_eq!(rejection(&update), ChangeErrorKind::AddressTaken);
     }
@@ -428,7 +498,8 @@ mod tests {
     #[test]
     fn changes_and_error_kinds_round_trip() {
         let urls = vec!["http://h:1".to_owned()];
-        let (voters, learners) = ([ONE].into(), [TWO].into());
+        let voters = [ONE].into();
+        let learners = [TWO].into();
         for change in [
             Change::Add { id: ONE, urls: urls.clone(), promote: true },
             Change::Promote { id: ONE },
@@ -439,6 +510,7 @@ mod tests {
         ] {
             assert_eq!(Change::of_request(change.to_request()), Some(change));
         }
+
         for kind in KINDS {
             assert_eq!(ChangeErrorKind::of_number(kind.number()), kind);
         }

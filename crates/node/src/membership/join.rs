@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::urls;
 use crate::config::{NodeConfig, Timing};
 use crate::error::StartError;
-use crate::transport::{Dialer, members};
+use crate::transport::Dialer;
+use crate::transport::members::{self, MemberList};
 
 /// The time for which a joining member retries. Its peers may still be starting, or may not know it
 /// yet.
@@ -52,16 +53,21 @@ impl StoredIdentity {
         if is_vacant(data_dir) {
             return Ok(None);
         }
-        let path = || data_dir.display().to_string();
-        let disk = RealDisk::at(data_dir);
-        let disk = disk.map_err(|error| StartError::DataDir { path: path(), error })?;
-        let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
-        let is_other = found.is_some_and(|found| Some(found.cluster) != founds);
-        // Any problem with the log is reported when the member opens it.
-        if is_other && remove_blank(&disk).unwrap_or(false) {
-            return Ok(None);
+
+        let disk = RealDisk::at(data_dir)
+            .map_err(|error| StartError::DataDir { path: data_dir.display().to_string(), error })?;
+        let stored = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
+        let Some(stored) = stored else { return Ok(None) };
+
+        if Some(stored.cluster) != founds {
+            // Any problem with the log is reported when the member opens it.
+            let is_deleted = remove_blank(&disk).unwrap_or(false);
+            if is_deleted {
+                return Ok(None);
+            }
         }
-        Ok(found.map(|found| Self { cluster: found.cluster, member: NodeId::new(found.member) }))
+
+        Ok(Some(Self { cluster: stored.cluster, member: NodeId::new(stored.member) }))
     }
 
     /// Asks `peer_urls` whether another cluster has added a new member with one of the `own` URLs.
@@ -76,25 +82,38 @@ impl StoredIdentity {
         local_address: Option<IpAddr>,
     ) -> Option<String> {
         let dialer = Dialer::new(tls, own, timing, local_address);
+
+        // A match is returned as an error, because the first error ends the wait for the others.
         let ask = async |url: &String| match members::survey(&dialer, url).await {
             Ok(peer) if self.is_replaced_at(&peer, own) => Err(url.clone()),
             Ok(_) | Err(_) => Ok(()),
         };
         let answers = try_join_all(peer_urls.iter().filter(|url| !own.contains(url)).map(ask));
-        timeout(SURVEY_TIMEOUT, answers).await.ok()?.err()
+
+        let Ok(answers) = timeout(SURVEY_TIMEOUT, answers).await else { return None };
+        answers.err()
     }
 
     /// Returns whether `peer` leads another cluster, which waits for a new member at these URLs.
     fn is_replaced_at(self, peer: &Survivor, own: &[String]) -> bool {
-        let Survivor { founded, members, .. } = peer;
-        let is_own = |id: &NodeId| id.value() == self.member.value();
-        let is_new = |id: NodeId| !is_own(&id) && members.membership.learners.contains(&id);
+        let members = &peer.members;
+        let has_own_number = |id: &NodeId| id.value() == self.member.value();
+
+        // A follower may lag, so only the leader's list counts.
+        let is_leader = peer.leader.is_some_and(|leader| leader.value() == peer.member.value());
+        if !is_leader {
+            return false;
+        }
+
+        // A voter at these URLs proves nothing, because voters are restored one at a time.
+        let Some(listed) = find_own(members, own) else { return false };
+        let is_new = !has_own_number(&listed) && members.membership.learners.contains(&listed);
+
         // A member that its own cluster has removed learns that from its peers.
-        let is_removed =
-            members.cluster(*founded) == self.cluster && members.removed.iter().any(is_own);
-        peer.leader.is_some_and(|leader| leader.value() == peer.member.value())
-            && find_own(members, own).is_some_and(is_new)
-            && !is_removed
+        let is_own_cluster = members.cluster(peer.founded) == self.cluster;
+        let is_removed = is_own_cluster && members.removed.iter().any(has_own_number);
+
+        is_new && !is_removed
     }
 }
 
@@ -112,8 +131,14 @@ pub fn has_lost_entries(data_dir: &Path) -> bool {
     last_members(data_dir).is_some()
 }
 
+/// Returns the members in a log that has lost entries, or `None` for any other directory.
 fn last_members(data_dir: &Path) -> Option<Members> {
-    if is_vacant(data_dir) { None } else { members_before_loss(&RealDisk::at(data_dir).ok()?) }
+    if is_vacant(data_dir) {
+        return None;
+    }
+
+    let disk = RealDisk::at(data_dir).ok()?;
+    members_before_loss(&disk)
 }
 
 /// Returns the peer URLs that a member stored before it stopped with [`Halted::MustRejoin`]. If
@@ -187,6 +212,7 @@ impl Joined {
         Self::find_with(&Dialer::new(tls, own, timing, local_address), peer_urls, own).await
     }
 
+    /// Like [`Self::find`], with the connections of `dialer`.
     pub(crate) async fn find_with(
         dialer: &Dialer,
         peer_urls: &[String],
@@ -194,51 +220,79 @@ impl Joined {
     ) -> Result<Self, JoinError> {
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         let mut is_logged = false;
+
         loop {
-            let mut failed =
-                JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
-            for url in peer_urls.iter().filter(|url| !own.contains(url)) {
-                match members::list(dialer, None, url).await {
-                    Ok((cluster, members)) => match find_own(&members, own) {
-                        Some(member) => return Ok(Self::begin(cluster, member, members)),
-                        None => failed = JoinError::Unknown { urls: own.join(",") },
-                    },
-                    Err(status) if matches!(failed, JoinError::Unreachable { .. }) => {
-                        let reason = format!("{url}: {}", status.message());
-                        failed = JoinError::Unreachable { reason };
-                    }
-                    Err(_) => {}
-                }
-            }
+            let error = match Self::find_once(dialer, peer_urls, own).await {
+                Ok(joined) => return Ok(joined),
+                Err(error) => error,
+            };
             if ends_at <= Instant::now() {
-                return Err(failed);
+                return Err(error);
             }
-            if !std::mem::replace(&mut is_logged, true) {
+
+            if !is_logged {
                 let seconds = JOIN_TIMEOUT.as_secs();
-                tracing::info!(reason = %failed, "cannot join yet; retrying for {seconds} s");
+                tracing::info!(reason = %error, "cannot join yet; retrying for {seconds} s");
+                is_logged = true;
             }
             sleep(JOIN_RETRY_INTERVAL).await;
         }
     }
 
+    /// Asks each peer once, until one lists a member with one of the `own` URLs.
+    async fn find_once(
+        dialer: &Dialer,
+        peer_urls: &[String],
+        own: &[String],
+    ) -> Result<Self, JoinError> {
+        let mut has_answer = false;
+        let mut reason = "no other peer URL is configured".to_owned();
+
+        for url in peer_urls {
+            if own.contains(url) {
+                continue;
+            }
+
+            match members::list(dialer, None, url).await {
+                Ok(MemberList { founded, members }) => {
+                    if let Some(member) = find_own(&members, own) {
+                        return Ok(Self::begin(founded, member, members));
+                    }
+                    has_answer = true;
+                }
+                Err(status) => reason = format!("{url}: {}", status.message()),
+            }
+        }
+
+        // If any peer has answered, the failures of the others are not the cause.
+        if has_answer {
+            Err(JoinError::Unknown { urls: own.join(",") })
+        } else {
+            Err(JoinError::Unreachable { reason })
+        }
+    }
+
+    /// Returns the initial state of `member`, which `members` lists.
     fn begin(cluster: u64, member: NodeId, mut members: Members) -> Self {
+        let number = member.value();
+
         // Exclude this member. Otherwise, when it replays a membership entry from before its
         // addition, it would conclude that it was removed.
-        let member = NodeId::new(member.value());
         let Membership { incoming, outgoing, learners, learners_next } = &mut members.membership;
-        for all in [incoming, outgoing, learners, learners_next] {
-            all.retain(|id| id.value() != member.value());
+        for ids in [incoming, outgoing, learners, learners_next] {
+            ids.retain(|id| id.value() != number);
         }
-        members.contexts.retain(|id, _| id.value() != member.value());
-        Self { cluster, member, members }
+        members.contexts.retain(|id, _| id.value() != number);
+
+        Self { cluster, member: NodeId::new(number), members }
     }
 }
 
-/// Returns the member that has one of these URLs.
+/// Returns the member that has one of the `own` URLs.
 fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
-    let is_own = |context| urls(context).iter().any(|url| own.contains(url));
-    let found = members.contexts.iter().find(|&(_, context)| is_own(context));
-    found.map(|(id, _)| *id).filter(|id| members.membership.is_member(*id))
+    let has_own_url = |context| urls(context).iter().any(|url| own.contains(url));
+    let (&id, _) = members.contexts.iter().find(|&(_, context)| has_own_url(context))?;
+    members.membership.is_member(id).then_some(id)
 }
 
 /// The check whether a member with a damaged log may rejoin the cluster.
@@ -256,13 +310,21 @@ impl RejoinCheck {
     /// contacts the members in that log, because the settings may list no other member.
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let dialer = Dialer::of(config);
-        let known = last_members(&config.data_dir).unwrap_or_default().contexts.into_values();
-        let known = known.map(|context| urls(&context));
-        let peers = config.peers.iter().map(|peer| peer.urls.clone()).chain(known);
-        let mut urls: Vec<_> = peers.flat_map(|urls| dialer.select(&urls)).collect();
-        let mut seen = BTreeSet::from_iter(config.urls.clone());
-        urls.retain(|url| seen.insert(url.clone()));
-        Self { member: config.member, urls, dialer }
+        let last = last_members(&config.data_dir).unwrap_or_default();
+
+        let mut candidates = Vec::new();
+        for peer in &config.peers {
+            candidates.extend(dialer.select(&peer.urls));
+        }
+        for context in last.contexts.values() {
+            candidates.extend(dialer.select(&urls(context)));
+        }
+
+        // Each URL is tried once, and this member's own are not tried at all.
+        let mut seen: BTreeSet<_> = config.urls.iter().cloned().collect();
+        candidates.retain(|url| seen.insert(url.clone()));
+
+        Self { member: config.member, urls: candidates, dialer }
     }
 
     /// Returns the members if `cluster` is available and still lists this member. `reason`
@@ -272,26 +334,31 @@ impl RejoinCheck {
             return None;
         }
         tracing::warn!("{reason}; asking the other members whether this member may rejoin");
+
         // Use a new thread, because the calling thread may already be inside a runtime.
-        let ask = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.ok()?.block_on(self.ask(cluster))
+        let fetch = || {
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+            runtime.block_on(self.fetch_members(cluster))
         };
-        thread::scope(|scope| scope.spawn(ask).join().unwrap_or(None))
+        let members = thread::scope(|scope| scope.spawn(fetch).join().unwrap_or(None))?;
+
+        let is_listed = members.membership.members().any(|id| id.value() == self.member.value());
+        is_listed.then_some(members)
     }
 
-    async fn ask(&self, cluster: u64) -> Option<Members> {
+    /// Returns the first member list of `cluster` that a peer sends within [`JOIN_TIMEOUT`].
+    async fn fetch_members(&self, cluster: u64) -> Option<Members> {
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         loop {
             for url in &self.urls {
-                if let Ok((founded, members)) = members::list(&self.dialer, None, url).await
-                    && members.cluster(founded) == cluster
+                if let Ok(listed) = members::list(&self.dialer, None, url).await
+                    && listed.cluster() == cluster
                 {
-                    let is_own = |id: NodeId| id.value() == self.member.value();
-                    let is_listed = members.membership.members().any(is_own);
-                    return is_listed.then_some(members);
+                    return Some(listed.members);
                 }
             }
+
             if ends_at <= Instant::now() {
                 return None;
             }
@@ -308,7 +375,8 @@ mod tests {
     fn members() -> Members {
         let context =
             |url: &str| MemberMetadata { urls: vec![url.into()], auto_promote: true }.encode();
-        let (one, two) = (NodeId::new(1).in_directory(7), NodeId::new(2));
+        let one = NodeId::new(1).in_directory(7);
+        let two = NodeId::new(2);
         Members {
             contexts: [(one, context("http://h:1")), (two, context("http://h:2"))].into(),
             ..Membership { learners: [two].into(), ..Membership::of_voters([one]) }.into()
@@ -331,12 +399,12 @@ mod tests {
 
     #[test]
     fn only_the_new_member_of_another_cluster_prevents_a_start() {
-        let (one, last) = (NodeId::new(1), quorate_raft::EntryId::ZERO);
+        let one = NodeId::new(1);
         let members = Members { removed: vec![NodeId::new(3)], ..members() };
         let leader = Survivor {
             founded: 7,
             member: one,
-            last,
+            last: quorate_raft::EntryId::ZERO,
             members,
             is_forcing: false,
             leader: Some(one),
@@ -345,11 +413,13 @@ mod tests {
             StoredIdentity { cluster, member: NodeId::new(member) }
                 .is_replaced_at(peer, &[url.into()])
         };
+
         assert!(is_refused(&leader, 8, 3, "http://h:2"), "it was founded with another list");
         assert!(is_refused(&leader, 7, 4, "http://h:2"), "it was restored with the same list");
         assert!(!is_refused(&leader, 7, 2, "http://h:2"), "this is the new member");
         assert!(!is_refused(&leader, 7, 3, "http://h:2"), "it was removed as usual");
         assert!(!is_refused(&leader, 8, 3, "http://h:1"), "voters are restored one at a time");
+
         let follower = Survivor { leader: Some(NodeId::new(5)), ..leader };
         assert!(!is_refused(&follower, 8, 3, "http://h:2"), "a follower may lag");
     }
@@ -358,10 +428,12 @@ mod tests {
     fn unrelated_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         assert!(is_vacant(&dir.path().join("missing")));
+
         std::fs::create_dir(dir.path().join("lost+found")).unwrap();
         std::fs::write(dir.path().join("README"), "").unwrap();
         assert!(is_vacant(dir.path()));
         assert_eq!(StoredIdentity::load(dir.path(), Some(1)).unwrap(), None);
+
         std::fs::write(dir.path().join(IDENTITY_FILE), "damaged").unwrap();
         assert!(!is_vacant(dir.path()));
         assert!(StoredIdentity::load(dir.path(), Some(1)).is_err());

@@ -14,15 +14,20 @@ use quorate_replica::Members;
 use crate::config::Peer;
 use crate::transport::member_number;
 
+/// The version of the encoding of [`MemberMetadata`].
 const VERSION: u8 = 1;
 
 /// The peer URLs of members, by member number.
 pub(crate) type PeerUrls = BTreeMap<NodeId, Vec<String>>;
 
+/// Returns the peer URLs of all members. A member without a valid context has none.
 pub(crate) fn peer_urls(members: &Members) -> PeerUrls {
-    let metadata = |id| MemberMetadata::of(members, id);
-    let ids = members.membership.members();
-    ids.map(|id| (member_number(id), metadata(id).unwrap_or_default().urls)).collect()
+    let mut urls = PeerUrls::new();
+    for id in members.membership.members() {
+        let metadata = MemberMetadata::of(members, id).unwrap_or_default();
+        urls.insert(member_number(id), metadata.urls);
+    }
+    urls
 }
 
 /// Returns the peer URLs in a member's context. The list is empty if the context is malformed.
@@ -34,9 +39,11 @@ impl Peer {
     /// Returns the members of a cluster in which all of `peers` are voters.
     #[must_use]
     pub fn voters(peers: impl IntoIterator<Item = Self>) -> Members {
-        let context =
-            |Self { id, urls }| (id, MemberMetadata { urls, auto_promote: false }.encode());
-        let contexts: BTreeMap<_, _> = peers.into_iter().map(context).collect();
+        let mut contexts = BTreeMap::new();
+        for Self { id, urls } in peers {
+            contexts.insert(id, MemberMetadata { urls, auto_promote: false }.encode());
+        }
+
         let membership = Membership::of_voters(contexts.keys().copied());
         Members { contexts, ..membership.into() }
     }

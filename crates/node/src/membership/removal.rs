@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_raft::Membership;
+use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use tokio::task::JoinSet;
 
@@ -21,45 +21,65 @@ use crate::transport::{LocalIdentity, members};
 /// quorum confirms the removal. If any voter lists a newer data directory of this member, the
 /// reason is [`Halted::Replaced`].
 pub(crate) async fn check<M: Machine>(local: LocalIdentity, known: Members, inbox: Arc<Inbox<M>>) {
-    let Membership { incoming, mut outgoing, .. } = known.membership;
-    // The local log may already hold the joint configuration that removes this member. The
-    // incoming voters then know the outcome, so ask only them.
-    if !incoming.contains(&local.member) {
-        outgoing.clear();
-    }
-    let voters = Membership { incoming, outgoing, ..Membership::default() };
+    let voters = voters_to_ask(known.membership, local.member);
+
     let mut requests = JoinSet::new();
     for voter in voters.members().filter(|voter| *voter != local.member) {
-        let (local, urls) = (local.clone(), known.contexts.get(&voter).map(urls));
-        requests.spawn(async move {
-            let listed = members::list_at(&local, voter, &urls.unwrap_or_default()).await.ok()?;
-            Some((voter, Halted::of_member(local.member, &listed.membership)?))
-        });
+        let urls = known.contexts.get(&voter).map(urls).unwrap_or_default();
+        requests.spawn(ask(local.clone(), voter, urls));
     }
-    let mut agreed = BTreeMap::new();
+
+    let mut reasons = BTreeMap::new();
     while let Some(answer) = requests.join_next().await {
-        if let Ok(Some((voter, reason))) = answer {
-            agreed.insert(voter, reason);
+        if let Ok(Some(Confirmation { voter, reason })) = answer {
+            reasons.insert(voter, reason);
         }
     }
-    if voters.is_quorum(|voter| agreed.contains_key(&voter)) {
-        let is_replaced = agreed.values().any(|reason| *reason == Halted::Replaced);
-        inbox.push(Event::Removed(if is_replaced { Halted::Replaced } else { Halted::Removed }));
-    } else {
+
+    if !voters.is_quorum(|voter| reasons.contains_key(&voter)) {
         tracing::error!(
             "a peer reports that this member was removed from the cluster, but no quorum confirms \
              it, so the member keeps running. Check with 'quorate member list' at another member, \
              and stop this member if it is not listed"
         );
+        return;
     }
+
+    let is_replaced = reasons.values().any(|reason| *reason == Halted::Replaced);
+    let reason = if is_replaced { Halted::Replaced } else { Halted::Removed };
+    inbox.push(Event::Removed(reason));
+}
+
+/// Returns the voters whose quorum can confirm the removal of `member`.
+fn voters_to_ask(membership: Membership, member: NodeId) -> Membership {
+    let Membership { incoming, mut outgoing, .. } = membership;
+
+    // The local log may already hold the joint configuration that removes this member. The
+    // incoming voters then know the outcome, so ask only them.
+    if !incoming.contains(&member) {
+        outgoing.clear();
+    }
+    Membership { incoming, outgoing, ..Membership::default() }
+}
+
+/// A voter whose member list lacks this member.
+struct Confirmation {
+    voter: NodeId,
+    reason: Halted,
+}
+
+/// Fetches the member list from `voter`. Returns `None` if that fails, or if the list still has
+/// this member.
+async fn ask(local: LocalIdentity, voter: NodeId, urls: Vec<String>) -> Option<Confirmation> {
+    let listed = members::list_at(&local, voter, &urls).await.ok()?;
+    let reason = Halted::of_member(local.member, &listed.membership)?;
+    Some(Confirmation { voter, reason })
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
     use std::net::TcpListener;
-
-    use quorate_raft::NodeId;
 
     use super::*;
     use crate::NodeBuilder;
@@ -75,6 +95,7 @@ mod tests {
         let contexts = [(1, vec![url.to_owned()]), (2, vec!["http://127.0.0.1:1".to_owned()])];
         let contexts = contexts.map(|(id, urls)| (NodeId::new(id), context(urls))).into();
         let members = Members { contexts, ..membership.into() };
+
         let inbox: Arc<Inbox<EmptyMachine>> = Arc::new(Inbox::new());
         check(local, members, inbox.clone()).await;
         let mut events = Vec::new();
@@ -90,15 +111,20 @@ mod tests {
         let node = NodeBuilder::new(1, dir.path()).members([(1, address.clone())]);
         let node = node.listener(listener).start_raw(EmptyMachine).await.unwrap();
         node.linearize().await.unwrap();
-        let (cluster, url) = (node.cluster(), format!("http://{address}"));
+
+        let cluster = node.cluster();
+        let url = format!("http://{address}");
         let voters = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
         let of = |ids: &[u64]| Membership::of_voters(voters(ids));
+
         assert!(!stops(of(&[1, 2, 9]), cluster, &url).await, "member 2 does not reply");
         assert!(!stops(of(&[1, 9]), cluster, &url).await, "1 of 2 voters is not a quorum");
         assert!(stops(of(&[1]), cluster, &url).await);
         assert!(!stops(of(&[1]), cluster + 1, &url).await, "that is another cluster");
+
         let leaving = Membership { outgoing: voters(&[1, 9]), ..of(&[1]) };
         assert!(stops(leaving, cluster, &url).await, "its own log has the removal");
+
         node.stop().await;
     }
 }

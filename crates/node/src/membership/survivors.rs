@@ -6,6 +6,7 @@
 //! **Invariant.** The member takes no part in Raft during the survey, so its log does not change.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +46,7 @@ impl ForceError {
         let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
         let rejoin = "Add this host to that cluster with 'quorate member add' and an empty data \
                       directory";
+
         let text = match precedence {
             Precedence::Forced => format!("{other} already belongs to a forced cluster. {rejoin}"),
             Precedence::HasLeader => format!(
@@ -61,6 +63,7 @@ impl ForceError {
                 format!("{other} has the same log, and is forcing a new cluster too. {rejoin}")
             }
         };
+
         format!("{text}. To continue with this member's data anyway, add --accept-data-loss")
     }
 }
@@ -73,26 +76,33 @@ pub(crate) async fn survey<M: Machine>(
     local: LocalIdentity,
     own: &Survivor,
 ) -> Result<(), StartError> {
+    // Other survivors may be surveying at the same time, so this member must answer them.
     let inbox = Arc::new(Inbox::<M>::new());
     let states = Arc::new(Peers::new(config.names.clone()));
     let _transport = Transport::start(local.clone(), Listeners::of(config), states, &inbox)
         .map_err(|error| StartError::Io { what: "cannot serve the peer URL", error })?;
+
     let duration = ELECTION_TIMEOUTS_MAX * config.timing.election_timeout_max;
     tracing::info!("asking the other members for their last log entries, for up to {duration:?}");
+
     let survey = Survey { config, local, own, ends_at: Instant::now() + duration };
     let urls = survey.urls();
-    tokio::select! {
-        answers = try_join_all(urls.iter().map(|url| survey.ask(url))) => Ok(answers.map(drop)?),
-        () = answer(&inbox, own) => Ok(()),
-    }
+    let answers = tokio::select! {
+        answers = try_join_all(urls.iter().map(|url| survey.ask(url))) => answers,
+        never = answer(&inbox, own) => match never {},
+    };
+
+    answers?;
+    Ok(())
 }
 
-/// Answers the surveys of other members, and drops all other events. Never returns.
-async fn answer<M: Machine>(inbox: &Inbox<M>, own: &Survivor) {
+/// Answers the surveys of other members, and drops all other events.
+async fn answer<M: Machine>(inbox: &Inbox<M>, own: &Survivor) -> Infallible {
     loop {
         inbox.wait().await;
         let mut events = Vec::new();
         inbox.take(&mut events);
+
         for event in events {
             if let Event::Survey(waiter) = event {
                 waiter.send(own.clone()).ok();
@@ -101,6 +111,7 @@ async fn answer<M: Machine>(inbox: &Inbox<M>, own: &Survivor) {
     }
 }
 
+/// A running survey of the other members.
 struct Survey<'a> {
     config: &'a NodeConfig,
     local: LocalIdentity,
@@ -111,42 +122,57 @@ struct Survey<'a> {
 impl Survey<'_> {
     /// Returns the URLs of the other members. The settings may list members that an old log lacks.
     fn urls(&self) -> BTreeSet<String> {
+        let in_log = peer_urls(&self.own.members).into_iter();
         let configured = self.config.peers.iter().map(|peer| (peer.id, peer.urls.clone()));
-        let all = peer_urls(&self.own.members).into_iter().chain(configured);
-        let others = all.filter(|(id, _)| *id != member_number(self.own.member));
-        others.flat_map(|(_, urls)| self.local.dialer.select(&urls)).collect()
+
+        in_log
+            .chain(configured)
+            .filter(|(id, _)| *id != member_number(self.own.member))
+            .flat_map(|(_, urls)| self.local.dialer.select(&urls))
+            .collect()
     }
 
     /// Asks one member until it takes precedence, or until the survey ends.
     async fn ask(&self, url: &str) -> Result<(), ForceError> {
-        let mut failure = Some("it did not respond".to_owned());
+        let mut has_answered = false;
+        let mut reason = "it did not respond".to_owned();
+
         let asking = async {
             loop {
                 match members::survey(&self.local.dialer, url).await {
+                    // The URL leads to this member itself.
                     Ok(other) if other.member == member_number(self.own.member) => return Ok(()),
+                    // No answer is final. The other members may be in an election, or this one may
+                    // force a cluster because its own survey has missed this member.
                     Ok(other) => {
                         self.compare(&other, url)?;
-                        // No answer is final. The other members may be in an election, or this
-                        // one may force a cluster because its own survey has missed this member.
-                        failure = None;
+                        has_answered = true;
                     }
-                    Err(status) => failure = failure.take().map(|_| status.message().to_owned()),
+                    Err(status) => reason = status.message().to_owned(),
                 }
                 sleep(RETRY_INTERVAL).await;
             }
         };
-        timeout_at(self.ends_at, asking).await.unwrap_or_else(|_| {
-            if let Some(reason) = failure {
-                tracing::warn!(reason, "cannot compare the log of {url}; it may have newer writes");
-            }
-            Ok(())
-        })
+        if let Ok(result) = timeout_at(self.ends_at, asking).await {
+            return result;
+        }
+
+        if !has_answered {
+            tracing::warn!(reason, "cannot compare the log of {url}; it may have newer writes");
+        }
+        Ok(())
     }
 
+    /// Fails if `other`, which has answered at `url`, takes precedence over this member.
     fn compare(&self, other: &Survivor, url: &str) -> Result<(), ForceError> {
         let Some(precedence) = self.own.yields_to(other) else { return Ok(()) };
+
         let name = self.config.names.of(other.member);
-        let (other_last, own_last) = (other.last, self.own.last);
-        Err(ForceError { precedence, other: format!("{name} at {url}"), other_last, own_last })
+        Err(ForceError {
+            precedence,
+            other: format!("{name} at {url}"),
+            other_last: other.last,
+            own_last: self.own.last,
+        })
     }
 }

@@ -122,14 +122,8 @@ impl Gauge {
     /// Adds 1 until the returned guard is dropped.
     #[must_use]
     pub fn raise(&self) -> impl Drop {
-        struct Raised<'a>(&'a AtomicU64);
-        impl Drop for Raised<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Relaxed);
-            }
-        }
         self.add(1);
-        Raised(&self.0)
+        Raised { gauge: self }
     }
 
     /// Replaces the value.
@@ -150,6 +144,18 @@ impl Gauge {
     /// Returns the value for a [`Row`].
     pub fn sample(&self) -> Sample<'_> {
         Sample::Gauge(self.value() as f64)
+    }
+}
+
+/// The guard of [`Gauge::raise`].
+struct Raised<'a> {
+    gauge: &'a Gauge,
+}
+
+impl Drop for Raised<'_> {
+    fn drop(&mut self) {
+        let Gauge(value) = self.gauge;
+        value.fetch_sub(1, Relaxed);
     }
 }
 
@@ -196,24 +202,33 @@ impl Histogram {
     pub fn new(bounds: impl IntoIterator<Item = Duration>) -> Self {
         let bounds: Box<[_]> = bounds.into_iter().collect();
         assert!(bounds.is_sorted(), "the bounds must be in ascending order");
+
         let counts = (0..=bounds.len()).map(|_| Counter::new()).collect();
         Self { bounds, counts, nanos: Counter::new() }
     }
 
     /// Records one duration.
     pub fn record(&self, duration: Duration) {
-        self.counts[self.bounds.partition_point(|bound| *bound < duration)].increment();
+        let bucket = self.bounds.partition_point(|bound| *bound < duration);
+        self.counts[bucket].increment();
         self.nanos.add(nanos(duration));
     }
 
     /// Returns each upper bound with the number of durations up to it, and the number of all.
     pub fn buckets(&self) -> (Vec<(Duration, u64)>, u64) {
-        let (mut buckets, mut count) = (Vec::new(), 0);
-        for (index, bucket) in self.counts.iter().enumerate() {
-            count += bucket.value();
-            buckets.extend(self.bounds.get(index).map(|bound| (*bound, count)));
+        let mut buckets = Vec::new();
+        let mut total = 0;
+
+        for (position, count) in self.counts.iter().enumerate() {
+            total += count.value();
+
+            // The last bucket has no bound, so it counts only towards the total.
+            if let Some(bound) = self.bounds.get(position) {
+                buckets.push((*bound, total));
+            }
         }
-        (buckets, count)
+
+        (buckets, total)
     }
 
     /// Returns the sum of all durations.
@@ -246,6 +261,7 @@ mod tests {
     fn histogram_buckets_are_cumulative() {
         let histogram = Histogram::new(doubling(1000, 2));
         assert_eq!(histogram.buckets(), (vec![(BOUNDS[0], 0), (BOUNDS[1], 0)], 0));
+
         for micros in [0, 1000, 1001, 2000, 2001, 90_000] {
             histogram.record(Duration::from_micros(micros));
         }

@@ -139,39 +139,51 @@ pub struct PeerMetrics {
 }
 
 impl NodeMetrics {
-    /// Runs a job of the apply thread.
+    /// Runs a job of the apply thread, and counts it if it is slow.
     pub(crate) fn measure_apply<T>(&self, is_restore: bool, job: impl FnOnce() -> T) -> T {
         self.restores_running.set(is_restore.into());
-        let (begun, done) = (Instant::now(), job());
+        let begun = Instant::now();
+        let done = job();
         self.restores_running.set(0);
+
         if !is_restore && APPLY_SLOW < begun.elapsed() {
             self.applies_slow.increment();
         }
         done
     }
 
+    /// Records a log write of `bytes` bytes. One step writes and syncs, so the latencies are equal.
+    pub(crate) fn on_sync(&self, duration: Duration, bytes: u64) {
+        self.syncs.record(duration);
+        self.writes.record(duration);
+        self.log_bytes.add(bytes);
+    }
+
     /// Counts a leader other than `last`. The re-election of the same leader is not a change.
     pub(crate) fn on_leader(&self, last: &mut Option<NodeId>, leader: Option<NodeId>) {
-        if leader.is_some() && leader.map(NodeId::value) != last.map(NodeId::value) {
-            *last = leader;
+        let Some(leader) = leader else { return };
+
+        let is_same_member = last.is_some_and(|last| last.value() == leader.value());
+        if !is_same_member {
+            *last = Some(leader);
             self.leader_changes.increment();
         }
     }
 
     /// Records a snapshot event of the replica.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only a few of the notices have a metric")]
     pub(crate) fn on_notice(&self, notice: &Notice) {
-        if let Notice::Taken { bytes, .. } = notice {
-            self.snapshot_bytes.set(*bytes);
-            self.snapshots_taken.increment();
-        } else if let Notice::Installed { .. } = notice {
-            self.snapshots_installed.increment();
-        } else if let Notice::StartedOver { .. }
-        | Notice::NotReceived { .. }
-        | Notice::SenderDamaged { .. } = notice
-        {
-            self.snapshot_transfers_restarted.increment();
-        } else if let Notice::NotTaken { .. } = notice {
-            self.snapshots_failed.increment();
+        match notice {
+            Notice::Taken { bytes, .. } => {
+                self.snapshot_bytes.set(*bytes);
+                self.snapshots_taken.increment();
+            }
+            Notice::NotTaken { .. } => self.snapshots_failed.increment(),
+            Notice::Installed { .. } => self.snapshots_installed.increment(),
+            Notice::StartedOver { .. }
+            | Notice::NotReceived { .. }
+            | Notice::SenderDamaged { .. } => self.snapshot_transfers_restarted.increment(),
+            _ => {}
         }
     }
 }
@@ -210,7 +222,9 @@ mod tests {
 
     #[test]
     fn a_re_election_is_not_a_leader_change() {
-        let (metrics, mut last) = (NodeMetrics::default(), None);
+        let metrics = NodeMetrics::default();
+        let mut last = None;
+
         let seen = [(None, 0), (Some(1), 1), (Some(1), 1), (None, 1), (Some(1), 1), (Some(2), 2)];
         for (leader, expected) in seen {
             metrics.on_leader(&mut last, leader.map(NodeId::new));
@@ -223,8 +237,10 @@ mod tests {
         let failed = Counter::new();
         assert_eq!(Attempt::new(&failed).end(Ok::<_, ()>(1)), Ok(1));
         assert_eq!(failed.value(), 0);
+
         assert_eq!(Attempt::new(&failed).end(Err::<(), _>(2)), Err(2));
         assert_eq!(failed.value(), 1);
+
         drop(Attempt::new(&failed));
         assert_eq!(failed.value(), 2, "a dropped attempt is a failure");
     }
@@ -233,6 +249,7 @@ mod tests {
     fn a_row_has_the_first_line_of_its_comment_and_the_current_value() {
         let metrics = NodeMetrics::default();
         metrics.promotions_early.add(2);
+
         let rows = metrics.rows();
         let row = rows.iter().find(|row| row.labels == [("Reason", "not caught up")]).unwrap();
         assert_eq!(row.name, "etcd_server_learner_promote_failures");

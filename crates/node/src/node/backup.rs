@@ -19,12 +19,22 @@ use crate::config::ConfigError;
 use crate::membership::join::is_vacant;
 use crate::{Error, random_id};
 
+/// The first bytes of a backup, which identify its format.
 const MAGIC: &[u8; 16] = b"quorate state 2\n";
+
+/// The size of [`MAGIC`], the term, the index and the cluster version.
 const HEAD_BYTES: u64 = 40;
+
 const CHECKSUM_BYTES: u64 = 4;
+
+/// The mode of a backup. It holds the whole state, so only its owner may read it.
+const FILE_MODE: u32 = 0o600;
 
 /// The folder in the data directory that holds an incomplete restore.
 const STAGING: &str = "restore.partial";
+
+/// The file that [`Disk::lock`] locks.
+const LOCK_FILE: &str = "lock";
 
 /// The reason why a backup or a restore failed. `Debug` prints the same text as `Display`.
 #[derive(thiserror::Error)]
@@ -54,33 +64,59 @@ impl fmt::Debug for BackupError {
     }
 }
 
-fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+/// Returns the conversion of an I/O error that concerns `path`.
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     |error| BackupError::File { path: path.to_owned(), error }
 }
 
-/// Replaces the file at `path` atomically.
+/// Writes a backup, which replaces the file at `path` atomically.
 pub(super) fn write(
     path: &Path,
     last: EntryId,
     version: Version,
     state: WriteSnapshot,
 ) -> Result<(), BackupError> {
+    // The random name keeps concurrent backups to the same path apart.
     let partial = path.with_added_extension(format!("{:x}.partial", random_id()));
-    let write = || {
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
-        let mut out = BufWriter::new(Crc32cWriter::new(&file));
-        out.write_all(MAGIC)?;
-        out.write_all(&last.term.value().to_be_bytes())?;
-        out.write_all(&last.index.value().to_be_bytes())?;
-        out.write_all(&version.to_number().to_be_bytes())?;
-        state(&mut out)?;
-        out.flush()?;
-        (&file).write_all(&out.get_ref().crc32c().to_be_bytes())?;
-        file.sync_all()?;
-        fs::rename(&partial, path)?;
-        File::open(path.canonicalize()?.with_file_name("."))?.sync_all()
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&partial))).map_err(at(path))
+
+    let written =
+        write_file(&partial, last, version, state).and_then(|()| rename_durably(&partial, path));
+    if written.is_err() {
+        fs::remove_file(&partial).ok();
+    }
+    written.map_err(file_error(path))
+}
+
+/// Writes and syncs a backup in a new file.
+fn write_file(
+    path: &Path,
+    last: EntryId,
+    version: Version,
+    write_state: WriteSnapshot,
+) -> io::Result<()> {
+    let file = File::options().write(true).create_new(true).mode(FILE_MODE).open(path)?;
+    let mut out = BufWriter::new(Crc32cWriter::new(&file));
+
+    out.write_all(MAGIC)?;
+    out.write_all(&last.term.value().to_be_bytes())?;
+    out.write_all(&last.index.value().to_be_bytes())?;
+    out.write_all(&version.to_number().to_be_bytes())?;
+    write_state(&mut out)?;
+
+    // The checksum covers only the bytes that have left the buffer.
+    out.flush()?;
+    let checksum = out.get_ref().crc32c();
+    (&file).write_all(&checksum.to_be_bytes())?;
+
+    file.sync_all()
+}
+
+/// Renames a file within its directory, and syncs that directory.
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+
+    let directory = to.canonicalize()?.with_file_name(".");
+    File::open(directory)?.sync_all()
 }
 
 /// Writes the data directory of a member that founds a new history with the backup's state.
@@ -93,59 +129,113 @@ pub(crate) fn restore(
     if !is_vacant(data_dir) {
         return Err(BackupError::NotEmpty(data_dir.to_owned()));
     }
-    let (last, version, checksum, mut state) = open(path).map_err(at(path))?;
-    let members = Members { version, ..members }.restored([
-        last.term.value(),
-        last.index.value(),
-        checksum.into(),
-    ]);
-    let staging = data_dir.join(STAGING);
-    let write = || {
-        fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
-        let target = RealDisk::at(data_dir)?;
-        let _lock = target.lock()?;
-        fs::remove_dir_all(&staging).ok();
-        let disk = RealDisk::at(&staging)?;
-        let state = Box::new(move |out: &mut dyn Write| io::copy(&mut state, out).map(drop));
-        bootstrap(&disk, identity, Options::default(), members, last, state)
-            .map_err(io::Error::other)?;
-        let mut names = disk.list()?;
-        // Replacing the lock file would admit a second process.
-        names.retain(|name| name != "lock");
-        // The directory is vacant until it has the identity, so that file moves last.
-        names.sort_by_key(|name| name == IDENTITY_FILE);
-        for name in names {
-            fs::rename(staging.join(&name), data_dir.join(&name))?;
-            target.sync_dir()?;
-        }
-        fs::remove_dir_all(&staging)
-    };
-    write().map_err(at(data_dir))
+
+    let backup = Backup::open(path).map_err(file_error(path))?;
+
+    // These numbers identify the state, so founders with different backups refuse each other.
+    let state_id = [backup.last.term.value(), backup.last.index.value(), backup.checksum.into()];
+    let founders = Members { version: backup.version, ..members }.restored(state_id);
+
+    write_data_dir(data_dir, identity, founders, backup).map_err(file_error(data_dir))
 }
 
-/// Verifies a backup. Returns its last entry, its version, its checksum and its state.
-fn open(path: &Path) -> io::Result<(EntryId, Version, u32, io::Take<File>)> {
-    let invalid = |reason| io::Error::new(io::ErrorKind::InvalidData, reason);
-    let mut file = File::open(path)?;
-    let bytes = file.metadata()?.len().checked_sub(HEAD_BYTES + CHECKSUM_BYTES);
-    let is_backup = bytes.is_some() && &read(&file)? == MAGIC;
-    let bytes = bytes.filter(|_| is_backup).ok_or_else(|| {
-        invalid("the file is no backup of this version; use a file that `backup` wrote")
-    })?;
-    let (term, index) = (u64::from_be_bytes(read(&file)?), u64::from_be_bytes(read(&file)?));
-    let version = Version::from_number(u64::from_be_bytes(read(&file)?));
-    file.rewind()?;
-    let mut content = Crc32cReader::new((&file).take(HEAD_BYTES + bytes));
-    io::copy(&mut content, &mut io::sink())?;
-    let checksum = content.crc32c();
-    if checksum != u32::from_be_bytes(read(&file)?) {
-        return Err(invalid("the backup is damaged or incomplete; use another copy"));
+/// Creates a log with the backup's state in [`STAGING`], and moves its files into `data_dir`.
+fn write_data_dir(
+    data_dir: &Path,
+    identity: Identity,
+    founders: Members,
+    backup: Backup,
+) -> io::Result<()> {
+    fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
+    let target = RealDisk::at(data_dir)?;
+    let _lock = target.lock()?;
+
+    // An interrupted restore may have left its files.
+    let staging_dir = data_dir.join(STAGING);
+    fs::remove_dir_all(&staging_dir).ok();
+    let staging = RealDisk::at(&staging_dir)?;
+
+    let Backup { last, mut state, .. } = backup;
+    let copy_state = Box::new(move |out: &mut dyn Write| io::copy(&mut state, out).map(drop));
+    bootstrap(&staging, identity, Options::default(), founders, last, copy_state)
+        .map_err(io::Error::other)?;
+
+    let mut names = staging.list()?;
+    // Replacing the lock file would admit a second process.
+    names.retain(|name| name != LOCK_FILE);
+    // The directory is vacant until it has the identity, so that file moves last.
+    names.sort_by_key(|name| name == IDENTITY_FILE);
+
+    for name in names {
+        fs::rename(staging_dir.join(&name), data_dir.join(&name))?;
+        target.sync_dir()?;
     }
-    file.seek(io::SeekFrom::Start(HEAD_BYTES))?;
-    Ok((EntryId::new(Term::new(term), Index::new(index)), version, checksum, file.take(bytes)))
+    fs::remove_dir_all(&staging_dir)
 }
 
-fn read<const N: usize>(mut file: &File) -> io::Result<[u8; N]> {
+/// A backup file whose checksum is correct.
+struct Backup {
+    /// The last entry that the state includes.
+    last: EntryId,
+    version: Version,
+    checksum: u32,
+    /// The reader of the state machine's snapshot.
+    state: io::Take<File>,
+}
+
+impl Backup {
+    /// Reads and verifies the whole file. Fails if it is damaged, or has another format.
+    fn open(path: &Path) -> io::Result<Self> {
+        let mut file = File::open(path)?;
+        let file_bytes = file.metadata()?.len();
+        let Some(state_bytes) = file_bytes.checked_sub(HEAD_BYTES + CHECKSUM_BYTES) else {
+            return Err(unknown_format());
+        };
+
+        let magic: [u8; MAGIC.len()] = read_array(&file)?;
+        if magic != *MAGIC {
+            return Err(unknown_format());
+        }
+
+        let term = Term::new(read_u64(&file)?);
+        let index = Index::new(read_u64(&file)?);
+        let version = Version::from_number(read_u64(&file)?);
+
+        // The checksum covers the head as well.
+        file.rewind()?;
+        let checksum = verify_checksum(&file, HEAD_BYTES + state_bytes)?;
+
+        file.seek(io::SeekFrom::Start(HEAD_BYTES))?;
+        let state = file.take(state_bytes);
+        Ok(Self { last: EntryId::new(term, index), version, checksum, state })
+    }
+}
+
+/// Returns the checksum of the next `content_bytes` bytes. Fails unless it follows them in `file`.
+fn verify_checksum(file: &File, content_bytes: u64) -> io::Result<u32> {
+    let mut content = Crc32cReader::new(file.take(content_bytes));
+    io::copy(&mut content, &mut io::sink())?;
+    let computed = content.crc32c();
+
+    let stored = u32::from_be_bytes(read_array(file)?);
+    if computed != stored {
+        let reason = "the backup is damaged or incomplete; use another copy";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(computed)
+}
+
+fn unknown_format() -> io::Error {
+    let reason = "the file is no backup of this version; use a file that `backup` wrote";
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+fn read_u64(file: &File) -> io::Result<u64> {
+    read_array(file).map(u64::from_be_bytes)
+}
+
+fn read_array<const N: usize>(mut file: &File) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    file.read_exact(&mut bytes).map(|()| bytes)
+    file.read_exact(&mut bytes)?;
+    Ok(bytes)
 }

@@ -4,19 +4,20 @@
 //! request acknowledges all earlier ones, including those whose caller has stopped waiting.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_raft::Index;
+use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
-use quorate_replica::typed::{StateMachine, Typed};
-use quorate_replica::{EnqueueError, Version};
+use quorate_replica::typed::{Reply, StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::typed::Node;
 use crate::error::{Error, Halted};
-use crate::{lock, random_id};
+use crate::random_id;
 
 /// The range of the pauses between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -32,24 +33,30 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Its member forwards each command to the leader. Clones may be used concurrently, and keep the
 /// member running. All calls wait while there is no leader, so wrap them in a timeout.
-pub struct Client<M: StateMachine>(Arc<Shared<M>>);
+pub struct Client<M: StateMachine> {
+    shared: Arc<Shared<M>>,
+}
 
 struct Shared<M: StateMachine> {
     /// The members to try. Only a test cluster has more than one.
     nodes: Mutex<Vec<Node<M>>>,
     /// The position of the member for the next attempt.
-    current: AtomicUsize,
-    /// The unused sessions, each with its last sequence number.
-    idle: Mutex<Vec<(ClientId, u64)>>,
+    position: AtomicUsize,
+    idle_sessions: Mutex<Vec<IdleSession>>,
 }
 
 impl<M: StateMachine> Client<M> {
     pub(crate) fn new(nodes: Vec<Node<M>>) -> Self {
-        Self(Arc::new(Shared { nodes: nodes.into(), current: 0.into(), idle: Mutex::default() }))
+        let shared = Shared {
+            nodes: Mutex::new(nodes),
+            position: AtomicUsize::new(0),
+            idle_sessions: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared) }
     }
 
-    pub(crate) fn nodes(&self) -> std::sync::MutexGuard<'_, Vec<Node<M>>> {
-        lock(&self.0.nodes)
+    pub(crate) fn nodes(&self) -> MutexGuard<'_, Vec<Node<M>>> {
+        self.shared.nodes.lock()
     }
 
     /// Applies a command exactly once, and returns its reply. If the future is dropped, the command
@@ -59,11 +66,17 @@ impl<M: StateMachine> Client<M> {
     /// Fails if the command is invalid, the disks are full, or the member stops. [`Error`] states
     /// whether the command may have been applied.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let (client, acknowledged) =
-            lock(&self.0.idle).pop().unwrap_or_else(|| (ClientId::new(random_id()), 0));
-        let session = Session { idle: &self.0.idle, client, sequence: acknowledged + 1 };
-        let since = Some(Index::new(self.current().1.status().applied_index));
-        let header = RequestHeader { client, sequence: session.sequence, acknowledged, since };
+        let session = Session::take(&self.shared.idle_sessions);
+
+        // With a committed index, the cluster can tell whether it has evicted the session since.
+        let applied_index = self.target().node.status().applied_index;
+        let header = RequestHeader {
+            client: session.client,
+            sequence: session.sequence,
+            acknowledged: session.sequence - 1,
+            since: Some(Index::new(applied_index)),
+        };
+
         self.send(header, command).await
     }
 
@@ -91,102 +104,155 @@ impl<M: StateMachine> Client<M> {
         &self,
         query: impl FnOnce(&M) -> T + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let mut begun = None;
+        let mut failing_since = None;
+
         loop {
             let query = query.clone();
-            match self.attempt(&mut begun, |node| async move { node.read(query).await }).await {
+            let read = |node: Node<M>| async move { node.read(query).await };
+
+            match self.attempt(&mut failing_since, read).await {
                 Err(Error::Unknown | Error::Rejected(_)) => sleep(BACKOFF_MIN).await,
                 result => return result,
             }
         }
     }
 
+    /// Proposes a command until its outcome is final. The `header` lets the state machine detect
+    /// repeated attempts.
     async fn send(
         &self,
         mut header: RequestHeader,
         command: M::Command,
     ) -> Result<M::Reply, Error> {
         let body = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
-        let machine = M::version_of(&command);
-        let (mut may_be_applied, mut backoff, mut begun) = (false, BACKOFF_MIN, None);
+        let version = M::version_of(&command);
+
+        let mut may_be_applied = false;
+        let mut failing_since = None;
+        let mut backoff = BACKOFF_MIN;
+
         loop {
-            let command = header.encode(&body);
+            let request = header.encode(&body);
             let propose = |node: Node<M>| async move {
-                if machine != 0 {
-                    node.0.require_version(Version { machine, ..Version::FIRST }).await?;
-                }
-                node.0.propose(command).await
+                node.require_machine_version(version).await?;
+                node.raw.propose(request).await
             };
-            match self.attempt(&mut begun, propose).await {
-                Ok(Ok(reply)) => return Ok(reply.0),
+
+            // The outer result comes from the member, and the inner one from the session.
+            match self.attempt(&mut failing_since, propose).await {
+                Ok(Ok(Reply(reply))) => return Ok(reply),
+
+                // No attempt was applied, so the request can safely begin again from that index.
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),
                 Ok(Err(SessionError::ReplyTooLarge { .. })) => return Err(Error::ReplyLost),
                 Ok(Err(SessionError::Reused { .. })) => return Err(Error::KeyReused),
                 Ok(Err(_)) => return Err(Error::Unknown),
+
                 Err(Error::Unknown) => may_be_applied = true,
                 Err(Error::Rejected(EnqueueError::Overloaded)) => {}
-                // A rejection would promise that the command is never applied.
+                // Returning a rejection would promise that the command is never applied.
                 Err(Error::Rejected(_)) if may_be_applied => {}
                 Err(error) => return Err(error),
             }
+
             sleep(backoff).await;
             backoff = BACKOFF_MAX.min(2 * backoff);
         }
     }
 
-    /// Returns the current member, and the position of the next one if there are several.
-    fn current(&self) -> (Option<usize>, Node<M>) {
-        let (nodes, position) = (self.nodes(), self.0.current.load(Ordering::Relaxed));
-        ((1 < nodes.len()).then(|| (position + 1) % nodes.len()), nodes[position].clone())
+    /// Returns the member for the next attempt.
+    fn target(&self) -> Target<M> {
+        let nodes = self.nodes();
+        let position = self.shared.position.load(Ordering::Relaxed);
+
+        let next_position = if nodes.len() > 1 { Some((position + 1) % nodes.len()) } else { None };
+        Target { node: nodes[position].clone(), next_position }
     }
 
     /// Calls the current member. If another one should be tried, the result is [`Error::Unknown`].
-    /// `begun` is the time of the first such result.
+    /// `failing_since` is the time of the first such result.
     async fn attempt<T, F>(
         &self,
-        begun: &mut Option<Instant>,
+        failing_since: &mut Option<Instant>,
         call: impl FnOnce(Node<M>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (next, node) = self.current();
-        let Some(next) = next else { return call(node).await };
+        let Target { node, next_position } = self.target();
+
+        // Outside a test cluster, there is no other member to try, and so no timeout.
+        let Some(next_position) = next_position else { return call(node).await };
+
         match timeout(ATTEMPT_TIMEOUT, call(node)).await {
-            Ok(Err(Error::Stopped)) | Err(_) => self.0.current.store(next, Ordering::Relaxed),
+            // The member has stopped, or may be cut off.
+            Ok(Err(Error::Stopped)) | Err(_) => {
+                self.shared.position.store(next_position, Ordering::Relaxed);
+            }
             Ok(result) => return result,
         }
+
+        let first_failure = failing_since.get_or_insert_with(Instant::now);
         assert!(
-            begun.get_or_insert_with(Instant::now).elapsed() < TEST_TIMEOUT,
+            first_failure.elapsed() < TEST_TIMEOUT,
             "no member has replied for {TEST_TIMEOUT:?}; restart or heal a majority"
         );
+
         // After a panic of the state machine, a test must fail instead of waiting.
-        let has_failed = |node: &Node<M>| matches!(node.halted(), Some(Halted::Failed(_)));
-        Err(if self.nodes().iter().any(has_failed) { Error::Stopped } else { Error::Unknown })
+        if self.has_failed_member() { Err(Error::Stopped) } else { Err(Error::Unknown) }
+    }
+
+    fn has_failed_member(&self) -> bool {
+        self.nodes().iter().any(|node| matches!(node.halted(), Some(Halted::Failed(_))))
     }
 }
 
 impl<M: StateMachine> Clone for Client<M> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
+        Self { shared: self.shared.clone() }
     }
 }
 
 impl<M: StateMachine> fmt::Debug for Client<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Client").field(&self.0.nodes).finish()
+        f.debug_tuple("Client").field(&self.shared.nodes).finish()
     }
+}
+
+/// The member for one attempt.
+struct Target<M: StateMachine> {
+    node: Node<M>,
+    /// The position of the member to try after it, or `None` if there is no other one.
+    next_position: Option<usize>,
+}
+
+/// A session in the pool.
+struct IdleSession {
+    client: ClientId,
+    last_sequence: u64,
 }
 
 /// A session in use. Dropping it returns it to the pool.
 struct Session<'a> {
-    idle: &'a Mutex<Vec<(ClientId, u64)>>,
+    pool: &'a Mutex<Vec<IdleSession>>,
     client: ClientId,
+    /// The sequence number of the request in flight.
     sequence: u64,
+}
+
+impl<'a> Session<'a> {
+    /// Takes a session from the pool for its next request. If the pool is empty, creates a session.
+    fn take(pool: &'a Mutex<Vec<IdleSession>>) -> Self {
+        let idle = pool.lock().pop();
+        match idle {
+            Some(idle) => Self { pool, client: idle.client, sequence: idle.last_sequence + 1 },
+            None => Self { pool, client: ClientId::new(random_id()), sequence: 1 },
+        }
+    }
 }
 
 impl Drop for Session<'_> {
     fn drop(&mut self) {
-        lock(self.idle).push((self.client, self.sequence));
+        self.pool.lock().push(IdleSession { client: self.client, last_sequence: self.sequence });
     }
 }

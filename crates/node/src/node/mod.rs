@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,8 @@ use quorate_replica::{
     Upgrade, Version, WriteSnapshot,
 };
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use self::backup::BackupError;
 use self::proposal::Proposal;
@@ -85,6 +88,7 @@ impl<M: RawStateMachine> fmt::Debug for RawNode<M> {
     }
 }
 
+/// The state that the handles of a node share. Dropping it stops the node.
 struct Inner<M: RawStateMachine> {
     inbox: Arc<Inbox<M>>,
     status: Arc<SharedStatus>,
@@ -116,6 +120,7 @@ where
         Self::with_driver(config, machine, driver::start).await
     }
 
+    /// Creates the state that the handles share with the driver, and lets `start` run that driver.
     pub(crate) async fn with_driver<F: Future<Output = Result<LocalIdentity, StartError>>>(
         config: NodeConfig,
         machine: M,
@@ -125,7 +130,7 @@ where
         let status = Arc::new(SharedStatus::default());
         let metrics = Arc::new(NodeMetrics::default());
         let peers = SharedPeers::new(Peers::new(config.names.clone()));
-        let (halt, halted) = watch::channel(None);
+
         let shared = driver::Shared {
             inbox: inbox.clone(),
             outbox: Outbox::start(),
@@ -135,9 +140,14 @@ where
             leadership: watch::Sender::default(),
             availability: watch::Sender::default(),
         };
+
+        // The handles keep only receivers, so that these channels close when the driver exits.
         let leadership = shared.leadership.subscribe();
         let availability = shared.availability.subscribe();
+        let (halt, halted) = watch::channel(None);
+
         let local = start(config, machine, shared, halt).await?;
+
         let inner =
             Inner { inbox, status, metrics, peers, halted, leadership, availability, local };
         Ok(Self { inner: Arc::new(inner) })
@@ -161,7 +171,8 @@ where
 
         let (waiter, reply) = oneshot::channel();
         let ticket = self.inner.inbox.propose(command, waiter);
-        attempt.end(Proposal::new(&self.inner.inbox, ticket, reply).await)
+        let proposal = Proposal::new(&self.inner.inbox, ticket, reply);
+        attempt.end(proposal.await)
     }
 
     /// Like [`Self::propose`], but calls `report` when the call ends or its future is dropped.
@@ -180,14 +191,18 @@ where
         let command = check_size(command)?;
         let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
 
+        // The stopwatch calls `report` when it is dropped, so it lives until this call ends.
         let (waiter, reply) = oneshot::channel();
         let (ticket, _stopwatch) = self.inner.inbox.propose_timed(command, waiter, report).unzip();
         let mut proposal = Proposal::new(&self.inner.inbox, ticket, reply);
+
         tokio::select! {
             biased;
             reply = &mut proposal => return attempt.end(reply),
             () = cancelled => proposal.abandon(),
         }
+
+        // A leader may already have the command, so keep waiting for its reply.
         attempt.end(proposal.await)
     }
 
@@ -227,15 +242,17 @@ where
         self.query(query, Event::StaleQuery).await
     }
 
+    /// Runs `query` on the driver thread. `event` selects a linearizable or a stale read.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
         event: fn(Box<dyn Query<M>>) -> Event<M>,
     ) -> Result<T, Error> {
-        let (query, found) = new_query(query);
+        let (query, outcome) = new_query(query);
         self.inner.inbox.push(event(query));
-        match found.await {
-            Ok(Ok(found)) => found,
+
+        match outcome.await {
+            Ok(Ok(result)) => result,
             Ok(Err(panic)) => resume_unwind(panic),
             Err(_) => Err(Error::Stopped),
         }
@@ -271,17 +288,24 @@ where
         staleness: Option<Duration>,
         mut report: impl FnMut(Stages),
     ) -> Result<(), Error> {
-        let (waiter, confirmed) = oneshot::channel();
         let attempt = Attempt::new(&self.inner.metrics.reads_failed);
+
+        let (waiter, confirmed) = oneshot::channel();
         let event = match staleness {
             Some(staleness) => Event::ReadWithin(staleness, waiter),
             None => Event::Read(waiter),
         };
+
+        // The stopwatch calls the closure when it is dropped, so it lives until this call ends.
         let _stopwatch = self.inner.inbox.read_timed(event, |stages| {
-            self.inner.metrics.reads_slow.add((READ_SLOW < stages.leader).into());
+            if READ_SLOW < stages.leader {
+                self.inner.metrics.reads_slow.increment();
+            }
             report(stages);
         });
-        attempt.end(confirmed.await.unwrap_or(Err(Error::Stopped)))
+
+        let result = confirmed.await.unwrap_or(Err(Error::Stopped));
+        attempt.end(result)
     }
 
     /// Transfers the leadership to the voter `to`, or else to the voter that can take over soonest
@@ -296,8 +320,8 @@ where
         to: Option<u64>,
     ) -> Result<u64, LeadershipTransferError> {
         let to = to.map(NodeId::new);
-        let taken = self.inner.inbox.ask(|waiter| Event::TransferLeadership(to, waiter));
-        taken.await.unwrap_or(Err(LeadershipTransferError::Stopped))
+        let outcome = self.inner.inbox.ask(|waiter| Event::TransferLeadership(to, waiter));
+        outcome.await.unwrap_or(Err(LeadershipTransferError::Stopped))
     }
 
     /// Returns the membership as this member knows it.
@@ -305,16 +329,18 @@ where
     /// # Errors
     /// Fails if the node stops.
     pub async fn membership(&self) -> Result<Membership, Error> {
-        let Membership { incoming, outgoing, learners, learners_next } =
-            self.current_members().await?.membership;
-        let numbers =
-            |ids: BTreeSet<NodeId>| ids.into_iter().map(member_number).collect::<BTreeSet<_>>();
-        let (incoming, mut learners) = (numbers(incoming), numbers(learners));
+        let current = self.current_members().await?.membership;
+        let mut membership = Membership {
+            incoming: member_numbers(current.incoming),
+            outgoing: member_numbers(current.outgoing),
+            learners: member_numbers(current.learners),
+            learners_next: member_numbers(current.learners_next),
+        };
+
         // A voter that replaces its data directory is temporarily also a learner. List it only as a
         // voter.
-        learners.retain(|id| !incoming.contains(id));
-        let (outgoing, learners_next) = (numbers(outgoing), numbers(learners_next));
-        Ok(Membership { incoming, outgoing, learners, learners_next })
+        membership.learners.retain(|id| !membership.incoming.contains(id));
+        Ok(membership)
     }
 
     /// Returns the members as this member knows them, including a change in progress.
@@ -323,22 +349,28 @@ where
     /// Fails if the node stops.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, Error> {
         let members = self.current_members().await?;
-        let mut infos: BTreeMap<u64, MemberInfo> = BTreeMap::new();
+
+        let mut by_number: BTreeMap<u64, MemberInfo> = BTreeMap::new();
         for id in members.membership.members() {
-            let MemberMetadata { urls, auto_promote } =
-                MemberMetadata::of(&members, id).unwrap_or_default();
-            // A member appears twice while its data directory is being replaced.
-            let is_voter = members.membership.is_voter(id)
-                || infos.get(&id.value()).is_some_and(|other| other.is_voter);
-            let awaits_promotion = auto_promote && !is_voter;
-            let info = MemberInfo { id: id.value(), urls, is_voter, awaits_promotion };
-            infos.insert(id.value(), info);
+            let number = id.value();
+            let metadata = MemberMetadata::of(&members, id).unwrap_or_default();
+
+            // A member appears twice while its data directory is being replaced. It is a voter if
+            // either of its ids is one.
+            let is_listed_as_voter = by_number.get(&number).is_some_and(|info| info.is_voter);
+            let is_voter = is_listed_as_voter || members.membership.is_voter(id);
+
+            let awaits_promotion = metadata.auto_promote && !is_voter;
+            let info = MemberInfo { id: number, urls: metadata.urls, is_voter, awaits_promotion };
+            by_number.insert(number, info);
         }
-        Ok(infos.into_values().collect())
+
+        Ok(by_number.into_values().collect())
     }
 
     async fn current_members(&self) -> Result<Members, Error> {
-        Ok(self.inner.inbox.ask(Event::Members).await.map_err(|_| Error::Stopped)?.current)
+        let view = self.inner.inbox.ask(Event::Members).await.map_err(|_| Error::Stopped)?;
+        Ok(view.current)
     }
 
     /// Changes the membership of the running cluster (§6, thesis 4). A follower forwards the
@@ -352,27 +384,27 @@ where
     /// After an error the membership is unchanged, unless the kind is [`ChangeErrorKind::Unknown`]
     /// or [`ChangeErrorKind::Stopped`].
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
-        let local = &self.inner.local;
         loop {
-            let changed = self.inner.inbox.ask(|waiter| Event::Change(change.clone(), waiter));
-            let error = match changed.await.map_err(|_| ChangeError::stopped())? {
-                ChangeReply::Done => return Ok(()),
-                ChangeReply::Redirect(None) => ChangeError::not_leader(),
-                ChangeReply::Redirect(Some(leader)) => {
-                    match members::forward(local, &self.inner.peers, leader, &change).await {
-                        Ok(()) => {
-                            self.wait_until_applied(&change).await;
-                            return Ok(());
-                        }
-                        Err(error) => error,
-                    }
-                }
-                ChangeReply::Failed(error) => error,
-            };
-            if error.kind != ChangeErrorKind::NotLeader {
-                return Err(error);
+            match self.try_change(&change).await {
+                Err(error) if error.kind == ChangeErrorKind::NotLeader => sleep(CHANGE_PAUSE).await,
+                result => return result,
             }
-            tokio::time::sleep(CHANGE_PAUSE).await;
+        }
+    }
+
+    /// Makes one attempt at a change, on this member or on the leader that it knows.
+    async fn try_change(&self, change: &Change) -> Result<(), ChangeError> {
+        let reply = self.inner.inbox.ask(|waiter| Event::Change(change.clone(), waiter));
+
+        match reply.await.map_err(|_| ChangeError::stopped())? {
+            ChangeReply::Done => Ok(()),
+            ChangeReply::Failed(error) => Err(error),
+            ChangeReply::Redirect(None) => Err(ChangeError::not_leader()),
+            ChangeReply::Redirect(Some(leader)) => {
+                members::forward(&self.inner.local, &self.inner.peers, leader, change).await?;
+                self.wait_until_applied(change).await;
+                Ok(())
+            }
         }
     }
 
@@ -381,6 +413,7 @@ where
     async fn wait_until_applied(&self, change: &Change) {
         let own = member_number(self.inner.local.member);
         let removes_itself = matches!(change, Change::Remove { id } if *id == own);
+
         // A removed member may never hear from the cluster again.
         if !removes_itself {
             self.linearize().await.ok();
@@ -393,7 +426,7 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn add_learner(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let urls = vec![peer_url(address, self.inner.local.dialer.has_tls())];
+        let urls = self.urls_of(address);
         self.change(Change::Add { id: NodeId::new(id), urls, promote: false }).await
     }
 
@@ -402,7 +435,7 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn add_voter(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let urls = vec![peer_url(address, self.inner.local.dialer.has_tls())];
+        let urls = self.urls_of(address);
         self.change(Change::Add { id: NodeId::new(id), urls, promote: true }).await
     }
 
@@ -427,8 +460,13 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn update(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let urls = vec![peer_url(address, self.inner.local.dialer.has_tls())];
+        let urls = self.urls_of(address);
         self.change(Change::Update { id: NodeId::new(id), urls }).await
+    }
+
+    /// Returns the peer URLs of a member at `address`. It uses TLS if this member does.
+    fn urls_of(&self, address: &str) -> Vec<String> {
+        vec![peer_url(address, self.inner.local.dialer.has_tls())]
     }
 
     /// Raises the cluster version to the highest one that all members support, without waiting for
@@ -439,6 +477,7 @@ where
     /// As [`Self::change`]. Fails if only some members support a higher version.
     pub async fn finalize_upgrade(&self) -> Result<Version, ChangeError> {
         self.change(Change::FinalizeUpgrade).await?;
+
         self.linearize().await.ok();
         Ok(self.status().cluster_version)
     }
@@ -459,14 +498,19 @@ where
             // This member may still be replaying its log.
             self.linearize().await?;
         }
+
         let current = self.status().cluster_version;
-        let needed = needed.highest(current);
-        current.covers(needed).then_some(()).ok_or(Error::NeedsUpgrade { needed, current })
+        if current.covers(needed) {
+            return Ok(());
+        }
+
+        // The parts of a version rise independently, so name a version that lowers neither.
+        Err(Error::NeedsUpgrade { needed: needed.highest(current), current })
     }
 
     /// Drops all Raft messages from and to this member, or stops doing so. Use it for experiments.
     pub fn set_isolated(&self, is_isolated: bool) {
-        self.inner.peers.is_isolated.store(is_isolated, std::sync::atomic::Ordering::Relaxed);
+        self.inner.peers.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
     /// Waits until all earlier proposals at this member are answered or dropped, or the node has
@@ -508,8 +552,10 @@ where
     /// Returns the current term and leader, and then each change. A slow reader sees only the
     /// latest one. The stream ends when the node stops.
     pub fn leadership_changes(&self) -> impl Stream<Item = Leadership> + Send + Unpin + use<M> {
+        // The mark makes the stream begin with the current value.
         let mut channel = self.leadership();
         channel.mark_changed();
+
         let next = |mut channel: watch::Receiver<Leadership>| async {
             channel.changed().await.ok()?;
             let current = *channel.borrow_and_update();
@@ -579,9 +625,10 @@ where
     /// # Errors
     /// Fails if the node stops.
     pub async fn detail(&self, entries_max: u64) -> Result<NodeDetail, Error> {
-        let detail = self.inner.inbox.ask(|waiter| Event::Detail(entries_max, waiter));
-        let (detail, read) = detail.await.map_err(|_| Error::Stopped)?;
-        tokio::task::spawn_blocking(|| detail.with_entries(read)).await.map_err(|_| Error::Stopped)
+        let captured = self.inner.inbox.ask(|waiter| Event::Detail(entries_max, waiter));
+        let pending = captured.await.map_err(|_| Error::Stopped)?;
+
+        spawn_blocking(|| pending.read_entries()).await.map_err(|_| Error::Stopped)
     }
 
     /// Requests a snapshot, without waiting for it. The request is ignored if a snapshot is being
@@ -601,12 +648,14 @@ where
         let path = path.into();
         self.linearize().await?;
         let (last, version, state) = self.capture().await?;
-        let written =
-            tokio::task::spawn_blocking(move || backup::write(&path, last, version, state)).await;
-        written.map_err(|error| match error.try_into_panic() {
-            Ok(panic) => resume_unwind(panic),
-            Err(_) => Error::Stopped,
-        })?
+
+        let writing = spawn_blocking(move || backup::write(&path, last, version, state));
+        match writing.await {
+            Ok(result) => result,
+            Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            Err(_) => Err(BackupError::Node(Error::Stopped)),
+        }
     }
 
     /// Captures the local state. Returns its last entry, its cluster version, and its writer.
@@ -623,9 +672,10 @@ where
     /// # Errors
     /// Fails if the first entry is compacted, if the log is unreadable, or if the node stops.
     pub async fn read_log(&self, range: Range<Index>) -> Result<Vec<Block>, ReadError> {
-        let read = self.inner.inbox.ask(|waiter| Event::ReadLog(range, waiter));
-        let read = read.await.map_err(|_| ReadError::Stopped)??;
-        tokio::task::spawn_blocking(|| read.run()).await.map_err(|_| ReadError::Stopped)?
+        let prepared = self.inner.inbox.ask(|waiter| Event::ReadLog(range, waiter));
+        let job = prepared.await.map_err(|_| ReadError::Stopped)??;
+
+        spawn_blocking(|| job.run()).await.map_err(|_| ReadError::Stopped)?
     }
 
     /// Returns the deltas of the newest checkpoint, for example to copy them into a backup.
@@ -652,8 +702,12 @@ where
     #[must_use]
     pub fn halted(&self) -> Option<Halted> {
         let reason = self.inner.halted.borrow().clone();
-        let is_gone = || self.inner.halted.has_changed().is_err();
-        reason.or_else(|| is_gone().then(panicked))
+        if reason.is_some() {
+            return reason;
+        }
+
+        let is_driver_gone = self.inner.halted.has_changed().is_err();
+        if is_driver_gone { Some(unexpected_exit()) } else { None }
     }
 
     /// Shuts the node down cleanly: finishes the writes in flight and closes the log. Pending
@@ -678,11 +732,12 @@ where
         let mut halted = self.inner.halted.clone();
         match halted.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or(Halted::Requested),
-            Err(_) => panicked(),
+            Err(_) => unexpected_exit(),
         }
     }
 }
 
+/// Returns the command, or fails if it has more than [`COMMAND_BYTES_MAX`] bytes.
 fn check_size(command: Bytes) -> Result<Bytes, Error> {
     if command.len() > COMMAND_BYTES_MAX {
         return Err(Error::TooLarge { bytes: command.len() });
@@ -690,7 +745,12 @@ fn check_size(command: Bytes) -> Result<Bytes, Error> {
     Ok(command)
 }
 
+/// Returns the ids without their data directory ids.
+fn member_numbers(ids: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    ids.into_iter().map(member_number).collect()
+}
+
 /// Returns the stop reason for a driver that exited without one.
-fn panicked() -> Halted {
+fn unexpected_exit() -> Halted {
     Halted::Failed("the member's thread or runtime has ended unexpectedly".into())
 }

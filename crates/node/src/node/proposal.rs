@@ -39,6 +39,7 @@ impl<M: RawStateMachine> Future for Proposal<'_, M> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(context));
+
         self.ticket = None;
         Poll::Ready(reply.unwrap_or(Err(Error::Stopped)))
     }

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::ops::Deref;
 
-use quorate_replica::sessions::{Sessions, plain};
-use quorate_replica::typed::{StateMachine, Typed};
-
 use quorate_replica::Version;
+use quorate_replica::sessions::{Sessions, plain};
+use quorate_replica::typed::{Reply, StateMachine, Typed};
 
 use super::RawNode;
 use super::client::Client;
@@ -16,7 +15,9 @@ use crate::error::Error;
 ///
 /// Clones are handles to the same member. Dropping the last handle stops the member. The methods
 /// for membership, leadership, backups and monitoring come from [`RawNode`].
-pub struct Node<M: StateMachine>(pub(crate) RawNode<Sessions<Typed<M>>>);
+pub struct Node<M: StateMachine> {
+    pub(crate) raw: RawNode<Sessions<Typed<M>>>,
+}
 
 impl<M: StateMachine> Node<M> {
     /// Returns a client that retries commands, and applies each exactly once. Create one client,
@@ -32,13 +33,23 @@ impl<M: StateMachine> Node<M> {
     /// # Errors
     /// As [`RawNode::propose`]. Also fails if the command cannot be encoded, or needs an upgrade.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let machine = M::version_of(&command);
+        let version = M::version_of(&command);
         let command = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
-        if machine != 0 {
-            self.0.require_version(Version { machine, ..Version::FIRST }).await?;
+        self.require_machine_version(version).await?;
+
+        let outcome = self.raw.propose(plain(command)).await?;
+        let Reply(reply) = outcome.expect("a command without a session has no session error");
+        Ok(reply)
+    }
+
+    /// Fails unless the cluster runs at least the version `machine` of the state machine.
+    pub(super) async fn require_machine_version(&self, machine: u32) -> Result<(), Error> {
+        // Every cluster supports the version 0.
+        if machine == 0 {
+            return Ok(());
         }
-        let reply = self.0.propose(plain(command)).await?;
-        Ok(reply.expect("a command without a session has no session error").0)
+
+        self.raw.require_version(Version { machine, ..Version::FIRST }).await
     }
 
     /// Runs a short linearizable query. [`RawNode::read`] has the details.
@@ -49,7 +60,7 @@ impl<M: StateMachine> Node<M> {
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.0.read(|sessions| query(sessions.machine().machine())).await
+        self.raw.read(|sessions| query(sessions.machine().machine())).await
     }
 
     /// Runs a short query on the local state, which may be stale. It needs no leader.
@@ -60,7 +71,7 @@ impl<M: StateMachine> Node<M> {
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.0.stale_read(|sessions| query(sessions.machine().machine())).await
+        self.raw.stale_read(|sessions| query(sessions.machine().machine())).await
     }
 }
 
@@ -68,18 +79,18 @@ impl<M: StateMachine> Deref for Node<M> {
     type Target = RawNode<Sessions<Typed<M>>>;
 
     fn deref(&self) -> &Self::Target {
-        &self.0
+        &self.raw
     }
 }
 
 impl<M: StateMachine> Clone for Node<M> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
+        Self { raw: self.raw.clone() }
     }
 }
 
 impl<M: StateMachine> fmt::Debug for Node<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.raw.fmt(f)
     }
 }

@@ -1,16 +1,17 @@
 //! The comparison of the replies of a test cluster's members.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_raft::Index;
 use quorate_replica::typed::Witness;
 
-use crate::lock;
-
 /// A handle to the findings of all members.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ledger(Arc<Mutex<Findings>>);
+pub(super) struct Ledger {
+    findings: Arc<Mutex<Findings>>,
+}
 
 #[derive(Debug, Default)]
 struct Findings {
@@ -22,16 +23,17 @@ struct Findings {
 impl Ledger {
     /// Returns the description of the first divergence, if any.
     pub(super) fn divergence(&self) -> Option<String> {
-        lock(&self.0).divergence.clone()
+        self.findings.lock().divergence.clone()
     }
 }
 
 impl Witness for Ledger {
     fn agrees(&mut self, index: Index, reply: u64) -> bool {
-        *lock(&self.0).replies.entry(index).or_insert(reply) == reply
+        let first_reply = *self.findings.lock().replies.entry(index).or_insert(reply);
+        first_reply == reply
     }
 
     fn on_divergence(&mut self, description: &str) {
-        lock(&self.0).divergence.get_or_insert_with(|| description.to_owned());
+        self.findings.lock().divergence.get_or_insert_with(|| description.to_owned());
     }
 }

@@ -44,14 +44,20 @@ impl<M: StateMachine> Cluster<M> {
     /// Starts `size` members, and waits until each of them serves. `new` returns the initial state,
     /// and is called at each start of a member.
     pub async fn start(size: u64, new: impl Fn() -> M + Send + Sync + 'static) -> Self {
-        let (network, mut nodes) = (Network::new(size), Vec::new());
+        let network = Network::new(size);
         let ledger = Ledger::default();
+
+        let mut nodes = Vec::new();
         for id in 1..=size {
-            nodes.push(start(&network, id, Typed::audited(new(), ledger.clone())).await);
+            let machine = Typed::audited(new(), ledger.clone());
+            nodes.push(start(&network, id, machine).await);
         }
+
+        // The first election needs all founders, so no member serves before the last has started.
         for node in &nodes {
             node.linearize().await.expect("a new cluster serves");
         }
+
         Self { network, ledger, client: Client::new(nodes), new: Box::new(new) }
     }
 
@@ -75,14 +81,14 @@ impl<M: StateMachine> Cluster<M> {
             for id in self.network.ids() {
                 let node = self.node(id);
                 check(id, node.halted());
-                let is_leader = || node.leadership().borrow().is_leader;
-                let confirmed = timeout(TIMING.election_timeout, node.linearize());
-                if is_leader() && confirmed.await == Ok(Ok(())) && is_leader() {
+
+                if is_confirmed_leader(&node).await {
                     return id;
                 }
             }
             sleep(TIMING.heartbeat_interval).await;
         }
+
         panic!("no leader for {TEST_TIMEOUT:?}; restart or heal a majority");
     }
 
@@ -90,12 +96,14 @@ impl<M: StateMachine> Cluster<M> {
     /// tests your snapshots.
     pub async fn stop(&self, id: u64) {
         let node = self.node(id);
-        // The member would only log a failure, and would restart from its log.
+
+        // After a failed snapshot, the member would only log the error, and restart from its log.
         if let Ok(write) = node.stale_read(M::snapshot).await
             && let Err(error) = write(&mut std::io::sink())
         {
             panic!("member {id} cannot write a snapshot: {error}");
         }
+
         node.take_snapshot();
         check(id, Some(node.stop().await));
     }
@@ -103,6 +111,7 @@ impl<M: StateMachine> Cluster<M> {
     /// Starts a member from its disk. If the member is running, it is stopped first.
     pub async fn restart(&self, id: u64) {
         self.stop(id).await;
+
         let machine = Typed::audited((self.new)(), self.ledger.clone());
         let node = start(&self.network, id, machine).await;
         self.client.nodes()[self.network.position(id)] = node;
@@ -122,7 +131,10 @@ impl<M: StateMachine> Cluster<M> {
 impl<M: StateMachine> Drop for Cluster<M> {
     /// Fails the test after a divergence, which may have stopped only a member that it did not use.
     fn drop(&mut self) {
-        if let Some(divergence) = self.ledger.divergence().filter(|_| !std::thread::panicking()) {
+        // A second panic would abort the process.
+        if let Some(divergence) = self.ledger.divergence()
+            && !std::thread::panicking()
+        {
             panic!("{divergence}");
         }
     }
@@ -139,6 +151,20 @@ async fn start<M: StateMachine>(network: &Network, id: u64, machine: Typed<M>) -
     started.unwrap_or_else(|error| panic!("member {id} cannot start: {error}"))
 }
 
+/// Returns whether `node` leads, and a majority follows it.
+async fn is_confirmed_leader<M: StateMachine>(node: &Node<M>) -> bool {
+    let is_leader = || node.leadership().borrow().is_leader;
+    if !is_leader() {
+        return false;
+    }
+
+    // A leader that is cut off keeps its role for a while, but cannot complete a read. A follower
+    // can, so the role is checked again afterwards.
+    let read = timeout(TIMING.election_timeout, node.linearize()).await;
+    read == Ok(Ok(())) && is_leader()
+}
+
+/// Fails the test if the member `id` has halted because of a failure.
 fn check(id: u64, halted: Option<Halted>) {
     if let Some(Halted::Failed(reason)) = halted {
         panic!("member {id} has failed: {reason}");

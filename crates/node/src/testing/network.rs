@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_log::MemDisk;
 use quorate_raft::NodeId;
 use quorate_replica::{Greeting, PeerMessage};
@@ -13,7 +14,7 @@ use crate::driver::inbox::{Event, Inbox};
 use crate::driver::{Machine, start_in_memory};
 use crate::membership::change::{Change, ChangeReply, ChangeWaiter};
 use crate::transport::{LocalIdentity, SharedPeers, reaches_any_directory};
-use crate::{NodeBuilder, NodeConfig, RawNode, RawStateMachine, StartError, lock};
+use crate::{NodeBuilder, NodeConfig, RawNode, RawStateMachine, StartError};
 
 /// A network in memory, with a disk in memory for each member.
 ///
@@ -28,14 +29,21 @@ pub struct Network {
 
 #[derive(Default)]
 struct State {
-    /// The running members by number, with their full ids.
-    members: BTreeMap<u64, (NodeId, Arc<dyn Receiver>)>,
-    /// The receivers of the running members' application calls, by number.
-    callees: BTreeMap<u64, SharedPeers>,
+    /// The running members by number.
+    members: BTreeMap<u64, Member>,
     /// The versions of the members that have run, by number.
     greetings: BTreeMap<u64, Arc<Mutex<Greeting>>>,
     /// One side of the partition.
     group: BTreeSet<u64>,
+}
+
+/// A running member.
+struct Member {
+    /// The full id, with the data directory.
+    id: NodeId,
+    /// The receiver of the application's calls.
+    callee: SharedPeers,
+    inbox: Arc<dyn Receiver>,
 }
 
 impl Network {
@@ -48,8 +56,9 @@ impl Network {
     /// Creates the network of members with arbitrary ids, and their empty disks.
     #[must_use]
     pub fn with_members(ids: impl IntoIterator<Item = u64>) -> Self {
-        let disks = BTreeMap::from_iter(ids.into_iter().map(|id| (id, MemDisk::unrecorded())));
+        let disks: BTreeMap<_, _> = ids.into_iter().map(|id| (id, MemDisk::unrecorded())).collect();
         assert!(!disks.is_empty(), "a cluster needs a member");
+
         Self { disks: Arc::new(disks), state: Arc::default() }
     }
 
@@ -63,6 +72,7 @@ impl Network {
         M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
     {
         config.check()?;
+
         let start = |config, machine, shared, halt| async move {
             start_in_memory(self, config, machine, shared, halt)
         };
@@ -80,13 +90,21 @@ impl Network {
 
     /// Drops all messages between `group` and the other members, and ends any earlier partition.
     pub fn partition(&self, group: impl IntoIterator<Item = u64>) {
-        let group = group.into_iter().inspect(|id| _ = self.position(*id)).collect();
-        let mut state = lock(&self.state);
-        let before = std::mem::replace(&mut state.group, group);
-        for (number, (id, _)) in &state.members {
-            let was_cut = |peer: &NodeId| before.contains(&peer.value()) != before.contains(number);
-            for (_, inbox) in state.peers(*number).filter(|(peer, _)| was_cut(peer)) {
-                inbox.on_connection(*id, state.greeting(*id));
+        let group: BTreeSet<u64> = group.into_iter().collect();
+        if let Some(id) = group.iter().find(|id| !self.disks.contains_key(*id)) {
+            self.unknown(*id);
+        }
+
+        let mut state = self.state.lock();
+        let old_group = std::mem::replace(&mut state.group, group);
+
+        // Members that the old partition separated now connect, as they would over sockets.
+        for (number, member) in &state.members {
+            for peer in state.peers(*number) {
+                let was_cut = old_group.contains(&peer.id.value()) != old_group.contains(number);
+                if was_cut {
+                    peer.inbox.on_connection(member.id, state.greeting(member.id));
+                }
             }
         }
     }
@@ -111,9 +129,9 @@ impl Network {
 
     /// Returns the receiving side of a call, if `to` runs and `from` reaches it.
     pub(crate) fn callee(&self, from: NodeId, to: NodeId) -> Option<SharedPeers> {
-        let state = lock(&self.state);
-        state.peers(from.value()).find(|(id, _)| id.value() == to.value())?;
-        state.callees.get(&to.value()).cloned()
+        let state = self.state.lock();
+        let member = state.reach(from, to)?;
+        Some(member.callee.clone())
     }
 
     /// Connects a member until the result is dropped.
@@ -123,15 +141,19 @@ impl Network {
         peers: &SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> Port {
-        let (id, mut state) = (local.member, lock(&self.state));
-        state.greetings.insert(id.value(), local.greeting.clone());
+        let id = local.member;
         peers.network.get_or_init(|| self.clone());
-        state.callees.insert(id.value(), peers.clone());
-        state.members.insert(id.value(), (id, inbox.clone()));
-        for (peer, theirs) in state.peers(id.value()) {
-            inbox.on_connection(*peer, state.greeting(*peer));
-            theirs.on_connection(id, state.greeting(id));
+
+        let mut state = self.state.lock();
+        let member = Member { id, callee: peers.clone(), inbox: inbox.clone() };
+        state.members.insert(id.value(), member);
+        state.greetings.insert(id.value(), local.greeting.clone());
+
+        for peer in state.peers(id.value()) {
+            inbox.on_connection(peer.id, state.greeting(peer.id));
+            peer.inbox.on_connection(id, state.greeting(id));
         }
+
         Port { id, state: self.state.clone() }
     }
 }
@@ -144,14 +166,19 @@ impl fmt::Debug for Network {
 
 impl State {
     fn greeting(&self, id: NodeId) -> Option<Greeting> {
-        self.greetings.get(&id.value()).map(|greeting| *lock(greeting))
+        self.greetings.get(&id.value()).map(|greeting| *greeting.lock())
     }
 
     /// Returns the other running members that `number` reaches.
-    fn peers(&self, number: u64) -> impl Iterator<Item = &(NodeId, Arc<dyn Receiver>)> {
+    fn peers(&self, number: u64) -> impl Iterator<Item = &Member> {
         let side = self.group.contains(&number);
         let is_reached = move |peer: u64| peer != number && self.group.contains(&peer) == side;
-        self.members.values().filter(move |(peer, _)| is_reached(peer.value()))
+        self.members.values().filter(move |peer| is_reached(peer.id.value()))
+    }
+
+    /// Returns the member with the number of `to`, if it runs and `from` reaches it.
+    fn reach(&self, from: NodeId, to: NodeId) -> Option<&Member> {
+        self.peers(from.value()).find(|peer| peer.id.value() == to.value())
     }
 }
 
@@ -162,33 +189,38 @@ pub(crate) struct Port {
 }
 
 impl Port {
+    /// Delivers a message, or drops it if its addressee is not reachable.
     pub(crate) fn send(&self, message: PeerMessage) {
-        let (state, to) = (lock(&self.state), message.to);
-        let is_for =
-            |id: NodeId| id == to || id.value() == to.value() && reaches_any_directory(&message);
-        if let Some((to, inbox)) = state.peers(self.id.value()).find(|(id, _)| is_for(*id)) {
-            inbox.on_message(PeerMessage { to: *to, ..message });
+        let state = self.state.lock();
+        let Some(peer) = state.reach(self.id, message.to) else { return };
+
+        if peer.id == message.to || reaches_any_directory(&message) {
+            peer.inbox.on_message(PeerMessage { to: peer.id, ..message });
         }
     }
 
     /// Passes a change to the leader, which answers the caller directly.
     pub(crate) fn forward(&self, leader: Option<NodeId>, change: &Change, waiter: ChangeWaiter) {
-        match lock(&self.state).peers(self.id.value()).find(|(id, _)| Some(*id) == leader) {
-            Some((_, inbox)) => inbox.on_change(change.clone(), waiter),
+        let state = self.state.lock();
+        let leader = state.peers(self.id.value()).find(|peer| Some(peer.id) == leader);
+
+        match leader {
+            Some(leader) => leader.inbox.on_change(change.clone(), waiter),
             None => drop(waiter.send(ChangeReply::Redirect(None))),
         }
     }
 
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        lock(&self.state).peers(self.id.value()).any(|(id, _)| id.value() == peer.value())
+        self.state.lock().reach(self.id, peer).is_some()
     }
 }
 
 impl Drop for Port {
     fn drop(&mut self) {
-        let mut state = lock(&self.state);
-        state.peers(self.id.value()).for_each(|(_, inbox)| inbox.on_connection(self.id, None));
-        state.callees.remove(&self.id.value());
+        let mut state = self.state.lock();
+        for peer in state.peers(self.id.value()) {
+            peer.inbox.on_connection(self.id, None);
+        }
         state.members.remove(&self.id.value());
     }
 }
@@ -196,7 +228,9 @@ impl Drop for Port {
 /// An inbox, whatever its state machine.
 trait Receiver: Send + Sync {
     fn on_message(&self, message: PeerMessage);
+
     fn on_change(&self, change: Change, waiter: ChangeWaiter);
+
     /// Handles a new connection, or without a greeting its end.
     fn on_connection(&self, peer: NodeId, greeting: Option<Greeting>);
 }
@@ -211,6 +245,9 @@ impl<M: Machine> Receiver for Inbox<M> {
     }
 
     fn on_connection(&self, peer: NodeId, greeting: Option<Greeting>) {
-        self.push(greeting.map_or(Event::Disconnected(peer), |it| Event::Connected(peer, it)));
+        match greeting {
+            Some(greeting) => self.push(Event::Connected(peer, greeting)),
+            None => self.push(Event::Disconnected(peer)),
+        }
     }
 }

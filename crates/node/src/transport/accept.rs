@@ -12,13 +12,14 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::Ipv4Addr;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::thread;
 use std::time::Duration;
 
 use futures_core::Stream;
+use parking_lot::Mutex;
 use quorate_raft::NodeId;
 use quorate_tls::{
     Certificate, HANDSHAKE_RECORD, Incoming, Limiter, Listener, Permit, RemoteAddress, Tls,
@@ -33,7 +34,7 @@ use tonic::codegen::BoxFuture;
 use tonic::transport::server::Connected;
 
 use super::invitations::{Guest, INVITED, Invitations};
-use super::{Dialer, lock, member_number};
+use super::{Dialer, member_number};
 
 /// The maximum number of connections in each stage, for each listener.
 const HANDSHAKES_MAX: usize = 256;
@@ -59,26 +60,28 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The accept thread. Dropping it closes the listeners.
 pub(super) struct Acceptor {
     pub(super) handshakes: Handshakes,
-    thread: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
+    /// `None` only while the acceptor is dropped.
+    thread: Option<AcceptThread>,
+}
+
+struct AcceptThread {
+    /// The signal whose drop ends the thread.
+    stop: oneshot::Sender<()>,
+    handle: thread::JoinHandle<()>,
 }
 
 impl Acceptor {
     /// Starts the thread. The current runtime serves the connections, and must outlive the thread.
     pub(super) fn start() -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
-        let (started, runtime) = std::sync::mpsc::channel();
-        let thread = thread::Builder::new().name("quorate-accept".into()).spawn(move || {
-            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => {
-                    started.send(Ok(runtime.handle().clone())).ok();
-                    runtime.block_on(stopped).ok();
-                }
-                Err(error) => drop(started.send(Err(error))),
-            }
-        })?;
-        let thread_runtime = runtime.recv().map_err(io::Error::other)??;
-        let handshakes = Handshakes { thread: thread_runtime, driver: Handle::current() };
-        Ok(Self { handshakes, thread: Some((stop, thread)) })
+        let (report_start, started) = std::sync::mpsc::channel();
+        let handle = thread::Builder::new()
+            .name("quorate-accept".into())
+            .spawn(move || run_thread(&report_start, stopped))?;
+
+        let runtime = started.recv().map_err(io::Error::other)??;
+        let handshakes = Handshakes { thread: runtime, driver: Handle::current() };
+        Ok(Self { handshakes, thread: Some(AcceptThread { stop, handle }) })
     }
 
     /// Returns the connections of `listener` that have passed the first stage.
@@ -88,9 +91,8 @@ impl Acceptor {
         requires_tls: bool,
         dialer: &Dialer,
     ) -> io::Result<Sockets> {
-        let _thread = self.handshakes.thread.enter();
         let (ready, sockets) = Sockets::channel();
-        let stage = FirstStage {
+        let stage = Arc::new(FirstStage {
             tls: dialer.tls.clone(),
             requires_tls,
             invitations: dialer.invitations.clone(),
@@ -99,17 +101,36 @@ impl Acceptor {
             identify_timeout: STAGE_TIMEOUT + dialer.timeouts.list(),
             ready,
             rejections: Rejections::default(),
-        };
-        tokio::spawn(Arc::new(stage).run(listener.incoming()?));
+        });
+
+        // Both the listener and its task belong to the runtime of the accept thread.
+        let _thread = self.handshakes.thread.enter();
+        tokio::spawn(stage.run(listener.incoming()?));
         Ok(sockets)
     }
 }
 
 impl Drop for Acceptor {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.thread.take() {
+        if let Some(AcceptThread { stop, handle }) = self.thread.take() {
             drop(stop);
-            thread.join().ok();
+            handle.join().ok();
+        }
+    }
+}
+
+/// Creates the runtime of the accept thread, reports the result, and runs it until `stopped`.
+fn run_thread(
+    report_start: &std::sync::mpsc::Sender<io::Result<Handle>>,
+    stopped: oneshot::Receiver<()>,
+) {
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            report_start.send(Ok(runtime.handle().clone())).ok();
+            runtime.block_on(stopped).ok();
+        }
+        Err(error) => {
+            report_start.send(Err(error)).ok();
         }
     }
 }
@@ -136,87 +157,122 @@ impl Handshakes {
             })
             .await
         };
+
         // The set aborts the task if the caller stops waiting.
         let mut task = JoinSet::new();
         task.spawn_on(work, &self.thread);
-        let done = task.join_next().await.and_then(Result::ok);
-        done.ok_or_else(|| io::Error::other("the member has stopped"))
+
+        match task.join_next().await {
+            Some(Ok(output)) => Ok(output),
+            Some(Err(_)) | None => Err(io::Error::other("the member has stopped")),
+        }
     }
 }
 
+/// The first stage of one listener's connections.
 struct FirstStage {
     tls: Option<Tls>,
     /// False if callers may also use clear text. They can then move to TLS on the same port.
     requires_tls: bool,
     invitations: Arc<Invitations>,
     driver: Handle,
+    /// The limit on the connections in the second stage.
     unidentified: Limiter,
+    /// The time for the second stage.
     identify_timeout: Duration,
+    /// The queue to the driver thread.
     ready: mpsc::Sender<Socket>,
     rejections: Rejections,
 }
 
 impl FirstStage {
+    /// Accepts connections, and spawns a task for each.
     async fn run(self: Arc<Self>, listener: Incoming) {
         let handshakes = Limiter::new(HANDSHAKES_MAX);
         loop {
-            match listener.accept().await {
-                Ok((stream, address)) => {
-                    let (stage, permit) = (self.clone(), handshakes.admit_from(address.ip()));
-                    tokio::spawn(async move {
-                        if let Err(error) = permit.run(stage.pass(stream, address)).await {
-                            stage.rejections.log(Some(address), &error.to_string());
-                        }
-                    });
-                    // Let the running handshakes proceed before a flood displaces them.
-                    yield_now().await;
-                }
+            let (stream, address) = match listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     self.rejections.log(None, &error.to_string());
                     sleep(ACCEPT_PAUSE).await;
+                    continue;
                 }
-            }
+            };
+
+            let stage = self.clone();
+            let permit = handshakes.admit_from(address.ip());
+            tokio::spawn(async move {
+                if let Err(error) = permit.run(stage.pass(stream, address)).await {
+                    stage.rejections.log(Some(address), &error.to_string());
+                }
+            });
+
+            // Let the running handshakes proceed before a flood displaces them.
+            yield_now().await;
         }
     }
 
+    /// Detects the protocol from the first byte, and completes any handshake. The connection then
+    /// enters the second stage.
     async fn pass(&self, stream: TcpStream, address: RemoteAddress) -> io::Result<()> {
-        let mut first = [0];
         // Probes of the port send nothing, and need no log message.
+        let mut first = [0];
         let Ok(Ok(1)) = timeout(STAGE_TIMEOUT, stream.peek(&mut first)).await else {
             return Ok(());
         };
-        let mut stream = {
-            let _driver = self.driver.enter();
-            TcpStream::from_std(stream.into_std()?)?
-        };
-        let mut guest = None;
+
+        let mut stream = self.register_with_driver(stream)?;
+        let mut caller = Caller::at(address);
         if first == [INVITED] {
-            let found = timeout(STAGE_TIMEOUT, self.invitations.read(&mut stream)).await??;
-            if self.requires_tls {
-                let reason = "the caller uses clear text, and has no valid invitation";
-                guest = Some(found.ok_or_else(|| io::Error::other(reason))?);
-            }
+            caller.guest = self.read_invitation(&mut stream).await?;
         }
-        let is_tls = first == [HANDSHAKE_RECORD] || self.requires_tls && guest.is_none();
-        let (certificate, io): (_, Box<dyn Io>) = match &self.tls {
-            Some(tls) if is_tls => {
+
+        // At a TLS port, the handshake rejects clear text from any caller but a guest.
+        let needs_tls = self.requires_tls && caller.guest.is_none();
+        let io: Box<dyn Io> = match &self.tls {
+            Some(tls) if needs_tls || first == [HANDSHAKE_RECORD] => {
                 let stream = tls.accept(stream).await?;
-                (stream.certificate(), Box::new(stream))
+                caller.certificate = stream.certificate();
+                caller.is_tls = true;
+                Box::new(stream)
             }
-            Some(_) | None => (None, Box::new(stream)),
+            Some(_) | None => Box::new(stream),
         };
-        let Ok(slot) = self.ready.reserve().await else { return Ok(()) };
-        let caller = Arc::new(Caller {
-            certificate,
-            is_tls: is_tls && self.tls.is_some(),
-            guest,
-            ..Caller::at(address)
-        });
-        let permit = self.unidentified.admit_from(address.ip());
-        let identified = Box::pin(caller.clone().identified(permit, self.identify_timeout));
-        let limits = Some(Limits { identified, bytes_left: UNIDENTIFIED_BYTES_MAX });
-        slot.send(Socket { io, caller, limits });
+
+        self.deliver(io, Arc::new(caller)).await;
         Ok(())
+    }
+
+    /// Moves a socket to the driver's runtime, so that its streams need no thread switch later.
+    fn register_with_driver(&self, stream: TcpStream) -> io::Result<TcpStream> {
+        let _driver = self.driver.enter();
+        TcpStream::from_std(stream.into_std()?)
+    }
+
+    /// Consumes the invitation with which a connection begins. Returns `None` if this port accepts
+    /// clear text anyway, and otherwise fails unless the invitation is valid.
+    async fn read_invitation(&self, stream: &mut TcpStream) -> io::Result<Option<Guest>> {
+        let guest = timeout(STAGE_TIMEOUT, self.invitations.read(stream)).await??;
+        if !self.requires_tls {
+            return Ok(None);
+        }
+
+        if guest.is_none() {
+            let reason = "the caller uses clear text, and has no valid invitation";
+            return Err(io::Error::other(reason));
+        }
+        Ok(guest)
+    }
+
+    /// Queues a connection for the driver thread, with the limits of the second stage.
+    async fn deliver(&self, io: Box<dyn Io>, caller: Arc<Caller>) {
+        // The queue is closed only if the listener is no longer served.
+        let Ok(slot) = self.ready.reserve().await else { return };
+
+        let permit = self.unidentified.admit_from(caller.address.ip());
+        let identified = Box::pin(caller.clone().identified(permit, self.identify_timeout));
+        let limits = Limits { identified, bytes_left: UNIDENTIFIED_BYTES_MAX };
+        slot.send(Socket { io, caller, limits: Some(limits) });
     }
 }
 
@@ -232,56 +288,75 @@ pub(super) struct Caller {
     guest: Option<Guest>,
     /// The member that the caller has proven to be.
     pub(super) member: SetOnce<NodeId>,
-    /// The end of the second stage: true lifts the limits, and false closes the connection.
-    verdict: SetOnce<bool>,
+    verdict: SetOnce<Verdict>,
+    /// The number of calls on this connection.
     calls: AtomicUsize,
+}
+
+/// The end of a connection's second stage. The first verdict is final.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    /// The gate has admitted a call, which lifts the limits.
+    Identified,
+    /// The caller has exceeded a limit, which closes the connection.
+    Refused,
 }
 
 impl Caller {
     /// Returns a caller that has proven nothing yet.
     pub(super) fn at(address: RemoteAddress) -> Self {
-        let (member, verdict) = (SetOnce::new(), SetOnce::new());
         Self {
             address,
             certificate: None,
             is_tls: false,
             tunnel: None,
             guest: None,
-            member,
-            verdict,
-            calls: 0.into(),
+            member: SetOnce::new(),
+            verdict: SetOnce::new(),
+            calls: AtomicUsize::new(0),
         }
     }
 
-    /// Counts a call, and returns whether it is within the limit.
-    pub(super) fn on_call(&self) -> bool {
-        if UNIDENTIFIED_CALLS_MAX <= self.calls.fetch_add(1, Ordering::Relaxed) {
-            self.verdict.set(false).ok();
+    /// Counts a call. A caller that exceeds the limit is refused, unless it is already identified.
+    pub(super) fn count_call(&self) {
+        let earlier_calls = self.calls.fetch_add(1, Ordering::Relaxed);
+        if UNIDENTIFIED_CALLS_MAX <= earlier_calls {
+            self.verdict.set(Verdict::Refused).ok();
         }
-        self.verdict.get() != Some(&false)
+    }
+
+    /// Returns whether the caller made too many calls before it was identified.
+    pub(super) fn is_refused(&self) -> bool {
+        self.verdict.get() == Some(&Verdict::Refused)
     }
 
     /// Fails if the caller has the invitation or the tunnel of a member other than `from`.
     pub(super) fn check_invitation(&self, from: NodeId) -> Result<(), String> {
         let invited = self.guest.as_ref().map(|guest| guest.member).or(self.tunnel);
-        match invited.is_some_and(|invited| invited != member_number(from)) {
-            true => Err("the caller has the invitation of another member".to_owned()),
-            false => Ok(()),
+        if invited.is_some_and(|invited| invited != member_number(from)) {
+            return Err("the caller has the invitation of another member".to_owned());
         }
+        Ok(())
     }
 
     pub(super) fn lift_limits(&self) {
-        self.verdict.set(true).ok();
+        self.verdict.set(Verdict::Identified).ok();
     }
 
+    /// Waits for the end of the second stage. Fails if the caller is refused, if a newer connection
+    /// evicts it, or after `time_max`.
     async fn identified(self: Arc<Self>, permit: Permit, time_max: Duration) -> io::Result<()> {
-        let is_identified = tokio::select! {
+        let verdict = tokio::select! {
             biased;
             verdict = self.verdict.wait() => *verdict,
-            () = permit.evicted() => false,
-            () = sleep(time_max) => false,
+            () = permit.evicted() => Verdict::Refused,
+            () = sleep(time_max) => Verdict::Refused,
         };
-        if is_identified { Ok(()) } else { Err(unidentified()) }
+
+        match verdict {
+            Verdict::Identified => Ok(()),
+            Verdict::Refused => Err(unidentified()),
+        }
     }
 }
 
@@ -289,6 +364,7 @@ fn unidentified() -> io::Error {
     io::Error::other("the caller did not identify itself as a member")
 }
 
+/// A stream of bytes: clear text, TLS or a tunnel.
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -297,10 +373,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 pub(super) struct Socket {
     io: Box<dyn Io>,
     caller: Arc<Caller>,
+    /// `None` once the caller is identified.
     limits: Option<Limits>,
 }
 
+/// The limits on a connection in the second stage.
 struct Limits {
+    /// The result of [`Caller::identified`].
     identified: BoxFuture<(), io::Error>,
     /// The bytes that may still be read. At 0, the connection has failed.
     bytes_left: usize,
@@ -320,17 +399,31 @@ impl Socket {
         if self.caller.guest.as_ref().is_some_and(|guest| !guest.is_invited()) {
             return Err(io::Error::other("the caller's invitation has ended"));
         }
-        while let Some(limits) = &mut self.limits {
-            if limits.bytes_left == 0 {
-                return Err(unidentified());
+
+        self.check_limits(context)?;
+        Ok(Pin::new(&mut *self.io))
+    }
+
+    /// Fails if the second stage has failed, and lifts the limits if it has succeeded. Until then,
+    /// its end wakes the task of `context`.
+    fn check_limits(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let Some(limits) = &mut self.limits else { return Ok(()) };
+        if limits.bytes_left == 0 {
+            return Err(unidentified());
+        }
+
+        match limits.identified.as_mut().poll(context) {
+            Poll::Pending => Ok(()),
+            Poll::Ready(Ok(())) => {
+                self.limits = None;
+                Ok(())
             }
-            match limits.identified.as_mut().poll(context) {
-                Poll::Ready(Ok(())) => self.limits = None,
-                Poll::Ready(Err(_)) => limits.bytes_left = 0,
-                Poll::Pending => break,
+            Poll::Ready(Err(error)) => {
+                // The future has completed, so later calls must fail without polling it.
+                limits.bytes_left = 0;
+                Err(error)
             }
         }
-        Ok(Pin::new(&mut *self.io))
     }
 }
 
@@ -340,10 +433,12 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
+        let filled_before = buffer.filled().len();
         ready!(self.io(context)?.poll_read(context, buffer))?;
+
         if let Some(limits) = &mut self.limits {
-            limits.bytes_left = limits.bytes_left.saturating_sub(buffer.filled().len() - before);
+            let bytes_read = buffer.filled().len() - filled_before;
+            limits.bytes_left = limits.bytes_left.saturating_sub(bytes_read);
         }
         Poll::Ready(Ok(()))
     }
@@ -407,7 +502,9 @@ impl Stream for Sockets {
 
 /// A log of rejected callers, with a limit on its rate.
 #[derive(Default)]
-pub(super) struct Rejections(Mutex<LogInterval>);
+pub(super) struct Rejections {
+    interval: Mutex<LogInterval>,
+}
 
 #[derive(Default)]
 struct LogInterval {
@@ -419,18 +516,25 @@ struct LogInterval {
 }
 
 impl Rejections {
+    /// Logs a rejection, unless this interval already has the same reason or too many lines.
     pub(super) fn log(&self, caller: Option<RemoteAddress>, reason: &str) {
-        let mut interval = lock(&self.0);
+        let mut interval = self.interval.lock();
         if interval.began.is_none_or(|began| LOG_INTERVAL <= began.elapsed()) {
-            (interval.began, interval.reasons) = (Some(Instant::now()), Vec::new());
+            interval.began = Some(Instant::now());
+            interval.reasons.clear();
         }
+
         let is_repeated = interval.reasons.iter().any(|logged| logged == reason);
         if is_repeated || interval.reasons.len() == LOG_LINES_MAX {
             interval.omitted += 1;
             return;
         }
+
         interval.reasons.push(reason.to_owned());
-        let omitted = Some(std::mem::take(&mut interval.omitted)).filter(|count| *count != 0);
+        let omitted = std::mem::take(&mut interval.omitted);
+
+        // A field whose value is `None` does not appear in the line.
+        let omitted = (omitted != 0).then_some(omitted);
         let caller = caller.map(|address| address.to_string());
         tracing::error!(caller, reason, omitted, "rejected a connection to the peer URL");
     }

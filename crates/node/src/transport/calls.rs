@@ -1,15 +1,16 @@
 //! Requests between the applications of two members.
 
-use super::services::application_client::ApplicationClient;
-use super::services::application_server::Application;
 use bytes::Bytes;
 use quorate_raft::NodeId;
 use quorate_replica::ConnectionClass;
 use quorate_wire::peer::Payload;
 use tokio::sync::{mpsc, oneshot};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity, lock};
+use super::services::application_client::ApplicationClient;
+use super::services::application_server::Application;
+use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity};
 
 const NOT_CONNECTED: &str = "it is not connected";
 
@@ -27,12 +28,25 @@ pub struct PeerCall {
 #[error("the call to the member failed: {0}")]
 pub struct CallError(String);
 
+impl CallError {
+    fn not_connected() -> Self {
+        Self(NOT_CONNECTED.to_owned())
+    }
+
+    fn of_status(status: Status) -> Self {
+        Self(status.message().to_owned())
+    }
+}
+
+/// Returns the queue of the calls from other members. It replaces any earlier queue.
 pub(crate) fn accept(peers: &Peers) -> mpsc::Receiver<PeerCall> {
     let (sender, receiver) = mpsc::channel(PEERS_MAX);
-    *lock(&peers.calls) = Some(sender);
+    *peers.calls.lock() = Some(sender);
     receiver
 }
 
+/// Sends `body` to the application of the member `to`, and returns its reply. Fails at once if
+/// that member is not connected.
 pub(crate) async fn call(
     local: &LocalIdentity,
     peers: &Peers,
@@ -41,28 +55,34 @@ pub(crate) async fn call(
     body: Bytes,
 ) -> Result<Bytes, CallError> {
     let to = NodeId::new(to);
+
     #[cfg(feature = "testing")]
     if let Some(network) = peers.network.get() {
-        let callee = network.callee(local.member, to);
-        let callee = callee.ok_or_else(|| CallError(NOT_CONNECTED.to_owned()))?;
-        let reply = deliver(&callee, body).await;
-        return reply.map_err(|status| CallError(status.message().to_owned()));
+        let callee = network.callee(local.member, to).ok_or_else(CallError::not_connected)?;
+        return deliver(&callee, body).await.map_err(CallError::of_status);
     }
 
-    let channel = peers.get(to).and_then(|state| {
-        lock(&state.requests).as_ref().map(|(_, requests)| requests.of(class).channel.clone())
-    });
-    let channel = channel.ok_or_else(|| {
-        let failure = peers.get(to).and_then(|state| lock(&state.failure).clone());
-        CallError(failure.unwrap_or_else(|| NOT_CONNECTED.to_owned()))
-    })?;
+    let channel = channel_to(peers, to, class)?;
     let mut request = Request::new(with_checksum(body));
     identity::introduce(&mut request, local, to);
-    let reply = ApplicationClient::new(channel).call(request).await;
-    let reply = reply.and_then(|reply| verify(reply.into_inner()));
-    reply.map_err(|status| CallError(status.message().to_owned()))
+
+    let reply =
+        ApplicationClient::new(channel).call(request).await.map_err(CallError::of_status)?;
+    verify(reply.into_inner()).map_err(CallError::of_status)
 }
 
+/// Returns the open connection to a peer, or else the reason why the last one failed.
+fn channel_to(peers: &Peers, to: NodeId, class: ConnectionClass) -> Result<Channel, CallError> {
+    let state = peers.get(to).ok_or_else(CallError::not_connected)?;
+    if let Some(channel) = state.channel(class) {
+        return Ok(channel);
+    }
+
+    let failure = state.failure.lock().clone();
+    Err(failure.map_or_else(CallError::not_connected, CallError))
+}
+
+/// The service that passes the calls of peers to the application.
 pub(super) struct CallService {
     pub(super) states: SharedPeers,
 }
@@ -79,7 +99,7 @@ impl Application for CallService {
 /// Passes a request to the member's application, and waits for its reply.
 async fn deliver(peers: &Peers, request: Bytes) -> Result<Bytes, Status> {
     let unanswered = || Status::unavailable("the application did not reply");
-    let calls = lock(&peers.calls).clone().ok_or_else(unanswered)?;
+    let calls = peers.calls.lock().clone().ok_or_else(unanswered)?;
 
     let (reply, replied) = oneshot::channel();
     calls.try_send(PeerCall { request, reply }).map_err(|_| unanswered())?;
@@ -90,9 +110,12 @@ pub(super) fn with_checksum(body: Bytes) -> Payload {
     Payload { checksum: crc32c::crc32c(&body), body }
 }
 
+/// Returns the body of a payload. Fails if its checksum is wrong.
 pub(super) fn verify(Payload { body, checksum }: Payload) -> Result<Bytes, Status> {
-    let is_intact = crc32c::crc32c(&body) == checksum;
-    is_intact.then_some(body).ok_or_else(|| Status::data_loss("the checksum is wrong"))
+    if crc32c::crc32c(&body) != checksum {
+        return Err(Status::data_loss("the checksum is wrong"));
+    }
+    Ok(body)
 }
 
 #[cfg(test)]

@@ -33,14 +33,29 @@ pub(super) fn check_owner(
     members: &PeerUrls,
     names: &Names,
 ) -> Result<(), String> {
-    let name = certificate.member_name();
-    let by_name = members.keys().find(|id| name.is_some() && names.find(**id).as_deref() == name);
-    let is_covered = |id: &&NodeId| members.get(id).is_some_and(|urls| covers(certificate, urls));
-    let by_host = || [&member].into_iter().chain(members.keys()).find(is_covered);
-    match by_name.or_else(by_host).filter(|owner| **owner != member) {
-        Some(owner) => Err(belongs_to(&names.of(*owner), &names.of(member))),
-        None => Ok(()),
+    match find_owner(certificate, member, members, names) {
+        Some(owner) if owner != member => Err(belongs_to(&names.of(owner), &names.of(member))),
+        Some(_) | None => Ok(()),
     }
+}
+
+/// Returns the member that the certificate names, or else one for whose host it is valid.
+fn find_owner(
+    certificate: &Certificate,
+    claimed: NodeId,
+    members: &PeerUrls,
+    names: &Names,
+) -> Option<NodeId> {
+    if let Some(name) = certificate.member_name() {
+        let named = members.keys().find(|id| names.find(**id).as_deref() == Some(name));
+        if let Some(owner) = named {
+            return Some(*owner);
+        }
+    }
+
+    // Members may share a certificate with several hosts, so the claimed member comes first.
+    let mut candidates = [claimed].into_iter().chain(members.keys().copied());
+    candidates.find(|id| members.get(id).is_some_and(|urls| covers(certificate, urls)))
 }
 
 /// Checks that a peer with these URLs may use the certificate.
@@ -53,10 +68,12 @@ pub(super) fn check_hosts(
     urls: &[String],
     config: &TlsConfig,
 ) -> Result<(), String> {
-    let has_list = !config.allowed_cns.is_empty() || !config.allowed_hostnames.is_empty();
-    if has_list || config.client_cert_file.is_some() || covers(certificate, urls) {
+    let has_allowed_names = !config.allowed_cns.is_empty() || !config.allowed_hostnames.is_empty();
+    let is_exempt = has_allowed_names || config.client_cert_file.is_some();
+    if is_exempt || covers(certificate, urls) {
         return Ok(());
     }
+
     Err(format!(
         "the certificate is not valid for the caller's peer URL ({}); use a peer certificate \
          with that host, or allow its name with --peer-cert-allowed-cn",
@@ -71,22 +88,21 @@ pub(super) async fn check_address(
     address: IpAddr,
     urls: &[String],
 ) -> Result<(), String> {
-    let (address, hosts) = (address.to_canonical(), certificate.hosts());
+    let address = address.to_canonical();
+    let hosts = certificate.hosts();
     let is_exempt = hosts.is_empty() || certificate.member_name().is_some();
     if is_exempt || certificate.is_valid_for(&address.to_string()) {
         return Ok(());
     }
+
+    // A wildcard cannot be resolved, so the URLs supply the hosts that it matches.
     let covered = urls.iter().map(|url| host(url)).filter(|host| certificate.is_valid_for(host));
     let listed = hosts.iter().map(String::as_str).filter(|host| !host.starts_with('*'));
-    let names = covered.chain(listed).take(LOOKUPS_MAX);
-    let mut lookups: JoinSet<_> = names.map(|name| lookup_host((name.to_owned(), 0))).collect();
-    while let Some(found) = lookups.join_next().await {
-        if let Ok(Ok(mut found)) = found
-            && found.any(|found| found.ip().to_canonical() == address)
-        {
-            return Ok(());
-        }
+    let names = covered.chain(listed).take(LOOKUPS_MAX).map(str::to_owned).collect();
+    if any_resolves_to(names, address).await {
+        return Ok(());
     }
+
     Err(format!(
         "the caller's address {address} matches no host of its certificate ({}); add the address \
          to the certificate, or set --peer-skip-client-san-verification",
@@ -94,10 +110,29 @@ pub(super) async fn check_address(
     ))
 }
 
+/// Resolves all `names` concurrently, and returns whether one of them has the canonical `address`.
+async fn any_resolves_to(names: Vec<String>, address: IpAddr) -> bool {
+    let mut lookups = JoinSet::new();
+    for name in names {
+        lookups.spawn(lookup_host((name, 0)));
+    }
+
+    while let Some(lookup) = lookups.join_next().await {
+        if let Ok(Ok(mut resolved)) = lookup
+            && resolved.any(|socket| socket.ip().to_canonical() == address)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether the certificate is valid for the host of one of the URLs.
 fn covers(certificate: &Certificate, urls: &[String]) -> bool {
     urls.iter().any(|url| certificate.is_valid_for(host(url)))
 }
 
+/// Returns the host of a URL. It is empty if the URL is invalid.
 fn host(url: &str) -> &str {
     Url::parse(url).map_or("", |url| url.host())
 }

@@ -69,8 +69,11 @@ impl Dialer {
         }
     }
 
+    /// Adds the secret of the shared port to a request, if the member uses one.
     pub(super) fn add_secret(&self, metadata: &mut MetadataMap) {
-        self.shared_port.iter().for_each(|port| port.add_secret(metadata));
+        if let Some(port) = &self.shared_port {
+            port.add_secret(metadata);
+        }
     }
 
     pub(crate) const fn has_tls(&self) -> bool {
@@ -89,8 +92,14 @@ impl Dialer {
         tcp.set_local_address(self.local_address);
         tcp.set_connect_timeout(Some(self.timeouts.silence_max));
         let connector = Connector::with_tcp(tcp, self.tls.clone()).at(url.address);
+
+        // Without TLS settings, this member can call a TLS port only with the peer's invitation.
         let needs_invitation = url.is_tls && !self.has_tls();
-        let preface = peer.filter(|_| needs_invitation).and_then(|it| self.invitations.preface(it));
+        let preface = match peer {
+            Some(peer) if needs_invitation => self.invitations.preface(peer),
+            Some(_) | None => None,
+        };
+
         Dial { dialer: self.clone(), peer, connector, preface }
     }
 }
@@ -106,6 +115,7 @@ pub(super) struct Dial {
 }
 
 impl Dial {
+    /// Opens the connection. If TLS fails, the error describes that failure.
     pub(super) async fn connect(&self, endpoint: Endpoint) -> Result<Channel, Status> {
         self.try_connect(endpoint).await.map_err(|status| self.explain(status))
     }
@@ -128,24 +138,38 @@ impl Dial {
         self.take_refusal().map_or(status, Status::unavailable)
     }
 
+    /// Opens the socket, and checks the name in the peer's certificate.
     async fn open(self, uri: Uri) -> io::Result<TokioIo<Connection>> {
         let Self { dialer, peer, connector, preface } = self;
+
         if let Some(preface) = preface {
-            let mut parts = uri.into_parts();
-            parts.scheme = Some(Scheme::HTTP);
-            let uri = Uri::from_parts(parts).map_err(io::Error::other)?;
+            let uri = in_clear_text(uri)?;
             let mut connection = connector.connect(uri).await?;
             connection.write_all(&preface).await?;
             return Ok(TokioIo::new(connection));
         }
+
+        // A TLS handshake would delay the driver, so it runs on the accept thread if there is one.
         let is_tls = uri.scheme_str() == Some("https");
-        let connection = match dialer.handshakes.as_ref().filter(|_| is_tls) {
-            Some(thread) => thread.run(async move { connector.connect(uri).await }).await??,
-            None => connector.connect(uri).await?,
+        let connection = match &dialer.handshakes {
+            Some(thread) if is_tls => {
+                thread.run(async move { connector.connect(uri).await }).await??
+            }
+            Some(_) | None => connector.connect(uri).await?,
         };
-        if let Some((certificate, peer)) = connection.certificate().zip(peer) {
+
+        if let Some(certificate) = connection.certificate()
+            && let Some(peer) = peer
+        {
             check_name(&certificate, peer, &dialer.names).map_err(io::Error::other)?;
         }
         Ok(TokioIo::new(connection))
     }
+}
+
+/// Returns `uri` with the scheme `http`.
+fn in_clear_text(uri: Uri) -> io::Result<Uri> {
+    let mut parts = uri.into_parts();
+    parts.scheme = Some(Scheme::HTTP);
+    Uri::from_parts(parts).map_err(io::Error::other)
 }

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -34,7 +35,7 @@ use tonic::service::Routes;
 
 use super::accept::{Caller, Rejections};
 use super::certificates::{check_address, check_hosts, check_name, check_owner};
-use super::{LocalIdentity, SharedPeers, Timeouts, identity, lock, member_number, members};
+use super::{LocalIdentity, SharedPeers, Timeouts, identity, member_number, members};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::membership::{PeerUrls, peer_urls};
@@ -47,8 +48,32 @@ const ETCD_PREFIX: &str = "/raft";
 /// The lifetime of a fetched member list. It bounds the load that unknown callers cause.
 const LIST_AGE_MAX: Duration = Duration::from_millis(250);
 
-/// The current members, or else the leaders that the known members may have.
-type Listing = Result<PeerUrls, BTreeSet<NodeId>>;
+/// The outcome of an attempt to fetch the current member list.
+#[derive(Clone)]
+enum Listing {
+    /// A quorum has confirmed these members.
+    Members(PeerUrls),
+    /// No member provided a list.
+    Unavailable {
+        /// The leaders that the known members may have. [`NodeId::ZERO`] stands for any leader.
+        leaders: BTreeSet<NodeId>,
+    },
+}
+
+/// A listing, and the time at which its attempt ended.
+struct Fetched {
+    at: Instant,
+    listing: Listing,
+}
+
+/// The identity that a caller claims. It fits this cluster, but may not be that of a member.
+struct Claim {
+    route: Route,
+    /// The peer URLs that the caller advertised.
+    urls: Vec<String>,
+    /// True if the caller has the same founded history as this member.
+    shares_history: bool,
+}
 
 /// The result of a successful check, which the gate attaches to the request.
 #[derive(Clone)]
@@ -67,21 +92,42 @@ impl Admitted {
     }
 }
 
+/// The checks of callers, with the state that all connections share.
 pub(super) struct Gate<M: RawStateMachine> {
     pub(super) local: LocalIdentity,
     pub(super) states: SharedPeers,
     pub(super) inbox: Arc<Inbox<M>>,
     pub(super) timeouts: Timeouts,
-    pub(super) checks_address: bool,
+    /// True if a caller's address must match a host of its certificate.
+    checks_address: bool,
     /// The last attempt to fetch the member list. The lock is held during an attempt.
-    pub(super) fetched: Mutex<Option<(Instant, Listing)>>,
-    pub(super) rejections: Rejections,
+    fetched: Mutex<Option<Fetched>>,
+    rejections: Rejections,
 }
 
 impl<M: Machine> Gate<M> {
+    pub(super) fn new(
+        local: &LocalIdentity,
+        states: &SharedPeers,
+        inbox: &Arc<Inbox<M>>,
+        checks_address: bool,
+    ) -> Self {
+        Self {
+            local: local.clone(),
+            states: states.clone(),
+            inbox: inbox.clone(),
+            timeouts: local.dialer.timeouts,
+            checks_address,
+            fetched: Mutex::new(None),
+            rejections: Rejections::default(),
+        }
+    }
+
     /// Returns when an admitted stream must end, because its caller is not a member.
     pub(super) async fn expelled(&self, admitted: &Admitted) {
         let Admitted { route, urls, is_confirmed, caller } = admitted;
+
+        // An unconfirmed caller is checked again, until a member list confirms or rejects it.
         while !is_confirmed.load(Ordering::Relaxed) {
             sleep(LIST_AGE_MAX).await;
             match self.confirm(caller, route.from, urls).await {
@@ -89,13 +135,16 @@ impl<M: Machine> Gate<M> {
                 Err(reason) => return self.rejections.log(Some(caller.address), &reason),
             }
         }
+
         while !self.states.is_removed(route.from) {
             sleep(self.timeouts.list()).await;
         }
+
         // A removed leader needs time to transfer its leadership.
         sleep(self.timeouts.list()).await;
     }
 
+    /// Checks a call of `method`. Returns `None` if the method is also open to non-members.
     async fn admit(
         &self,
         method: &str,
@@ -107,55 +156,94 @@ impl<M: Machine> Gate<M> {
             self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
             return Ok(None);
         }
-        let (own, history) = (self.local.history(), identity::history(metadata));
-        let is_founded = matches!(history, HistoryId::Founded(_));
-        if (is_founded || history.is_restored())
-            && let Some(from) = identity::caller_with_other_ids(metadata, &self.local)
-        {
-            let urls = identity::advertised_urls(metadata, from);
-            if self.authenticate(caller, from, &urls).await.is_ok() {
-                self.inbox.push(Event::Expected(from, history, urls));
-            }
+
+        let claim = self.check_identity(metadata, caller).await?;
+        let is_confirmed = self.check_membership(&claim, caller).await?;
+        let Claim { route, urls, .. } = claim;
+
+        if is_confirmed {
+            self.local.dialer.invitations.receive(route.from, metadata);
+        } else if !method.starts_with("Raft/") {
+            // An unconfirmed caller may only lead and campaign.
+            return Err(Status::permission_denied(not_a_member(route.from)));
         }
-        let conflict = own.conflict(history);
+
+        caller.lift_limits();
+        let is_confirmed = Arc::new(AtomicBool::new(is_confirmed));
+        Ok(Some(Admitted { route, urls, is_confirmed, caller: caller.clone() }))
+    }
+
+    /// Checks the ids and the history in `metadata`. The driver learns of an authenticated caller
+    /// with other data, even if the call is rejected.
+    async fn check_identity(
+        &self,
+        metadata: &MetadataMap,
+        caller: &Caller,
+    ) -> Result<Claim, Status> {
+        let own_history = self.local.history();
+        let history = identity::history(metadata);
+        let is_founded = matches!(history, HistoryId::Founded(_));
+
+        // A caller with other ids is rejected below, so it must be reported first.
+        if is_founded || history.is_restored() {
+            self.maybe_report_other_ids(metadata, caller, history).await;
+        }
+
+        // The removals in this history prove nothing about the members of another one.
+        let conflict = own_history.conflict(history);
         let is_removed = |id| conflict.is_none() && self.states.is_removed(id);
         let route = identity::admit(metadata, &self.local, is_removed)?;
         let urls = identity::advertised_urls(metadata, route.from);
-        if is_founded && own != history {
-            // The caller proves that the cluster exists, even if this member does not know it.
-            let checked = self.authenticate(caller, route.from, &urls).await;
-            checked.map_err(Status::permission_denied)?;
+
+        // The caller proves that the cluster exists, even if this member does not know it.
+        if is_founded && own_history != history {
+            let authenticated = self.authenticate(caller, route.from, &urls).await;
+            authenticated.map_err(Status::permission_denied)?;
             self.inbox.push(Event::Contacted(route.from, history));
         }
+
         if let Some(conflict) = conflict {
             return Err(identity::other_history(route, conflict));
         }
+        Ok(Claim { route, urls, shares_history: is_founded && own_history == history })
+    }
+
+    /// Reports an authenticated caller whose cluster lists this member under other ids. An empty
+    /// member must then join that cluster, and a sole founder must stop serving.
+    async fn maybe_report_other_ids(
+        &self,
+        metadata: &MetadataMap,
+        caller: &Caller,
+        history: HistoryId,
+    ) {
+        let Some(from) = identity::caller_with_other_ids(metadata, &self.local) else { return };
+        let urls = identity::advertised_urls(metadata, from);
+
+        if self.authenticate(caller, from, &urls).await.is_ok() {
+            self.inbox.push(Event::Expected(from, history, urls));
+        }
+    }
+
+    /// Like [`Self::confirm`], but first reports a caller that has this cluster's data, and that
+    /// this member does not list.
+    async fn check_membership(&self, claim: &Claim, caller: &Caller) -> Result<bool, Status> {
+        let from = claim.route.from;
+        let is_known = self.states.members.lock().contains_key(&member_number(from));
+        let is_unlisted = claim.shares_history && !is_known;
 
         // An only voter must learn of such a caller before it elects itself. The confirmation below
         // would wait for that election.
-        let is_known = lock(&self.states.members).contains_key(&member_number(route.from));
-        let is_unlisted = is_founded && own == history && !is_known;
-        if is_unlisted && self.authenticate(caller, route.from, &urls).await.is_ok() {
-            self.inbox.push(Event::Unlisted(route.from, urls.clone()));
+        if is_unlisted && self.authenticate(caller, from, &claim.urls).await.is_ok() {
+            self.inbox.push(Event::Unlisted(from, claim.urls.clone()));
         }
 
-        let confirmed = self.confirm(caller, route.from, &urls).await;
-        let is_confirmed = confirmed.map_err(|mut reason| {
-            if is_unlisted && reason == not_a_member(route.from) {
+        self.confirm(caller, from, &claim.urls).await.map_err(|mut reason| {
+            if is_unlisted && reason == not_a_member(from) {
                 reason += ". It already has this cluster's data, so check whether the receiver \
                            runs from an old copy of its data directory";
             }
             Status::permission_denied(reason)
-        })?;
-        if !is_confirmed && !method.starts_with("Raft/") {
-            return Err(Status::permission_denied(not_a_member(route.from)));
-        }
-        if is_confirmed {
-            self.local.dialer.invitations.receive(route.from, metadata);
-        }
-        caller.lift_limits();
-        let is_confirmed = Arc::new(is_confirmed.into());
-        Ok(Some(Admitted { route, urls, is_confirmed, caller: caller.clone() }))
+        })
     }
 
     /// Handles a request that is no gRPC call. One of etcd's may prove that the cluster exists.
@@ -166,40 +254,51 @@ impl<M: Machine> Gate<M> {
             return;
         }
 
-        let urls = header("x-peerurls").unwrap_or_default();
-        let list: Vec<_> = urls.split(',').map(str::to_owned).collect();
-        if let Err(reason) = self.check_peer(caller, &list).await {
+        // The report can stop a sole founder, so the caller must pass the checks of a peer.
+        let joined_urls = header("x-peerurls").unwrap_or_default();
+        let urls: Vec<_> = joined_urls.split(',').map(str::to_owned).collect();
+        if let Err(reason) = self.check_peer(caller, &urls).await {
             return self.rejections.log(Some(caller.address), &reason);
         }
+
         let reason = "the caller is a member of etcd with this cluster's id, but etcd and quorate \
                       cannot form one cluster; see docs/deploying/migration.md";
         self.rejections.log(Some(caller.address), reason);
-        self.inbox.push(Event::EtcdCalled(urls.to_owned()));
+        self.inbox.push(Event::EtcdCalled(joined_urls.to_owned()));
     }
 
-    /// Returns true if the caller is the member `from`, and false if it is unconfirmed.
+    /// Returns true if the caller is the member `from`, and false if it is unconfirmed. Fails with
+    /// the reason if the caller must be rejected.
     async fn confirm(
         &self,
         caller: &Caller,
         from: NodeId,
         urls: &[String],
     ) -> Result<bool, String> {
+        // One proof suffices for all calls on a connection.
         let from = member_number(from);
         if caller.member.get() == Some(&from) {
             return Ok(true);
         }
         caller.check_invitation(from)?;
-        let known = lock(&self.states.members).clone();
+
+        let known = self.states.members.lock().clone();
         if let Err(reason) = self.check_member(caller, from, &known).await {
+            // The local log may lack the entry that added the caller.
             match self.current_members(&known).await {
-                Ok(current) => self.check_member(caller, from, &current).await?,
-                // A known id proves nothing, because the certificate does not fit that member.
-                Err(leaders) if leaders.iter().any(|id| *id != from || known.contains_key(id)) => {
-                    return Err(reason);
+                Listing::Members(current) => self.check_member(caller, from, &current).await?,
+                Listing::Unavailable { leaders } => {
+                    if has_other_leader(&leaders, from, &known) {
+                        return Err(reason);
+                    }
+
+                    // The caller may be the leader that this member needs, or may need its vote.
+                    self.authenticate(caller, from, urls).await?;
+                    return Ok(false);
                 }
-                Err(_) => return self.authenticate(caller, from, urls).await.map(|()| false),
             }
         }
+
         caller.member.set(from).ok();
         Ok(true)
     }
@@ -215,12 +314,17 @@ impl<M: Machine> Gate<M> {
         urls: &[String],
     ) -> Result<(), String> {
         caller.check_invitation(from)?;
-        match &caller.certificate {
-            Some(certificate) if check_name(certificate, from, &self.states.names)? => Ok(()),
-            Some(_) | None => self.check_peer(caller, urls).await,
+
+        let Some(certificate) = &caller.certificate else { return Ok(()) };
+        let names_member = check_name(certificate, from, &self.states.names)?;
+        if names_member {
+            return Ok(());
         }
+
+        self.check_peer(caller, urls).await
     }
 
+    /// Checks that `members` lists `from`, and that the caller's certificate fits that member.
     async fn check_member(
         &self,
         caller: &Caller,
@@ -228,56 +332,81 @@ impl<M: Machine> Gate<M> {
         members: &PeerUrls,
     ) -> Result<(), String> {
         let urls = members.get(&from).ok_or_else(|| not_a_member(from))?;
+
         let Some(certificate) = &caller.certificate else { return Ok(()) };
-        if check_name(certificate, from, &self.states.names)? {
+        let names_member = check_name(certificate, from, &self.states.names)?;
+        if names_member {
             return Ok(());
         }
+
         check_owner(certificate, from, members, &self.states.names)?;
         self.check_peer(caller, urls).await
     }
 
     /// Checks that the caller's certificate, if TLS requires one, suits a peer with these URLs.
     async fn check_peer(&self, caller: &Caller, urls: &[String]) -> Result<(), String> {
-        if let (Some(certificate), Some(tls)) = (&caller.certificate, &self.local.dialer.tls) {
-            check_hosts(certificate, urls, tls.config())?;
-            if self.checks_address
-                && let RemoteAddress::Tcp(address) = caller.address
-            {
-                check_address(certificate, address.ip(), urls).await?;
-            }
+        let Some(certificate) = &caller.certificate else { return Ok(()) };
+        let Some(tls) = &self.local.dialer.tls else { return Ok(()) };
+        check_hosts(certificate, urls, tls.config())?;
+
+        if self.checks_address
+            && let RemoteAddress::Tcp(address) = caller.address
+        {
+            check_address(certificate, address.ip(), urls).await?;
         }
         Ok(())
     }
 
-    /// Returns the first member list that a quorum confirms, at this member or at a `known` one.
+    /// Returns a recent listing, or else fetches one. Concurrent callers share one attempt.
     async fn current_members(&self, known: &PeerUrls) -> Listing {
         let mut fetched = self.fetched.lock().await;
-        if let Some((at, members)) = &*fetched
-            && at.elapsed() < LIST_AGE_MAX
+        if let Some(last) = &*fetched
+            && last.at.elapsed() < LIST_AGE_MAX
         {
-            return members.clone();
+            return last.listing.clone();
         }
+
+        let listing = self.fetch_members(known).await;
+        *fetched = Some(Fetched { at: Instant::now(), listing: listing.clone() });
+        listing
+    }
+
+    /// Returns the first member list that a quorum confirms, at this member or at a `known` one.
+    async fn fetch_members(&self, known: &PeerUrls) -> Listing {
         let mut requests = JoinSet::new();
-        let (inbox, timeouts) = (self.inbox.clone(), self.timeouts);
+
         // An empty member has no leader. If it is a sole founder, it must not wait for its own.
         if self.local.history() != HistoryId::EMPTY {
+            let inbox = self.inbox.clone();
+            let timeouts = self.timeouts;
             requests.spawn(async move { members::list_locally(&inbox, timeouts).await });
         }
-        for (&id, urls) in known.iter().filter(|(id, _)| **id != member_number(self.local.member)) {
-            let (local, urls) = (self.local.clone(), urls.clone());
+
+        let own = member_number(self.local.member);
+        for (&id, urls) in known.iter().filter(|(id, _)| **id != own) {
+            let local = self.local.clone();
+            let urls = urls.clone();
             requests.spawn(async move { members::list_at(&local, id, &urls).await });
         }
+
         let mut leaders = BTreeSet::new();
-        let listing = loop {
-            match requests.join_next().await {
-                Some(Ok(Ok(members))) => break Ok(peer_urls(&members)),
-                Some(Ok(Err(failure))) => leaders.extend(members::possible_leader(&failure)),
-                Some(Err(_)) => _ = leaders.insert(NodeId::ZERO),
-                None => break Err(leaders),
-            }
-        };
-        fetched.insert((Instant::now(), listing)).1.clone()
+        while let Some(answer) = requests.join_next().await {
+            let leader = match answer {
+                Ok(Ok(members)) => return Listing::Members(peer_urls(&members)),
+                Ok(Err(failure)) => members::possible_leader(&failure),
+                // The task has failed, so its member may have any leader.
+                Err(_) => Some(NodeId::ZERO),
+            };
+            leaders.extend(leader);
+        }
+        Listing::Unavailable { leaders }
     }
+}
+
+/// Returns whether one of the `leaders` may be another member than the caller, which claims to be
+/// `from`. If `from` is `known`, it counts too, because the certificate does not fit that member.
+fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) -> bool {
+    leaders.iter().any(|leader| *leader != from || known.contains_key(leader))
 }
 
 fn not_a_member(id: NodeId) -> String {
@@ -286,11 +415,54 @@ fn not_a_member(id: NodeId) -> String {
 }
 
 /// The peer services behind the gate.
-pub(super) struct Gated<M: RawStateMachine>(pub(super) Arc<Gate<M>>, pub(super) Routes);
+pub(super) struct Gated<M: RawStateMachine> {
+    pub(super) gate: Arc<Gate<M>>,
+    pub(super) routes: Routes,
+}
 
 impl<M: RawStateMachine> Clone for Gated<M> {
     fn clone(&self) -> Self {
-        Self(self.0.clone(), self.1.clone())
+        Self { gate: self.gate.clone(), routes: self.routes.clone() }
+    }
+}
+
+impl<M: Machine> Gated<M> {
+    /// Passes a request to its service if the gate admits it, and rejects it otherwise.
+    async fn respond(
+        self,
+        request: Request<Body>,
+        caller: Arc<Caller>,
+    ) -> Result<Response<Body>, Infallible> {
+        let Self { gate, mut routes } = self;
+        let (mut head, body) = request.into_parts();
+
+        if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
+            gate.on_foreign_request(&head.headers, &caller).await;
+
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NOT_FOUND;
+            return Ok(response);
+        }
+
+        let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {
+            // Clients recognise an unknown service by the empty message.
+            return Ok(Status::unimplemented("").into_http());
+        };
+
+        let metadata = MetadataMap::from_headers(head.headers);
+        let admitted = match gate.admit(method, &metadata, &caller).await {
+            Ok(admitted) => admitted,
+            Err(status) => {
+                gate.rejections.log(Some(caller.address), &identity::reason_to_log(&status));
+                return Ok(status.into_http());
+            }
+        };
+
+        head.headers = metadata.into_headers();
+        if let Some(admitted) = admitted {
+            head.extensions.insert(admitted);
+        }
+        routes.call(Request::from_parts(head, body)).await
     }
 }
 
@@ -303,36 +475,21 @@ impl<M: Machine> Service<Request<Body>> for Gated<M> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let Self(gate, mut routes) = self.clone();
-        let (mut head, body) = request.into_parts();
-        let caller = head.extensions.remove::<Arc<Caller>>().filter(|caller| caller.on_call());
-        Box::pin(async move {
-            let Some(caller) = caller else {
-                let text = "too many calls from a caller that is not a member";
-                return Ok(Status::resource_exhausted(text).into_http());
-            };
-            if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
-                gate.on_foreign_request(&head.headers, &caller).await;
-                let mut response = Response::new(Body::empty());
-                *response.status_mut() = StatusCode::NOT_FOUND;
-                return Ok(response);
-            }
-            let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {
-                // Clients recognise an unknown service by the empty message.
-                return Ok(Status::unimplemented("").into_http());
-            };
-            let metadata = MetadataMap::from_headers(head.headers);
-            match gate.admit(method, &metadata, &caller).await {
-                Ok(Some(admitted)) => drop(head.extensions.insert(admitted)),
-                Ok(None) => {}
-                Err(status) => {
-                    gate.rejections.log(Some(caller.address), &identity::reason_to_log(&status));
-                    return Ok(status.into_http());
-                }
-            }
-            head.headers = metadata.into_headers();
-            routes.call(Request::from_parts(head, body)).await
-        })
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Some(caller) = request.extensions_mut().remove::<Arc<Caller>>() else {
+            return too_many_calls();
+        };
+
+        caller.count_call();
+        if caller.is_refused() {
+            return too_many_calls();
+        }
+
+        Box::pin(self.clone().respond(request, caller))
     }
+}
+
+fn too_many_calls() -> BoxFuture<Response<Body>, Infallible> {
+    let status = Status::resource_exhausted("too many calls from a caller that is not a member");
+    Box::pin(ready(Ok(status.into_http())))
 }

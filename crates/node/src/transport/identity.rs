@@ -55,17 +55,19 @@ const UPGRADE_DELAY: &str = "quorate-upgrade-delay";
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
     let metadata = request.metadata_mut();
-    let entries = [
-        (CLUSTER, local.cluster),
-        (TOKEN, local.token),
-        (FROM, local.member.value()),
-        (TO, to.value()),
-    ];
-    let history = HISTORY.into_iter().zip(local.history().to_numbers());
-    for (key, value) in entries.into_iter().chain(history.filter(|(_, value)| *value != 0)) {
-        put_number(metadata, key, value);
+    put_number(metadata, CLUSTER, local.cluster);
+    put_number(metadata, TOKEN, local.token);
+    put_number(metadata, FROM, local.member.value());
+    put_number(metadata, TO, to.value());
+
+    for (key, value) in HISTORY.into_iter().zip(local.history().to_numbers()) {
+        if value != 0 {
+            put_number(metadata, key, value);
+        }
     }
     name_directory(metadata, local.member);
+
+    // The founders only improve an error message, so the call proceeds without them.
     if let Ok(founders) = MetadataValue::try_from(&*local.founders) {
         metadata.insert(FOUNDERS, founders);
     }
@@ -77,9 +79,24 @@ fn put_number(metadata: &mut MetadataMap, key: &'static str, value: u64) {
     metadata.insert(key, value.expect("hexadecimal digits are ASCII"));
 }
 
+/// Returns the value of `key`, unless it is missing or not ASCII.
+fn header<'a>(metadata: &'a MetadataMap, key: &str) -> Option<&'a str> {
+    metadata.get(key)?.to_str().ok()
+}
+
+/// Returns the hexadecimal number at `key`, unless it is missing or invalid.
 fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
-    let text = metadata.get(key).and_then(|value| value.to_str().ok());
-    text.and_then(|text| u64::from_str_radix(text, 16).ok())
+    u64::from_str_radix(header(metadata, key)?, 16).ok()
+}
+
+/// Returns a number that every member sends. Without it, the caller is probably a client.
+fn required_number(metadata: &MetadataMap, key: &str) -> Result<u64, Status> {
+    number(metadata, key).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "no valid {key} in the metadata: only members of a quorate cluster connect to a peer \
+             URL, clients connect to a client URL"
+        ))
+    })
 }
 
 /// Returns the caller's history.
@@ -101,20 +118,30 @@ pub(super) fn caller_with_other_ids(
     metadata: &MetadataMap,
     local: &LocalIdentity,
 ) -> Option<NodeId> {
-    let is_same_id = number(metadata, TO)? == local.member.value();
-    let is_same_url = number(metadata, TOKEN) == Some(local.token)
-        && metadata
-            .get(TO_URL)
-            .is_some_and(|url| local.dialer.own_urls.iter().any(|own| url == own));
-    let differs = !is_same_id || number(metadata, CLUSTER)? != local.cluster;
-    ((is_same_id || is_same_url) && differs).then_some(NodeId::new(number(metadata, FROM)?))
+    let has_other_ids = if number(metadata, TO)? == local.member.value() {
+        number(metadata, CLUSTER)? != local.cluster
+    } else {
+        // The member number differs, so only the URL can show that the caller means this member.
+        number(metadata, TOKEN) == Some(local.token) && names_own_url(metadata, local)
+    };
+
+    if has_other_ids { number(metadata, FROM).map(NodeId::new) } else { None }
+}
+
+/// Returns whether the URL that the caller has for the receiver is one of this member's.
+fn names_own_url(metadata: &MetadataMap, local: &LocalIdentity) -> bool {
+    let Some(url) = metadata.get(TO_URL) else { return false };
+    local.dialer.own_urls.iter().any(|own| url == own)
 }
 
 /// Returns the rejection of a caller from another history. It lacks the flag of another cluster,
 /// because the ids are equal, and the caller may have the data that must survive.
 pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
-    let (from, to) = (route.from.value(), route.to.value());
-    let (HistoryConflict { own, peer }, advice) = (conflict, conflict.advice());
+    let from = route.from.value();
+    let to = route.to.value();
+    let HistoryConflict { own, peer } = conflict;
+    let advice = conflict.advice();
+
     let text = format!("member {from:x} has {peer}, but member {to:x} has {own}. {advice}");
     Status::failed_precondition(text)
 }
@@ -136,8 +163,12 @@ fn flagged(flag: &'static str, text: String) -> Status {
 /// Returns the reason for a rejection, for the receiver's log. The caller logs only the message,
 /// because [`ID_MISMATCH`] would make scripts delete the caller's data.
 pub(super) fn reason_to_log(status: &Status) -> String {
-    let (is_other, text) = (status.metadata().contains_key(OTHER_MEMBER), status.message());
-    if is_other { format!("{ID_MISMATCH}: {text}") } else { text.to_owned() }
+    let text = status.message();
+    if status.metadata().contains_key(OTHER_MEMBER) {
+        format!("{ID_MISMATCH}: {text}")
+    } else {
+        text.to_owned()
+    }
 }
 
 /// Returns whether the caller was rejected by a member of another cluster.
@@ -170,7 +201,10 @@ pub(super) fn answered_by(metadata: &MetadataMap, to: NodeId) -> NodeId {
 pub(super) fn greet(metadata: &mut MetadataMap, Greeting { cluster, supported, delay }: Greeting) {
     put_number(metadata, CLUSTER_VERSION, cluster.to_number());
     put_number(metadata, SUPPORTED_VERSION, supported.to_number());
-    if let Some(millis) = delay.and_then(|delay| delay.as_millis().try_into().ok()) {
+
+    if let Some(delay) = delay
+        && let Ok(millis) = u64::try_from(delay.as_millis())
+    {
         put_number(metadata, UPGRADE_DELAY, millis);
     }
 }
@@ -212,7 +246,7 @@ pub(super) fn advertise_urls<T>(request: &mut Request<T>, urls: &[String]) {
 /// Returns the peer URLs that the caller advertised. The list is empty if they are invalid or
 /// missing.
 pub(super) fn advertised_urls(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
-    let urls = metadata.get(URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let urls = header(metadata, URLS).unwrap_or_default();
     let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
     if check_urls(from, &urls).is_ok() { urls } else { Vec::new() }
 }
@@ -223,63 +257,76 @@ pub(super) fn admit(
     local: &LocalIdentity,
     is_removed: impl Fn(NodeId) -> bool,
 ) -> Result<Route, Status> {
-    let number = |key: &str| {
-        number(metadata, key).ok_or_else(|| {
-            Status::invalid_argument(format!(
-                "no valid {key} in the metadata: only members of a quorate cluster connect to a \
-                 peer URL, clients connect to a client URL"
-            ))
-        })
-    };
-    let from = NodeId::new(number(FROM)?).in_directory(number(DIRECTORY)?);
-    let (cluster, to) = (number(CLUSTER)?, NodeId::new(number(TO)?));
+    let from_number = required_number(metadata, FROM)?;
+    let from = NodeId::new(from_number).in_directory(required_number(metadata, DIRECTORY)?);
+    let cluster = required_number(metadata, CLUSTER)?;
+    let to = NodeId::new(required_number(metadata, TO)?);
+
     if cluster != local.cluster {
-        let founders = metadata.get(FOUNDERS).and_then(|value| value.to_str().ok());
-        let mut text = foreign(cluster, founders, local);
-        if let (HistoryId::EMPTY, HistoryId::Founded(_))
-        | (HistoryId::Founded(_), HistoryId::EMPTY) = (history(metadata), local.history())
-        {
-            text = format!(
-                "one of the two members has an empty data directory. If it has lost its disk, \
-                 start it with '--initial-cluster-state existing'. Otherwise: {text}"
-            );
-        }
-        return Err(other_cluster(text, local.history()));
+        return Err(wrong_cluster(metadata, cluster, local));
     }
-    let own = local.member.value();
-    if to.value() != own && is_removed(to) {
-        let text = format!(
-            "member {:x} was removed, and member {own:x} now has its peer URL; the caller notices \
-             this once it has caught up",
-            to.value()
-        );
-        return Err(Status::failed_precondition(text));
+    if to.value() != local.member.value() {
+        return Err(wrong_receiver(to, local.member, is_removed(to)));
     }
-    if to.value() != own {
-        let to = to.value();
-        let text = format!(
-            "this is member {own:x}, not member {to:x}: a peer URL in --initial-cluster leads to \
-             the wrong member"
-        );
-        return Err(flagged(OTHER_MEMBER, text));
-    }
-    if from.value() == own {
+
+    if from_number == local.member.value() {
         return Err(Status::failed_precondition(format!(
-            "member {:x} calls itself: each member needs its own name and peer URL in \
-             --initial-cluster",
-            from.value()
+            "member {from_number:x} calls itself: each member needs its own name and peer URL in \
+             --initial-cluster"
         )));
     }
     if is_removed(from) {
-        let text = format!("member {:x} was removed from the cluster", from.value());
+        let text = format!("member {from_number:x} was removed from the cluster");
         return Err(flagged(REMOVED, text));
     }
+
     Ok(Route { from, to: local.member })
 }
 
-/// Returns the error message for a caller from another cluster.
-fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
+/// Returns the rejection of a call that is meant for the member `to`, but has reached `own`.
+fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
+    let to = to.value();
+    let own = own.value();
+
+    // This caller only lags. The flag would put a text into the log on which scripts delete data.
+    if was_removed {
+        return Status::failed_precondition(format!(
+            "member {to:x} was removed, and member {own:x} now has its peer URL; the caller \
+             notices this once it has caught up"
+        ));
+    }
+
+    let text = format!(
+        "this is member {own:x}, not member {to:x}: a peer URL in --initial-cluster leads to the \
+         wrong member"
+    );
+    flagged(OTHER_MEMBER, text)
+}
+
+/// Returns the rejection of a caller whose `cluster` id is not this member's.
+fn wrong_cluster(metadata: &MetadataMap, cluster: u64, local: &LocalIdentity) -> Status {
+    let own_history = local.history();
+    let mut text = explain_cluster_mismatch(cluster, header(metadata, FOUNDERS), local);
+
+    let is_one_empty = matches!(
+        (history(metadata), own_history),
+        (HistoryId::EMPTY, HistoryId::Founded(_)) | (HistoryId::Founded(_), HistoryId::EMPTY)
+    );
+    if is_one_empty {
+        text = format!(
+            "one of the two members has an empty data directory. If it has lost its disk, start it \
+             with '--initial-cluster-state existing'. Otherwise: {text}"
+        );
+    }
+
+    other_cluster(text, own_history)
+}
+
+/// Returns the likely reason why the `caller`'s cluster id differs. `theirs` lists its founders.
+fn explain_cluster_mismatch(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
     let LocalIdentity { cluster, founded, member, founders, .. } = local;
+
+    // Only a forced new cluster has another id than it was founded with.
     if caller == *founded {
         let member = member.value();
         return format!(
@@ -289,6 +336,7 @@ fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
              docs/operating/backup.md)"
         );
     }
+
     let theirs = theirs.unwrap_or("unknown members");
     if theirs == &**founders {
         return format!(
@@ -297,6 +345,7 @@ fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
              two has the data of another cluster, such as a restored backup"
         );
     }
+
     format!(
         "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id: the \
          caller's --initial-cluster lists {theirs}, and the receiver's lists {founders}. \
@@ -336,7 +385,8 @@ mod tests {
 
     #[test]
     fn another_history_is_not_reported_as_another_cluster() {
-        let [own, peer] = [0xa, 0xb].map(|number| HistoryId::from_numbers([number, 0, 0]));
+        let own = HistoryId::from_numbers([0xa, 0, 0]);
+        let peer = HistoryId::from_numbers([0xb, 0, 0]);
         let status = other_history(call(0xc, 2, 1).unwrap(), HistoryConflict { own, peer });
         assert!(!is_other_cluster(&status));
     }
@@ -344,8 +394,10 @@ mod tests {
     #[test]
     fn a_peer_of_the_same_cluster_is_admitted() {
         let route = call(0xc, 2, 1).expect("it is a peer");
-        let [one, two] = [1, 2].map(|number| NodeId::new(number).in_directory(0xd0 + number));
+        let one = NodeId::new(1).in_directory(0xd1);
+        let two = NodeId::new(2).in_directory(0xd2);
         assert_eq!((route.from, route.to), (two, one));
+
         let mut reply = MetadataMap::new();
         name_directory(&mut reply, one);
         assert_eq!(answered_by(&reply, NodeId::new(1)), one);
@@ -354,11 +406,13 @@ mod tests {
     #[test]
     fn a_greeting_survives_its_encoding() {
         assert_eq!(greeting(&MetadataMap::new()), None);
+
         let supported = Version::from_number(0x0001_0007_0000_0009);
         for delay in [None, Some(Duration::ZERO), Some(Duration::from_hours(24))] {
             let sent = Greeting { cluster: Version::FIRST, supported, delay };
             let mut reply = MetadataMap::new();
             greet(&mut reply, sent);
+
             assert_eq!(greeting(&reply), Some(sent));
             assert_eq!(reply.get("quorate-cluster-version").unwrap(), "200000000");
             assert_eq!(reply.get("quorate-supported-version").unwrap(), "1000700000009");
@@ -368,10 +422,13 @@ mod tests {
     #[test]
     fn a_caller_advertises_its_urls() {
         let urls = ["http://h:1".to_owned(), "http://[::1]:2".to_owned()];
-        let (mut request, caller) = (Request::new(()), NodeId::new(2));
+        let caller = NodeId::new(2);
+        let mut request = Request::new(());
         assert!(advertised_urls(request.metadata(), caller).is_empty());
+
         advertise_urls(&mut request, &urls);
         assert_eq!(advertised_urls(request.metadata(), caller), urls);
+
         advertise_urls(&mut request, &["nowhere".to_owned()]);
         assert!(advertised_urls(request.metadata(), caller).is_empty());
     }
@@ -380,6 +437,7 @@ mod tests {
     fn a_caller_sends_its_connection_class() {
         let mut request = Request::new(());
         assert_eq!(connection_class(request.metadata()), ConnectionClass::Control);
+
         for class in [ConnectionClass::Data, ConnectionClass::Control] {
             name_connection(&mut request, class);
             assert_eq!(connection_class(request.metadata()), class);
@@ -396,15 +454,19 @@ mod tests {
     fn others_are_rejected_with_the_reason() {
         let reason =
             |result: Result<Route, Status>| result.expect_err("refused").message().to_owned();
+
         let foreign = reason(call(0xd, 2, 1));
         assert!(foreign.contains("cluster id d of the caller is not c"), "{foreign}");
         assert!(foreign.contains("http://h:13") && foreign.contains("http://h:12"), "{foreign}");
+
         assert!(reason(call(0xa, 2, 1)).contains("cluster c, which began when a member"));
         assert!(reason(call(0xc, 2, 3)).contains("this is member 1, not member 3"));
         assert!(reason(call(0xc, 1, 1)).contains("member 1 calls itself"));
+
         let removed = call(0xc, 4, 1).expect_err("refused");
         assert!(is_removal(&removed), "{removed}");
         assert!(!is_removal(&call(0xd, 2, 1).expect_err("refused")));
+
         let non_member = admit(&MetadataMap::new(), &local(0xc, 0xa, 1), |_| false);
         assert!(reason(non_member).contains("clients connect to a client URL"));
     }

@@ -9,14 +9,15 @@
 //! etcd trusts the same process, because it uses one connection in both directions.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
+use std::{fmt, io};
 
+use parking_lot::Mutex;
 use quorate_raft::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::{lock, member_number};
+use super::member_number;
 
 /// The first byte of an invited connection. It begins neither TLS nor HTTP.
 pub(super) const INVITED: u8 = 1;
@@ -29,7 +30,9 @@ pub(super) type Invitation = Arc<u128>;
 /// The invitations of one member.
 #[derive(Default)]
 pub(super) struct Invitations {
+    /// The tokens that this member has sent, by the number of their guest.
     issued: Mutex<BTreeMap<NodeId, Weak<u128>>>,
+    /// The latest token from each peer, by its number.
     received: Mutex<BTreeMap<NodeId, u128>>,
 }
 
@@ -40,6 +43,7 @@ pub(super) struct Guest {
 }
 
 impl Guest {
+    /// Returns whether the invitation is still valid.
     pub(super) fn is_invited(&self) -> bool {
         0 < self.token.strong_count()
     }
@@ -48,15 +52,18 @@ impl Guest {
 impl Invitations {
     /// Invites a peer until the result is dropped.
     pub(super) fn issue(&self, peer: NodeId) -> Invitation {
-        let (token, mut issued) = (Arc::new(crate::random_id()), lock(&self.issued));
+        let invitation = Arc::new(crate::random_id());
+
+        let mut issued = self.issued.lock();
         issued.retain(|_, token| 0 < token.strong_count());
-        issued.insert(member_number(peer), Arc::downgrade(&token));
-        token
+        issued.insert(member_number(peer), Arc::downgrade(&invitation));
+        invitation
     }
 
     /// Adds the peer's invitation, if it has one, to a request.
     pub(super) fn send(&self, peer: NodeId, metadata: &mut MetadataMap) {
-        if let Some(token) = lock(&self.issued).get(&member_number(peer)).and_then(Weak::upgrade)
+        let token = self.issued.lock().get(&member_number(peer)).and_then(Weak::upgrade);
+        if let Some(token) = token
             && let Ok(value) = MetadataValue::try_from(token.to_string())
         {
             metadata.insert(HEADER, value);
@@ -65,14 +72,17 @@ impl Invitations {
 
     /// Keeps the invitation in the request of a member.
     pub(super) fn receive(&self, peer: NodeId, metadata: &MetadataMap) {
-        if let Some(token) = metadata.get(HEADER).and_then(|it| it.to_str().ok()?.parse().ok()) {
-            lock(&self.received).insert(member_number(peer), token);
+        if let Some(value) = metadata.get(HEADER)
+            && let Ok(text) = value.to_str()
+            && let Ok(token) = text.parse::<u128>()
+        {
+            self.received.lock().insert(member_number(peer), token);
         }
     }
 
     /// Returns the first bytes of a connection to `peer`, if it has invited this member.
     pub(super) fn preface(&self, peer: NodeId) -> Option<Vec<u8>> {
-        let token = *lock(&self.received).get(&member_number(peer))?;
+        let token = *self.received.lock().get(&member_number(peer))?;
         Some([&[INVITED][..], &token.to_be_bytes()].concat())
     }
 
@@ -81,16 +91,23 @@ impl Invitations {
         &self,
         io: &mut (impl AsyncRead + Unpin),
     ) -> io::Result<Option<Guest>> {
+        // The first byte is `INVITED`, at which the acceptor has only peeked.
         io.read_u8().await?;
         let presented = io.read_u128().await?;
-        let issued = lock(&self.issued);
-        let found = issued.iter().find(|(_, it)| it.upgrade().is_some_and(|it| *it == presented));
-        Ok(found.map(|(&member, token)| Guest { member, token: token.clone() }))
+        Ok(self.find_guest(presented))
+    }
+
+    /// Returns the guest whose valid invitation has the `presented` token.
+    fn find_guest(&self, presented: u128) -> Option<Guest> {
+        let issued = self.issued.lock();
+        let (member, token) =
+            issued.iter().find(|(_, token)| token.upgrade().as_deref() == Some(&presented))?;
+        Some(Guest { member: *member, token: token.clone() })
     }
 }
 
-impl std::fmt::Debug for Invitations {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Invitations").finish_non_exhaustive()
+impl fmt::Debug for Invitations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Invitations").finish_non_exhaustive()
     }
 }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::services::members_client::MembersClient;
-use super::services::members_server::Members as MembersApi;
 use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::{Members, RawStateMachine, Survivor};
@@ -17,6 +15,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::dialer::Dial;
+use super::services::members_client::MembersClient;
+use super::services::members_server::Members as MembersApi;
 use super::{Dialer, LocalIdentity, Peers, Timeouts, identity, outbound};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox, MembersView};
@@ -25,6 +25,7 @@ use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeRepl
 /// The pause before a rejected read is repeated, and between two looks at the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The service that answers these RPCs, from the state of the driver.
 pub(super) struct MembersService<M: RawStateMachine> {
     /// The id that the cluster was founded with.
     pub(super) founded: u64,
@@ -35,13 +36,14 @@ pub(super) struct MembersService<M: RawStateMachine> {
 #[tonic::async_trait]
 impl<M: Machine> MembersApi for MembersService<M> {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        let members = list_locally(&self.inbox, self.timeouts).await?.encode().into();
-        Ok(Response::new(ListResponse { cluster: self.founded, members }))
+        let members = list_locally(&self.inbox, self.timeouts).await?;
+        Ok(Response::new(ListResponse { cluster: self.founded, members: members.encode().into() }))
     }
 
     async fn survey(&self, _: Request<SurveyRequest>) -> Result<Response<SurveyResponse>, Status> {
         let Survivor { founded, member, last, members, is_forcing, leader } =
             self.inbox.ask(Event::Survey).await.map_err(|_| stopped())?;
+
         Ok(Response::new(SurveyResponse {
             cluster: founded,
             member: member.value(),
@@ -59,14 +61,15 @@ impl<M: Machine> MembersApi for MembersService<M> {
     ) -> Result<Response<ChangeResponse>, Status> {
         let change = Change::of_request(request.into_inner())
             .ok_or_else(|| Status::invalid_argument("unknown kind of membership change"))?;
-        let changed = self.inbox.ask(|waiter| Event::Change(change, waiter));
-        let error = match changed.await.map_err(|_| stopped())? {
+
+        let reply = self.inbox.ask(|waiter| Event::Change(change, waiter));
+        let error = match reply.await.map_err(|_| stopped())? {
             ChangeReply::Done => return Ok(Response::new(ChangeResponse::default())),
             ChangeReply::Redirect(_) => ChangeError::not_leader(),
             ChangeReply::Failed(error) => error,
         };
-        let (number, text) = (error.kind.number(), error.to_string());
-        Ok(Response::new(ChangeResponse { error: number, text }))
+
+        Ok(Response::new(ChangeResponse { error: error.kind.number(), text: error.to_string() }))
     }
 }
 
@@ -78,34 +81,47 @@ pub(super) async fn list_locally<M: Machine>(
     inbox: &Inbox<M>,
     timeouts: Timeouts,
 ) -> Result<Members, Status> {
-    // The read must be linearizable. A caller that has lost its disk relies on this list, and a
-    // stale list might not show the caller as a voter.
-    let read = async {
-        loop {
-            if let Ok(Ok(())) = inbox.ask(Event::Read).await {
-                return Ok(view(inbox).await?.applied);
-            }
-            sleep(PAUSE).await;
-        }
+    let leader = tokio::select! {
+        listed = read_members(inbox) => return listed,
+        leader = watch_leader(inbox, 2 * timeouts.silence_max) => leader?,
     };
-    let watch_leader = async {
-        let (ends_at, mut leader) = (Instant::now() + 2 * timeouts.silence_max, None);
-        while Instant::now() < ends_at {
-            leader = view(inbox).await?.leader.or(leader);
-            sleep(PAUSE).await;
-        }
-        let Some(leader) = leader else {
-            let text = "no leader confirmed the member list; is a majority running?";
-            return Err(Status::unavailable(text));
-        };
-        let mut status = Status::unavailable("the member is still applying its log; try again");
-        identity::name_leader(&mut status, leader);
-        Err(status)
+
+    let Some(leader) = leader else {
+        let text = "no leader confirmed the member list; is a majority running?";
+        return Err(Status::unavailable(text));
     };
-    tokio::select! {
-        listed = read => listed,
-        failed = watch_leader => failed,
+
+    let mut status = Status::unavailable("the member is still applying its log; try again");
+    identity::name_leader(&mut status, leader);
+    Err(status)
+}
+
+/// Returns the applied members after a linearizable read, which is repeated until it succeeds.
+///
+/// A caller that has lost its disk relies on this list, and a stale list might not show the caller
+/// as a voter.
+async fn read_members<M: Machine>(inbox: &Inbox<M>) -> Result<Members, Status> {
+    loop {
+        if let Ok(Ok(())) = inbox.ask(Event::Read).await {
+            return Ok(view(inbox).await?.applied);
+        }
+        sleep(PAUSE).await;
     }
+}
+
+/// Waits for `duration`, and returns the last leader that this member heard from meanwhile.
+async fn watch_leader<M: Machine>(
+    inbox: &Inbox<M>,
+    duration: Duration,
+) -> Result<Option<NodeId>, Status> {
+    let ends_at = Instant::now() + duration;
+    let mut leader = None;
+
+    while Instant::now() < ends_at {
+        leader = view(inbox).await?.leader.or(leader);
+        sleep(PAUSE).await;
+    }
+    Ok(leader)
 }
 
 async fn view<M: Machine>(inbox: &Inbox<M>) -> Result<MembersView, Status> {
@@ -123,32 +139,16 @@ pub(crate) async fn forward(
     (leader, urls): (NodeId, Vec<String>),
     change: &Change,
 ) -> Result<(), ChangeError> {
-    let send = async |mut client: MembersClient<Channel>, dial: Option<Dial>| {
-        let mut request = Request::new(change.to_request());
-        identity::introduce(&mut request, local, leader);
-
-        // After an error, the change may have reached the leader's log.
-        let response = client.change(request).await.map_err(|status| {
-            let refusal = dial.and_then(|dial| dial.take_refusal());
-            ChangeError::new(
-                ChangeErrorKind::Unknown,
-                refusal.as_deref().unwrap_or(status.message()),
-            )
-        })?;
-        let ChangeResponse { error, text } = response.into_inner();
-        match error {
-            0 => Ok(()),
-            number => Err(ChangeError::new(ChangeErrorKind::of_number(number), text)),
-        }
-    };
-
+    // A tunnel is in use only if this member cannot dial the leader.
     if let Some(channel) = peers.tunnel_to(leader) {
-        return send(MembersClient::new(channel), None).await;
+        let connection = Connection { client: MembersClient::new(channel), dial: None };
+        return connection.change(local, leader, change).await;
     }
+
     // A new connection proves that the leader runs. If it fails, the change is certainly unsent.
     for url in &local.dialer.select(&urls) {
-        if let Ok((client, dial)) = connect(&local.dialer, Some(leader), url).await {
-            return send(client, Some(dial)).await;
+        if let Ok(connection) = Connection::open(&local.dialer, Some(leader), url).await {
+            return connection.change(local, leader, change).await;
         }
     }
     Err(ChangeError::not_leader())
@@ -161,14 +161,14 @@ pub(crate) async fn list_at(
     urls: &[String],
 ) -> Result<Members, Status> {
     let mut failure = Status::unavailable("the member has no usable URL");
+
     for url in &local.dialer.select(urls) {
         match list(&local.dialer, Some(peer), url).await {
-            Ok((founded, members)) => {
-                let is_own = members.cluster(founded) == local.cluster
-                    && local.history().conflict(members.history_id()).is_none();
-                let other = || Status::failed_precondition("the member belongs to another cluster");
-                return is_own.then_some(members).ok_or_else(other);
+            Ok(listed) if listed.is_of_own_cluster(local) => return Ok(listed.members),
+            Ok(_) => {
+                return Err(Status::failed_precondition("the member belongs to another cluster"));
             }
+            // The gate must learn of this leader, so the failure of another URL must not hide it.
             Err(status) if possible_leader(&status).is_some() => return Err(status),
             Err(status) => failure = status,
         }
@@ -183,51 +183,120 @@ pub(super) fn possible_leader(failure: &Status) -> Option<NodeId> {
     identity::leader(failure).or(is_busy.then_some(NodeId::ZERO))
 }
 
-/// Fetches from a peer the member list and the id that the cluster was founded with. It fails
-/// like [`list_locally`], or with `DeadlineExceeded` if the peer is connected but does not reply.
+/// The member list that a peer has sent.
+#[derive(Debug)]
+pub(crate) struct MemberList {
+    /// The id that the cluster was founded with.
+    pub(crate) founded: u64,
+    pub(crate) members: Members,
+}
+
+impl MemberList {
+    /// Returns the cluster's current id, which changes if a new cluster is forced.
+    pub(crate) fn cluster(&self) -> u64 {
+        self.members.cluster(self.founded)
+    }
+
+    fn is_of_own_cluster(&self, local: &LocalIdentity) -> bool {
+        self.cluster() == local.cluster
+            && local.history().conflict(self.members.history_id()).is_none()
+    }
+}
+
+/// Fetches the member list from a peer. It fails like [`list_locally`], or with `DeadlineExceeded`
+/// if the peer is connected but does not reply.
 pub(crate) async fn list(
     dialer: &Dialer,
     peer: Option<NodeId>,
     url: &str,
-) -> Result<(u64, Members), Status> {
-    let (mut client, dial) = connect(dialer, peer, url).await?;
-    let mut request = Request::new(ListRequest {});
-    identity::advertise_urls(&mut request, &dialer.own_urls);
-    dialer.add_secret(request.metadata_mut());
-    let listed = timeout(dialer.timeouts.list(), client.list(request)).await;
-    let listed = listed.map_err(|_| {
-        Status::deadline_exceeded("the member did not send the member list in time")
-    })?;
-    let listed = listed.map_err(|status| dial.explain(status))?.into_inner();
-    Ok((listed.cluster, decode(&listed.members)?))
+) -> Result<MemberList, Status> {
+    let mut connection = Connection::open(dialer, peer, url).await?;
+    let request = anonymous_request(dialer, ListRequest {});
+
+    let Ok(result) = timeout(dialer.timeouts.list(), connection.client.list(request)).await else {
+        return Err(Status::deadline_exceeded("the member did not send the member list in time"));
+    };
+    let response = result.map_err(|status| connection.explain(status))?.into_inner();
+
+    Ok(MemberList { founded: response.cluster, members: decode(&response.members)? })
 }
 
 /// Fetches the state of a peer's log, which needs no leader.
 pub(crate) async fn survey(dialer: &Dialer, url: &str) -> Result<Survivor, Status> {
-    let (mut client, dial) = connect(dialer, None, url).await?;
-    let mut request = Request::new(SurveyRequest {});
-    identity::advertise_urls(&mut request, &dialer.own_urls);
-    dialer.add_secret(request.metadata_mut());
-    let found = client.survey(request).await.map_err(|status| dial.explain(status))?.into_inner();
+    let mut connection = Connection::open(dialer, None, url).await?;
+    let request = anonymous_request(dialer, SurveyRequest {});
+
+    let result = connection.client.survey(request).await;
+    let response = result.map_err(|status| connection.explain(status))?.into_inner();
+
     Ok(Survivor {
-        founded: found.cluster,
-        member: NodeId::new(found.member),
-        last: EntryId::new(Term::new(found.last_term), Index::new(found.last_index)),
-        members: decode(&found.members)?,
-        is_forcing: found.is_forcing,
-        leader: found.leader.map(NodeId::new),
+        founded: response.cluster,
+        member: NodeId::new(response.member),
+        last: EntryId::new(Term::new(response.last_term), Index::new(response.last_index)),
+        members: decode(&response.members)?,
+        is_forcing: response.is_forcing,
+        leader: response.leader.map(NodeId::new),
     })
 }
 
-async fn connect(
-    dialer: &Dialer,
-    peer: Option<NodeId>,
-    url: &str,
-) -> Result<(MembersClient<Channel>, Dial), Status> {
-    let url = Url::parse(url).map_err(Status::invalid_argument)?;
-    let endpoint = outbound::endpoint(url, dialer.timeouts).map_err(Status::invalid_argument)?;
-    let dial = dialer.dial(peer, url, HttpConnector::new());
-    Ok((MembersClient::new(dial.connect(endpoint).await?), dial))
+/// Returns a request without ids, for an RPC that is open to non-members. The receiver checks the
+/// caller's certificate against the advertised URLs.
+fn anonymous_request<T>(dialer: &Dialer, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    identity::advertise_urls(&mut request, &dialer.own_urls);
+    dialer.add_secret(request.metadata_mut());
+    request
+}
+
+/// A connection to a peer, for one of these RPCs.
+struct Connection {
+    client: MembersClient<Channel>,
+    /// `None` if the connection runs through a tunnel.
+    dial: Option<Dial>,
+}
+
+impl Connection {
+    /// Dials `url`. If the peer's id is known, its certificate must not name another member.
+    async fn open(dialer: &Dialer, peer: Option<NodeId>, url: &str) -> Result<Self, Status> {
+        let url = Url::parse(url).map_err(Status::invalid_argument)?;
+        let endpoint =
+            outbound::endpoint(url, dialer.timeouts).map_err(Status::invalid_argument)?;
+
+        let dial = dialer.dial(peer, url, HttpConnector::new());
+        let channel = dial.connect(endpoint).await?;
+        Ok(Self { client: MembersClient::new(channel), dial: Some(dial) })
+    }
+
+    /// Sends a change to `leader`, and waits for its outcome.
+    async fn change(
+        mut self,
+        local: &LocalIdentity,
+        leader: NodeId,
+        change: &Change,
+    ) -> Result<(), ChangeError> {
+        let mut request = Request::new(change.to_request());
+        identity::introduce(&mut request, local, leader);
+
+        // After an error, the change may have reached the leader's log.
+        let result = self.client.change(request).await;
+        let response = result.map_err(|status| {
+            ChangeError::new(ChangeErrorKind::Unknown, self.explain(status).message())
+        })?;
+
+        let ChangeResponse { error, text } = response.into_inner();
+        match error {
+            0 => Ok(()),
+            number => Err(ChangeError::new(ChangeErrorKind::of_number(number), text)),
+        }
+    }
+
+    /// Replaces the error of a call with the TLS failure that caused it, if any.
+    fn explain(&self, status: Status) -> Status {
+        match &self.dial {
+            Some(dial) => dial.explain(status),
+            None => status,
+        }
+    }
 }
 
 fn decode(members: &[u8]) -> Result<Members, Status> {
@@ -243,10 +312,11 @@ mod tests {
     use crate::driver::EmptyMachine;
 
     /// Lists the members at a node that has `others` peers, all of them down.
-    async fn list_with_peers_down(others: u64) -> Result<(u64, Members), Status> {
+    async fn list_with_peers_down(others: u64) -> Result<MemberList, Status> {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap().to_string();
+
         let is_only = others == 0;
         let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
         let members = [(1, own.clone())].into_iter().chain(others);
@@ -255,6 +325,7 @@ mod tests {
         if is_only {
             node.linearize().await.unwrap();
         }
+
         let dialer = LocalIdentity::for_test(1, NodeId::new(9)).dialer;
         let result = list(&dialer, None, &format!("http://{own}")).await;
         node.stop().await;
@@ -265,8 +336,9 @@ mod tests {
     /// the caller is a voter.
     #[tokio::test(flavor = "multi_thread")]
     async fn listing_members_requires_a_quorum() {
-        let (_, members) = list_with_peers_down(0).await.unwrap();
+        let members = list_with_peers_down(0).await.unwrap().members;
         assert!(members.membership.incoming.iter().any(|id| id.value() == 1));
+
         let error = list_with_peers_down(2).await.unwrap_err();
         assert!(error.message().contains("no leader"), "{error}");
     }

@@ -52,10 +52,12 @@ mod services {
 }
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use quorate_raft::{Message as RaftMessage, NodeId};
 use quorate_replica::{Body, ConnectionClass, Greeting, HistoryId, PeerMessage, RawStateMachine};
@@ -68,8 +70,9 @@ use quorate_wire::{Incoming, Outgoing, Route};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::Status;
+use tonic::transport::Channel;
 
-use self::accept::{Acceptor, Rejections, Socket, Sockets};
+use self::accept::{Acceptor, Socket, Sockets};
 pub(crate) use self::dialer::Dialer;
 use self::gate::Gate;
 use self::inbound::shared_port::Mounted;
@@ -77,7 +80,6 @@ pub use self::inbound::shared_port::SharedPort;
 use crate::config::Names;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::lock;
 use crate::membership::PeerUrls;
 use crate::metrics::{Counter, Gauge, PeerMetrics, ReceivedMetrics, SentMetrics};
 
@@ -114,34 +116,34 @@ pub(crate) struct LocalIdentity {
 
 impl LocalIdentity {
     pub(crate) fn history(&self) -> HistoryId {
-        *lock(&self.history)
+        *self.history.lock()
     }
 
     pub(crate) fn publish_history(&self, history: HistoryId) {
-        *lock(&self.history) = history;
+        *self.history.lock() = history;
     }
 
     pub(crate) fn greeting(&self) -> Greeting {
-        *lock(&self.greeting)
+        *self.greeting.lock()
     }
 
     pub(crate) fn publish_greeting(&self, greeting: Greeting) {
-        *lock(&self.greeting) = greeting;
+        *self.greeting.lock() = greeting;
     }
 
     #[cfg(test)]
     pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
-        let (history, founders, mut dialer) = (Arc::default(), "".into(), Dialer::default());
+        let mut dialer = Dialer::default();
         dialer.timeouts = Timeouts { silence_max: Duration::from_secs(5) };
-        let (founded, token) = (cluster, cluster);
+
         Self {
             cluster,
-            founded,
-            token,
+            founded: cluster,
+            token: cluster,
             member,
-            history,
+            history: Arc::default(),
             greeting: Arc::default(),
-            founders,
+            founders: "".into(),
             dialer,
         }
     }
@@ -158,10 +160,9 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) fn of(config: &crate::NodeConfig) -> Self {
-        let (clear, tls) = (config.listeners.clone(), config.tls_listeners.clone());
         Self {
-            clear,
-            tls,
+            clear: config.listeners.clone(),
+            tls: config.tls_listeners.clone(),
             shared: config.shared_port.clone(),
             checks_address: !config.skip_client_san_verification,
         }
@@ -180,9 +181,8 @@ pub(crate) const fn member_number(id: NodeId) -> NodeId {
 struct PeerState {
     id: NodeId,
     names: Names,
-    /// The outbound streams and the id of the member that accepted them. `None` unless both
-    /// connections are up.
-    requests: Mutex<Option<(NodeId, ByClass<Requests>)>>,
+    /// The outbound streams. `None` unless both connections are up.
+    outbound: Mutex<Option<Outbound>>,
     /// The inbound streams.
     replies: Mutex<ByClass<Replies>>,
     /// The unused tunnels that the peer has offered.
@@ -236,15 +236,25 @@ enum Path {
     Tunnel,
 }
 
+/// The two connections that this member has opened to a peer.
+#[derive(Debug)]
+struct Outbound {
+    /// The member that accepted the connections, with its data directory id.
+    peer: NodeId,
+    requests: ByClass<Requests>,
+}
+
+/// The queues of the streams on one outbound connection.
 #[derive(Debug)]
 struct Requests {
-    channel: tonic::transport::Channel,
+    channel: Channel,
     path: Path,
     append: mpsc::Sender<AppendEntriesRequest>,
     vote: mpsc::Sender<RequestVoteRequest>,
     forward: mpsc::Sender<ForwardRequest>,
 }
 
+/// The queues of the streams on one inbound connection.
 #[derive(Debug, Default)]
 struct Replies {
     /// The member that opened these streams.
@@ -260,9 +270,70 @@ impl PeerState {
         self.names.of(self.id)
     }
 
+    /// Returns whether both outbound connections are up.
+    fn is_connected(&self) -> bool {
+        self.outbound.lock().is_some()
+    }
+
+    fn has_inbound_stream(&self) -> bool {
+        let replies = self.replies.lock();
+        replies.control.is_open() || replies.data.is_open()
+    }
+
+    /// Returns whether this member still tries to connect, but to other URLs than `urls`.
+    fn is_dialling_other_urls(&self, urls: &[String]) -> bool {
+        let has_other_urls = self.urls.lock().as_slice() != urls;
+        has_other_urls && !self.is_connected()
+    }
+
+    /// Returns the outbound connection of this class, if the peer is connected.
+    fn channel(&self, class: ConnectionClass) -> Option<Channel> {
+        let outbound = self.outbound.lock();
+        let requests = outbound.as_ref()?.requests.of(class);
+        Some(requests.channel.clone())
+    }
+
+    /// Stores the reason why a connection failed. Returns false if the last one had the same.
+    fn record_failure(&self, reason: &str) -> bool {
+        let previous = self.failure.lock().replace(reason.to_owned());
+        previous.as_deref() != Some(reason)
+    }
+
+    /// Queues a message on its stream, and returns its size in bytes. Returns `None` if the stream
+    /// is missing or its queue is full.
+    fn enqueue(&self, message: PeerMessage) -> Option<usize> {
+        let mut to = message.to;
+        let class = message.connection_class();
+        let is_for_any_directory = reaches_any_directory(&message);
+        let outgoing = quorate_wire::encode(message);
+
+        let outbound = self.outbound.lock();
+        let inbound = self.replies.lock();
+        if is_for_any_directory && let Some(outbound) = &*outbound {
+            to = outbound.peer;
+        }
+
+        // Each data directory is a separate Raft member, so only the addressee's streams qualify.
+        let requests = match &*outbound {
+            Some(outbound) if outbound.peer == to => Some(outbound.requests.of(class)),
+            Some(_) | None => None,
+        };
+        let replies = Some(inbound.of(class)).filter(|replies| replies.caller == to);
+
+        match outgoing {
+            Outgoing::Append(frame) => try_send(&requests?.append, frame),
+            Outgoing::Vote(frame) => try_send(&requests?.vote, frame),
+            Outgoing::Forward(frame) => try_send(&requests?.forward, frame),
+            Outgoing::AppendReply(frame) => try_send(replies?.append.as_ref()?, frame),
+            Outgoing::VoteReply(frame) => try_send(replies?.vote.as_ref()?, frame),
+            Outgoing::ForwardReply(frame) => try_send(replies?.forward.as_ref()?, frame),
+        }
+    }
+
     /// Counts and decodes a frame from this peer. After an error, the connection must end.
     fn decode(&self, frame: impl Incoming + Message, route: Route) -> Result<PeerMessage, Status> {
         self.received.bytes.add(frame.encoded_len() as u64);
+
         frame.decode(route).map_err(|malformed| {
             self.received.malformed.increment();
             tracing::warn!(peer = %self.name(), %malformed, "connection ended");
@@ -311,8 +382,12 @@ impl Removed {
     /// Returns whether a caller was removed. A current member with a new data directory is
     /// accepted, because it may be about to rejoin.
     fn contains(&self, id: NodeId) -> bool {
-        let was_member = || self.ids.iter().any(|removed| removed.value() == id.value());
-        self.ids.contains(&id) || !self.members.contains(&id.value()) && was_member()
+        if self.ids.contains(&id) {
+            return true;
+        }
+
+        let is_member = self.members.contains(&id.value());
+        !is_member && self.ids.iter().any(|removed| removed.value() == id.value())
     }
 }
 
@@ -332,70 +407,80 @@ impl Peers {
     }
 
     fn get(&self, id: NodeId) -> Option<Arc<PeerState>> {
-        self.states.read().unwrap_or_else(PoisonError::into_inner).get(&member_number(id)).cloned()
+        self.states.read().get(&member_number(id)).cloned()
     }
 
     /// Returns the state of a peer, creating it if needed. Returns `None` if there are too many
     /// peers.
     fn admit(&self, id: NodeId) -> Option<Arc<PeerState>> {
         let id = member_number(id);
-        let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
+        let mut states = self.states.write();
         if !states.contains_key(&id) && PEERS_MAX <= states.len() {
             return None;
         }
-        let new = || Arc::new(PeerState { id, names: self.names.clone(), ..PeerState::default() });
-        Some(states.entry(id).or_insert_with(new).clone())
+
+        let state = states.entry(id).or_insert_with(|| {
+            Arc::new(PeerState { id, names: self.names.clone(), ..PeerState::default() })
+        });
+        Some(state.clone())
     }
 
     /// Marks the peers, and forgets the other callers that have no open stream.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
-        let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
-        states.retain(|id, state| {
-            state.is_peer.store(is_peer(*id), Ordering::Relaxed);
-            let replies = lock(&state.replies);
-            is_peer(*id) || replies.control.is_open() || replies.data.is_open()
+        self.states.write().retain(|id, state| {
+            let is_known = is_peer(*id);
+            state.is_peer.store(is_known, Ordering::Relaxed);
+            is_known || state.has_inbound_stream()
         });
     }
 
+    /// Ends the streams and the unused tunnels that the peers have opened.
     fn close_inbound(&self) {
-        for state in self.states.read().unwrap_or_else(PoisonError::into_inner).values() {
-            *lock(&state.replies) = ByClass::default();
-            *lock(&state.offers) = ByClass::default();
+        for state in self.states.read().values() {
+            *state.replies.lock() = ByClass::default();
+            *state.offers.lock() = ByClass::default();
         }
     }
 
     /// Returns the metrics of each peer.
     pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
-        let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
-        let peers = states.iter().filter(|(_, state)| state.is_peer.load(Ordering::Relaxed));
-        let metrics = peers.map(|(id, state)| PeerMetrics {
-            id: *id,
-            is_connected: lock(&state.requests).is_some(),
-            disconnects: state.disconnects.value(),
-            match_index: state.matched_end.value().checked_sub(1),
-            sent: state.sent.clone(),
-            received: state.received.clone(),
-        });
-        metrics.collect()
+        let states = self.states.read();
+        states
+            .iter()
+            .filter(|(_, state)| state.is_peer.load(Ordering::Relaxed))
+            .map(|(id, state)| PeerMetrics {
+                id: *id,
+                is_connected: state.is_connected(),
+                disconnects: state.disconnects.value(),
+                match_index: state.matched_end.value().checked_sub(1),
+                sent: state.sent.clone(),
+                received: state.received.clone(),
+            })
+            .collect()
     }
 
     /// Returns the connection for small messages to a peer, if it runs through a tunnel.
-    fn tunnel_to(&self, id: NodeId) -> Option<tonic::transport::Channel> {
+    fn tunnel_to(&self, id: NodeId) -> Option<Channel> {
         let state = self.get(id)?;
-        let requests = lock(&state.requests);
-        let (_, ByClass { control, .. }) = requests.as_ref()?;
-        (control.path == Path::Tunnel).then(|| control.channel.clone())
+        let outbound = state.outbound.lock();
+        let control = &outbound.as_ref()?.requests.control;
+
+        match control.path {
+            Path::Tunnel => Some(control.channel.clone()),
+            Path::Direct => None,
+        }
     }
 
     fn is_removed(&self, id: NodeId) -> bool {
-        self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(id)
+        self.removed.read().contains(id)
     }
 }
 
 /// The streams to all peers, and the tasks that maintain them.
 pub(crate) struct Transport<M: RawStateMachine> {
     local: LocalIdentity,
-    listeners: Option<(Acceptor, Option<Mounted>)>,
+    /// `None` in a test cluster, which has no sockets.
+    listening: Option<Listening>,
     /// The network that replaces all streams in a test cluster.
     #[cfg(feature = "testing")]
     pub(crate) port: Option<crate::testing::Port>,
@@ -403,6 +488,12 @@ pub(crate) struct Transport<M: RawStateMachine> {
     states: SharedPeers,
     /// The tasks that connect to the peers.
     links: BTreeMap<NodeId, JoinHandle<()>>,
+}
+
+/// The guards that let peers connect until they are dropped.
+struct Listening {
+    _acceptor: Acceptor,
+    _shared_port: Option<Mounted>,
 }
 
 /// The timeouts of the transport.
@@ -426,30 +517,30 @@ impl<M: Machine> Transport<M> {
         listeners: Listeners,
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
-    ) -> std::io::Result<Self> {
-        let (acceptor, timeouts) = (Acceptor::start()?, local.dialer.timeouts);
+    ) -> io::Result<Self> {
+        // The gate dials peers too, so its copy of the dialer needs the accept thread.
+        let acceptor = Acceptor::start()?;
         local.dialer.handshakes = Some(acceptor.handshakes.clone());
-        let gate = Arc::new(Gate {
-            local: local.clone(),
-            states: states.clone(),
-            inbox: inbox.clone(),
-            timeouts,
-            checks_address: listeners.checks_address,
-            fetched: None.into(),
-            rejections: Rejections::default(),
-        });
+        let gate = Arc::new(Gate::new(&local, &states, inbox, listeners.checks_address));
+
         for (listeners, requires_tls) in [(listeners.clear, false), (listeners.tls, true)] {
             for listener in listeners {
-                inbound::start(&gate, acceptor.listen(listener, requires_tls, &local.dialer)?);
+                let sockets = acceptor.listen(listener, requires_tls, &local.dialer)?;
+                inbound::start(&gate, sockets);
             }
         }
+
+        // Connections through tunnels have no listener, but pass the same gate.
         let (tunnelled, sockets) = Sockets::channel();
         states.tunnelled.get_or_init(|| tunnelled);
         inbound::start(&gate, sockets);
-        let mounted = listeners.shared.map(|port| port.mount(&gate)).transpose()?;
-        Ok(Self { listeners: Some((acceptor, mounted)), ..Self::new(local, states, inbox) })
+
+        let shared_port = listeners.shared.map(|port| port.mount(&gate)).transpose()?;
+        let listening = Listening { _acceptor: acceptor, _shared_port: shared_port };
+        Ok(Self { listening: Some(listening), ..Self::new(local, states, inbox) })
     }
 
+    /// Attaches the member to the network of a test cluster.
     #[cfg(feature = "testing")]
     pub(crate) fn in_memory(
         local: LocalIdentity,
@@ -457,16 +548,14 @@ impl<M: Machine> Transport<M> {
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> Self {
-        Self {
-            port: Some(network.attach(&local, &states, inbox)),
-            ..Self::new(local, states, inbox)
-        }
+        let port = network.attach(&local, &states, inbox);
+        Self { port: Some(port), ..Self::new(local, states, inbox) }
     }
 
     fn new(local: LocalIdentity, states: SharedPeers, inbox: &Arc<Inbox<M>>) -> Self {
         Self {
             local,
-            listeners: None,
+            listening: None,
             #[cfg(feature = "testing")]
             port: None,
             inbox: inbox.clone(),
@@ -476,7 +565,7 @@ impl<M: Machine> Transport<M> {
     }
 
     pub(crate) const fn is_in_memory(&self) -> bool {
-        self.listeners.is_none()
+        self.listening.is_none()
     }
 
     pub(crate) const fn local(&self) -> &LocalIdentity {
@@ -492,52 +581,70 @@ impl<M: Machine> Transport<M> {
         if self.is_in_memory() {
             return;
         }
+
         // A member has two ids while its data directory is being replaced. Both have the same
         // address, so they share one connection.
-        let by_number = peers.iter().map(|(id, urls)| (member_number(*id), urls.clone()));
-        let peers: &BTreeMap<NodeId, Option<Vec<String>>> = &by_number.collect();
-        let is_over = |id: &NodeId| match peers.get(id) {
-            Some(Some(urls)) => self
-                .states
-                .get(*id)
-                .is_none_or(|state| *urls != *lock(&state.urls) && lock(&state.requests).is_none()),
-            Some(None) => false,
-            None => true,
-        };
-        let over: Vec<_> = self.links.extract_if(.., |id, _| is_over(id)).collect();
-        for (id, link) in over {
-            link.abort();
-            if let Some(state) = self.states.get(id)
-                && let Some((id, _)) = lock(&state.requests).take()
-            {
-                self.inbox.push(Event::Disconnected(id));
-            }
-        }
-        for (&id, urls) in peers {
-            if urls.is_none() && self.links.contains_key(&id) {
-                continue;
-            }
-            let Some(state) = self.states.admit(id) else { continue };
-            let urls = urls.clone().unwrap_or_else(|| lock(&state.advertised_urls).clone());
-            if urls.is_empty() {
-                continue;
-            }
-            *lock(&state.urls) = urls;
-            self.links
-                .entry(id)
-                .or_insert_with(|| outbound::start(&self.local, &self.states, state, &self.inbox));
+        let peers: BTreeMap<_, _> =
+            peers.iter().map(|(id, urls)| (member_number(*id), urls.as_deref())).collect();
+
+        self.stop_obsolete_links(&peers);
+        for (id, urls) in &peers {
+            self.maybe_start_link(*id, *urls);
         }
         self.states.tidy(|id| peers.contains_key(&id));
     }
 
+    /// Stops the links to all members but `peers`, and those that still try outdated URLs.
+    fn stop_obsolete_links(&mut self, peers: &BTreeMap<NodeId, Option<&[String]>>) {
+        let is_obsolete = |id: &NodeId| match peers.get(id) {
+            Some(Some(urls)) => {
+                self.states.get(*id).is_none_or(|state| state.is_dialling_other_urls(urls))
+            }
+            Some(None) => false,
+            None => true,
+        };
+        let obsolete: Vec<_> = self.links.extract_if(.., |id, _| is_obsolete(id)).collect();
+
+        for (id, link) in obsolete {
+            link.abort();
+
+            // The aborted task cannot report the end of its connections.
+            let Some(state) = self.states.get(id) else { continue };
+            if let Some(outbound) = state.outbound.lock().take() {
+                self.inbox.push(Event::Disconnected(outbound.peer));
+            }
+        }
+    }
+
+    /// Sets the URLs for the next connection to a peer, and starts its link unless it has one.
+    fn maybe_start_link(&mut self, id: NodeId, urls: Option<&[String]>) {
+        if urls.is_none() && self.links.contains_key(&id) {
+            return;
+        }
+        let Some(state) = self.states.admit(id) else { return };
+
+        let urls = match urls {
+            Some(urls) => urls.to_vec(),
+            None => state.advertised_urls.lock().clone(),
+        };
+        if urls.is_empty() {
+            return;
+        }
+
+        *state.urls.lock() = urls;
+        self.links
+            .entry(id)
+            .or_insert_with(|| outbound::start(&self.local, &self.states, state, &self.inbox));
+    }
+
     /// Sets the members whose calls are admitted without a request to the cluster.
     pub(crate) fn admit(&self, members: PeerUrls) {
-        *lock(&self.states.members) = members;
+        *self.states.members.lock() = members;
     }
 
     /// Sets the removed members, whose connections are rejected from now on.
     pub(crate) fn reject(&self, removed: Removed) {
-        *self.states.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
+        *self.states.removed.write() = removed;
     }
 
     pub(crate) fn is_isolated(&self) -> bool {
@@ -549,32 +656,14 @@ impl<M: Machine> Transport<M> {
         if self.is_isolated() {
             return;
         }
+
         #[cfg(feature = "testing")]
         if let Some(port) = &self.port {
             return port.send(message);
         }
+
         let Some(state) = self.states.get(message.to) else { return };
-        let (class, mut to) = (message.connection_class(), message.to);
-        let is_for_any = reaches_any_directory(&message);
-        let outgoing = quorate_wire::encode(message);
-        let (requests, replies) = (lock(&state.requests), lock(&state.replies));
-        if is_for_any && let Some((present, _)) = &*requests {
-            to = *present;
-        }
-        let requests = requests.as_ref().filter(|(present, _)| *present == to);
-        let requests = requests.map(|(_, requests)| requests.of(class));
-        let closed = Replies::default();
-        let replies = Some(replies.of(class)).filter(|replies| replies.caller == to);
-        let replies = replies.unwrap_or(&closed);
-        let sent = match outgoing {
-            Outgoing::Append(m) => offer(requests.map(|r| &r.append), m),
-            Outgoing::Vote(m) => offer(requests.map(|r| &r.vote), m),
-            Outgoing::Forward(m) => offer(requests.map(|r| &r.forward), m),
-            Outgoing::AppendReply(m) => offer(replies.append.as_ref(), m),
-            Outgoing::VoteReply(m) => offer(replies.vote.as_ref(), m),
-            Outgoing::ForwardReply(m) => offer(replies.forward.as_ref(), m),
-        };
-        match sent {
+        match state.enqueue(message) {
             Some(bytes) => state.sent.bytes.add(bytes as u64),
             None => {
                 state.sent.dropped.increment();
@@ -597,17 +686,17 @@ impl<M: Machine> Transport<M> {
         }
     }
 
-    /// Returns whether this member has a connection to `peer`.
+    /// Returns whether this member has a connection to `peer`. A member number matches any data
+    /// directory.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         #[cfg(feature = "testing")]
         if let Some(port) = &self.port {
             return port.is_connected(peer);
         }
-        let is_present = |state: Arc<PeerState>| {
-            let requests = lock(&state.requests);
-            requests.as_ref().is_some_and(|(id, _)| *id == peer || member_number(*id) == peer)
-        };
-        self.states.get(peer).is_some_and(is_present)
+
+        let Some(state) = self.states.get(peer) else { return false };
+        let connected = state.outbound.lock().as_ref().map(|outbound| outbound.peer);
+        connected.is_some_and(|id| id == peer || member_number(id) == peer)
     }
 
     /// Returns whether the queue to `peer` can accept more entries. If the queue is too full, the
@@ -616,12 +705,14 @@ impl<M: Machine> Transport<M> {
         if self.is_in_memory() {
             return self.is_connected(peer);
         }
+
         let Some(state) = self.states.get(peer) else { return false };
-        let requests = lock(&state.requests);
-        let Some((_, requests)) = requests.as_ref().filter(|(id, _)| *id == peer) else {
+        let outbound = state.outbound.lock();
+        let Some(outbound) = outbound.as_ref().filter(|outbound| outbound.peer == peer) else {
             return false;
         };
-        let has_capacity = requests.data.append.capacity() > QUEUE_MAX / 2;
+
+        let has_capacity = outbound.requests.data.append.capacity() > QUEUE_MAX / 2;
         state.wants_capacity.store(!has_capacity, Ordering::Relaxed);
         has_capacity
     }
@@ -630,18 +721,16 @@ impl<M: Machine> Transport<M> {
 /// Returns whether a message is for whichever data directory its receiver has. A member that founds
 /// a cluster requests votes before it knows its peers' directory ids.
 pub(crate) fn reaches_any_directory(message: &PeerMessage) -> bool {
-    message.to.directory() == 0
-        && matches!(
-            message.body,
-            Body::Raft(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. })
-        )
+    let is_vote_request =
+        matches!(message.body, Body::Raft(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. }));
+    is_vote_request && message.to.directory() == 0
 }
 
-/// Queues a message and returns its size, or returns `None` if the message was dropped.
-fn offer<T: Message>(stream: Option<&mpsc::Sender<T>>, message: T) -> Option<usize> {
-    let stream = stream?;
-    let bytes = message.encoded_len();
-    stream.try_send(message).ok().map(|()| bytes)
+/// Queues a frame and returns its size in bytes, or returns `None` if the frame was dropped.
+fn try_send<T: Message>(stream: &mpsc::Sender<T>, frame: T) -> Option<usize> {
+    let bytes = frame.encoded_len();
+    stream.try_send(frame).ok()?;
+    Some(bytes)
 }
 
 #[cfg(test)]

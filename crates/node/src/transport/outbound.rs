@@ -1,11 +1,12 @@
 //! The two connections that this member opens to a peer, and their streams.
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
-use super::services::raft_client::RaftClient;
 use futures_util::{Stream, stream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
@@ -22,10 +23,11 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::dialer::Dial;
 use super::invitations::Invitation;
+use super::services::raft_client::RaftClient;
 use super::tunnel::{self, Offer, RELEASE_WITH_TUNNELS};
 use super::{
-    ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, Path, PeerState, QUEUE_MAX,
-    Requests, STREAM_WINDOW, SharedPeers, Timeouts, identity, lock,
+    ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, Outbound, Path, PeerState,
+    QUEUE_MAX, Requests, STREAM_WINDOW, SharedPeers, Timeouts, identity,
 };
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
@@ -59,6 +61,7 @@ pub(super) fn start<M: Machine>(
     tokio::spawn(link.maintain())
 }
 
+/// The task that connects to one peer.
 struct Link<M: RawStateMachine> {
     local: LocalIdentity,
     /// The peer's member number, without a data directory id.
@@ -71,17 +74,27 @@ struct Link<M: RawStateMachine> {
     is_refused: AtomicBool,
 }
 
-/// The open streams of both connections.
+/// The open streams of one connection.
 struct Streams {
-    requests: ByClass<Requests>,
-    replies: ByClass<Replies>,
+    requests: Requests,
+    replies: Replies,
+}
+
+/// The replies that come on the streams of one connection.
+struct Replies {
+    /// The member that answers.
+    from: NodeId,
+    greeting: Greeting,
+    appends: Streaming<AppendEntriesResponse>,
+    votes: Streaming<RequestVoteResponse>,
+    forwards: Streaming<ForwardResponse>,
 }
 
 /// Two connections that this member has dialled.
 struct Direct {
     url: String,
     dials: ByClass<Dial>,
-    streams: Streams,
+    streams: ByClass<Streams>,
     /// The permission for the peer to call in clear text too, if `url` selects that.
     invitation: Option<Invitation>,
 }
@@ -97,63 +110,84 @@ enum Failure {
 }
 
 impl Failure {
+    /// Classifies the error of an attempt on `dials`.
     fn of(status: Status, dials: &ByClass<Dial>) -> Self {
         if is_rejection(&status) {
             return Self::Rejected(status);
         }
-        match dials.control.take_refusal().or(dials.data.take_refusal()) {
+
+        // If TLS has refused a connection, HTTP/2 may only report that it was closed.
+        let refusal = dials.control.take_refusal().or(dials.data.take_refusal());
+        match refusal {
             Some(refusal) => Self::Untrusted(Status::unavailable(refusal)),
             None => Self::Broken(status),
         }
     }
+
+    fn unusable_url(error: impl Display) -> Self {
+        Self::Broken(Status::unavailable(format!("the URL cannot be used: {error}")))
+    }
 }
 
 impl<M: Machine> Link<M> {
+    /// Keeps the peer connected, until the task is aborted.
     async fn maintain(self) {
         loop {
-            let Direct { url, dials, streams, invitation } = tokio::select! {
+            // Tunnels carry the messages only until a direct connection succeeds.
+            let direct = tokio::select! {
                 direct = self.connect() => direct,
                 never = self.use_tunnels() => match never {},
             };
-            tracing::info!(peer = %self.state.name(), "{}", log_texts::CONNECTED);
-            if invitation.is_some() && self.local.dialer.has_tls() {
-                let peer = self.state.name();
-                tracing::warn!(
-                    %peer,
-                    "a peer's URL selects clear text, so it needs no certificate"
-                );
-            }
 
-            let greeting = streams.replies.control.greeting;
-            let ByClass { control, data } = &streams.requests;
-            let (control, data) = (control.channel.clone(), data.channel.clone());
-            let offer = |channel, class| self.offer_tunnels(&url, greeting, channel, class);
-            let ended = tokio::select! {
-                biased;
-                ended = self.serve(streams) => ended,
-                never = offer(control, ConnectionClass::Control) => match never {},
-                never = offer(data, ConnectionClass::Data) => match never {},
-            };
-
-            drop(invitation);
-            let ended = dials.control.explain(dials.data.explain(ended));
-            self.report("lost the connection to a peer", &url, &ended);
+            self.serve_direct(direct).await;
             sleep(BACKOFF_MIN).await;
         }
     }
 
+    /// Passes messages and offers tunnels on dialled connections, until one of them ends.
+    async fn serve_direct(&self, direct: Direct) {
+        let Direct { url, dials, streams, invitation } = direct;
+
+        tracing::info!(peer = %self.state.name(), "{}", log_texts::CONNECTED);
+        if invitation.is_some() && self.local.dialer.has_tls() {
+            let peer = self.state.name();
+            tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
+        }
+
+        let greeting = streams.control.replies.greeting;
+        let control = streams.control.requests.channel.clone();
+        let data = streams.data.requests.channel.clone();
+        let offer = |channel, class| self.offer_tunnels(&url, greeting, channel, class);
+        let ended = tokio::select! {
+            biased;
+            ended = self.serve(streams) => ended,
+            never = offer(control, ConnectionClass::Control) => match never {},
+            never = offer(data, ConnectionClass::Data) => match never {},
+        };
+
+        // An invitation must end with the connection that delivered it.
+        drop(invitation);
+
+        let ended = dials.control.explain(dials.data.explain(ended));
+        self.report("lost the connection to a peer", &url, &ended);
+    }
+
     /// Dials the peer's URLs in turn, until both connections are open.
     async fn connect(&self) -> Direct {
-        let (mut attempt, mut backoff) = (0, BACKOFF_MIN);
+        let mut attempt = 0;
+        let mut backoff = BACKOFF_MIN;
+
         loop {
+            // The driver may change the URLs between two attempts.
             let began = Instant::now();
-            let urls = self.local.dialer.select(&lock(&self.state.urls));
+            let urls = self.local.dialer.select(&self.state.urls.lock());
             let url = &urls[attempt % urls.len()];
             attempt += 1;
 
             let dialled = self.dial(url).await;
             let is_refused = matches!(dialled, Err(Failure::Untrusted(_) | Failure::Rejected(_)));
             self.is_refused.store(is_refused, Ordering::Relaxed);
+
             match dialled {
                 Ok(direct) => return direct,
                 Err(Failure::Broken(status) | Failure::Untrusted(status)) => {
@@ -163,8 +197,9 @@ impl<M: Machine> Link<M> {
             }
 
             // The backoff includes the attempt, and is shared among the peer's URLs.
-            let count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
-            sleep_until((began + backoff / count).max(Instant::now() + BACKOFF_MIN)).await;
+            let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
+            let retry_at = began + backoff / url_count;
+            sleep_until(retry_at.max(Instant::now() + BACKOFF_MIN)).await;
             backoff = (backoff * 2).min(self.local.dialer.backoff_max);
         }
     }
@@ -172,9 +207,8 @@ impl<M: Machine> Link<M> {
     /// Makes one attempt to open both connections and their streams.
     async fn dial(&self, url: &str) -> Result<Direct, Failure> {
         let dialer = &self.local.dialer;
-        let (parsed, endpoints) = endpoints(url, dialer.timeouts).map_err(|error| {
-            Failure::Broken(Status::unavailable(format!("the URL cannot be used: {error}")))
-        })?;
+        let parsed = Url::parse(url).map_err(Failure::unusable_url)?;
+        let endpoints = endpoints(parsed, dialer.timeouts).map_err(Failure::unusable_url)?;
         let dials = ByClass {
             control: dialer.dial(Some(self.id), parsed, HttpConnector::new()),
             data: dialer.dial(Some(self.id), parsed, data_connector(dialer.timeouts)),
@@ -186,23 +220,30 @@ impl<M: Machine> Link<M> {
         );
         let (control, data) = connected.map_err(|status| Failure::of(status, &dials))?;
 
+        // The metadata of the streams delivers the invitation, so it is issued before they open.
         let is_clear = !parsed.is_tls || !dialer.has_tls();
-        let invitation = is_clear.then(|| dialer.invitations.issue(self.id));
-        let opened = self.open_streams(ByClass { control, data }, Path::Direct).await;
-        let streams = opened.map_err(|status| {
-            self.state.disconnects.increment();
-            Failure::of(status, &dials)
-        })?;
-        Ok(Direct { url: url.to_owned(), dials, streams, invitation })
+        let invitation = if is_clear { Some(dialer.invitations.issue(self.id)) } else { None };
+
+        match self.open_streams(ByClass { control, data }, Path::Direct).await {
+            Ok(streams) => Ok(Direct { url: url.to_owned(), dials, streams, invitation }),
+            Err(status) => {
+                self.state.disconnects.increment();
+                Err(Failure::of(status, &dials))
+            }
+        }
     }
 
+    /// Logs a new rejection. If the peer claims that this member was removed, reports that to the
+    /// driver, and pauses.
     async fn on_rejected(&self, url: &str, status: &Status) {
-        let (peer, reason) = (self.state.name(), status.message());
-        let last = lock(&self.state.failure).replace(reason.to_owned());
-        if last.as_deref() != Some(reason) {
+        let reason = status.message();
+        let is_new = self.state.record_failure(reason);
+        if is_new {
+            let peer = self.state.name();
             let error = identity::is_other_cluster(status).then_some(log_texts::CLUSTER_MISMATCH);
             tracing::error!(%peer, url, reason, error, "a peer rejected this member");
         }
+
         if identity::is_removal(status) {
             self.inbox.push(Event::Rejected);
             sleep(BACKOFF_REMOVED).await;
@@ -210,34 +251,24 @@ impl<M: Machine> Link<M> {
     }
 
     /// Logs the end of a connection, unless the last one ended for the same reason.
-    fn report(&self, what: &str, url: &str, status: &Status) {
+    fn report(&self, summary: &str, url: &str, status: &Status) {
         let reason = reason(status);
-        if lock(&self.state.failure).replace(reason.clone()).as_ref() != Some(&reason) {
-            tracing::info!(peer = %self.state.name(), url, reason, "{what}");
+        let is_new = self.state.record_failure(reason);
+        if is_new {
+            tracing::info!(peer = %self.state.name(), url, reason, "{summary}");
         }
     }
 
     /// Reaches the peer through the tunnels that it offers, until this future is dropped.
     async fn use_tunnels(&self) -> Infallible {
-        let timeouts = self.local.dialer.timeouts;
         loop {
-            sleep(timeouts.silence_max / TUNNEL_DELAY_DIVISOR).await;
+            sleep(self.local.dialer.timeouts.silence_max / TUNNEL_DELAY_DIVISOR).await;
             let Some(offers) = self.take_offers() else { continue };
-
-            let endpoint = windowed(Endpoint::from_static("http://tunnel"));
-            let connected = tokio::try_join!(
-                offers.control.connect(with_pings(endpoint.clone(), timeouts)),
-                offers.data.connect(endpoint),
-            );
-            let Ok((control, data)) = connected else { continue };
-            let Ok(streams) = self.open_streams(ByClass { control, data }, Path::Tunnel).await
-            else {
-                continue;
-            };
+            let Ok(streams) = self.open_tunnels(offers).await else { continue };
 
             tracing::warn!(
                 peer = %self.state.name(),
-                urls = lock(&self.state.urls).join(","),
+                urls = self.state.urls.lock().join(","),
                 "this member cannot dial a peer, and uses that peer's connections instead; check \
                  the firewall, the name server and the peer's URL"
             );
@@ -247,17 +278,34 @@ impl<M: Machine> Link<M> {
 
     /// Returns the peer's offers, if it has made both and they may replace a direct connection.
     fn take_offers(&self) -> Option<ByClass<Offer>> {
-        let has_tls_url = lock(&self.state.urls).iter().any(|url| is_tls_url(url));
-        let needs_tls = has_tls_url && self.local.dialer.has_tls();
-        let is_usable =
-            |offer: &Option<Offer>| offer.as_ref().is_some_and(|it| it.is_tls || !needs_tls);
+        if self.is_refused.load(Ordering::Relaxed) {
+            return None;
+        }
 
-        let mut offers = lock(&self.state.offers);
-        let is_refused = self.is_refused.load(Ordering::Relaxed);
-        if is_refused || !is_usable(&offers.control) || !is_usable(&offers.data) {
+        // A tunnel in clear text must not replace a connection that needs TLS.
+        let has_tls_url = self.state.urls.lock().iter().any(|url| is_tls_url(url));
+        let needs_tls = has_tls_url && self.local.dialer.has_tls();
+        let is_usable = |offer: &Offer| offer.is_tls || !needs_tls;
+
+        // A single offer stays stored until the other one arrives.
+        let mut offers = self.state.offers.lock();
+        if !is_usable(offers.control.as_ref()?) || !is_usable(offers.data.as_ref()?) {
             return None;
         }
         Some(ByClass { control: offers.control.take()?, data: offers.data.take()? })
+    }
+
+    /// Opens both connections and their streams through the peer's tunnels.
+    async fn open_tunnels(&self, offers: ByClass<Offer>) -> Result<ByClass<Streams>, Status> {
+        // The URL is a placeholder, because each offer supplies its own pipe.
+        let data_endpoint = windowed(Endpoint::from_static("http://tunnel"));
+        let control_endpoint = with_pings(data_endpoint.clone(), self.local.dialer.timeouts);
+
+        let (control, data) = tokio::try_join!(
+            offers.control.connect(control_endpoint),
+            offers.data.connect(data_endpoint),
+        )?;
+        self.open_streams(ByClass { control, data }, Path::Tunnel).await
     }
 
     /// Keeps one tunnel on offer on the connection to `url`, until this future is dropped.
@@ -269,20 +317,28 @@ impl<M: Machine> Link<M> {
         class: ConnectionClass,
     ) -> Infallible {
         loop {
-            // A member with an empty disk knows the cluster version only from its peer.
-            let version = self.local.greeting().cluster.highest(greeting.cluster);
-            let has_url = |urls: &Vec<String>| urls.iter().any(|listed| listed == url);
-            let is_member = lock(&self.peers.members).get(&self.id).is_some_and(has_url);
-
-            if is_member && RELEASE_WITH_TUNNELS <= version.release {
+            if self.can_offer_tunnel(url, greeting) {
                 let introduce = |request| self.introduce(request, class);
                 let offered = tunnel::offer(&self.peers, self.id, channel.clone(), introduce);
                 if let Err(status) = offered.await {
                     tracing::debug!(peer = %self.state.name(), %status, "a tunnel ended");
                 }
             }
+
             sleep(self.local.dialer.backoff_max.max(BACKOFF_MIN)).await;
         }
+    }
+
+    /// Returns whether the cluster version has tunnels, and the membership lists `url` for the
+    /// peer.
+    fn can_offer_tunnel(&self, url: &str, greeting: Greeting) -> bool {
+        // A member with an empty disk knows the cluster version only from its peer.
+        let version = self.local.greeting().cluster.highest(greeting.cluster);
+        let has_tunnels = RELEASE_WITH_TUNNELS <= version.release;
+
+        let members = self.peers.members.lock();
+        let Some(urls) = members.get(&self.id) else { return false };
+        has_tunnels && urls.iter().any(|listed| listed == url)
     }
 
     /// Opens the streams of both connections.
@@ -290,32 +346,34 @@ impl<M: Machine> Link<M> {
         &self,
         channels: ByClass<Channel>,
         path: Path,
-    ) -> Result<Streams, Status> {
-        let ((control, control_replies), (data, data_replies)) = tokio::try_join!(
+    ) -> Result<ByClass<Streams>, Status> {
+        let (control, data) = tokio::try_join!(
             self.open(channels.control, ConnectionClass::Control, path),
             self.open(channels.data, ConnectionClass::Data, path),
         )?;
-        if control_replies.from != data_replies.from {
+
+        if control.replies.from != data.replies.from {
             return Err(Status::unavailable("the peer restarted while connecting"));
         }
-        Ok(Streams {
-            requests: ByClass { control, data },
-            replies: ByClass { control: control_replies, data: data_replies },
-        })
+        Ok(ByClass { control, data })
     }
 
     /// Passes messages on both connections, until one of their streams ends.
-    async fn serve(&self, Streams { requests, replies }: Streams) -> Status {
-        let peer = replies.control.from;
-        *lock(&self.state.requests) = Some((peer, requests));
-        self.inbox.push(Event::Connected(peer, replies.control.greeting));
+    async fn serve(&self, streams: ByClass<Streams>) -> Status {
+        let ByClass { control, data } = streams;
+        let peer = control.replies.from;
+
+        // The driver may send as soon as it learns of the connection, so the queues come first.
+        let requests = ByClass { control: control.requests, data: data.requests };
+        *self.state.outbound.lock() = Some(Outbound { peer, requests });
+        self.inbox.push(Event::Connected(peer, control.replies.greeting));
 
         let ended = tokio::select! {
-            ended = self.receive_all(replies.control) => ended,
-            ended = self.receive_all(replies.data) => ended,
+            ended = self.receive_all(control.replies) => ended,
+            ended = self.receive_all(data.replies) => ended,
         };
 
-        *lock(&self.state.requests) = None;
+        *self.state.outbound.lock() = None;
         self.state.disconnects.increment();
         self.inbox.push(Event::Disconnected(peer));
         ended
@@ -327,24 +385,32 @@ impl<M: Machine> Link<M> {
         channel: Channel,
         class: ConnectionClass,
         path: Path,
-    ) -> Result<(Requests, Replies), Status> {
-        let client = RaftClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let (append, appends) = mpsc::channel(QUEUE_MAX);
-        let (vote, votes) = mpsc::channel(QUEUE_MAX);
-        let (forward, forwards) = mpsc::channel(QUEUE_MAX);
-        let (mut client_a, mut client_v, mut client_f) = (client.clone(), client.clone(), client);
+    ) -> Result<Streams, Status> {
+        let (append, append_queue) = mpsc::channel(QUEUE_MAX);
+        let (vote, vote_queue) = mpsc::channel(QUEUE_MAX);
+        let (forward, forward_queue) = mpsc::channel(QUEUE_MAX);
+
+        // Each call borrows its client mutably, so concurrent calls need separate clients.
+        let mut append_client =
+            RaftClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut vote_client = append_client.clone();
+        let mut forward_client = append_client.clone();
         let (appends, votes, forwards) = tokio::try_join!(
-            client_a.append_entries(self.request(appends, class)),
-            client_v.request_vote(self.request(votes, class)),
-            client_f.forward(self.request(forwards, class)),
+            append_client.append_entries(self.request(append_queue, class)),
+            vote_client.request_vote(self.request(vote_queue, class)),
+            forward_client.forward(self.request(forward_queue, class)),
         )?;
-        // tonic reports an HTTP error only at the end of a stream.
+
+        // tonic reports an HTTP error only at the end of a stream. Until then, only the missing
+        // greeting reveals a server that is no peer.
         let Some(greeting) = identity::greeting(appends.metadata()) else {
             return Err(Status::unimplemented(
                 "the server at this address has no peer service; correct the address, or add the \
                  routes of its `SharedPort`",
             ));
         };
+
+        let requests = Requests { channel, path, append, vote, forward };
         let replies = Replies {
             greeting,
             from: identity::answered_by(appends.metadata(), self.id),
@@ -352,7 +418,7 @@ impl<M: Machine> Link<M> {
             votes: votes.into_inner(),
             forwards: forwards.into_inner(),
         };
-        Ok((Requests { channel, path, append, vote, forward }, replies))
+        Ok(Streams { requests, replies })
     }
 
     /// Receives the replies of one connection until one of its streams ends.
@@ -364,6 +430,7 @@ impl<M: Machine> Link<M> {
         }
     }
 
+    /// Passes the replies of one stream to the driver, and returns the reason why the stream ended.
     async fn receive<T: Incoming + Message>(
         &self,
         from: NodeId,
@@ -371,12 +438,14 @@ impl<M: Machine> Link<M> {
     ) -> Status {
         let route = Route { from, to: self.local.member };
         loop {
-            match replies.message().await {
-                Ok(Some(reply)) => match self.state.decode(reply, route) {
-                    Ok(message) => self.inbox.push(Event::Message(message)),
-                    Err(status) => return status,
-                },
+            let frame = match replies.message().await {
+                Ok(Some(frame)) => frame,
                 Ok(None) => return Status::unavailable("the peer closed the connection"),
+                Err(status) => return status,
+            };
+
+            match self.state.decode(frame, route) {
+                Ok(message) => self.inbox.push(Event::Message(message)),
                 Err(status) => return status,
             }
         }
@@ -388,38 +457,36 @@ impl<M: Machine> Link<M> {
         mut queue: mpsc::Receiver<T>,
         class: ConnectionClass,
     ) -> Request<impl Stream<Item = T> + Send + use<T, M>> {
-        let (state, inbox) = (self.state.clone(), self.inbox.clone());
-        let request = Request::new(stream::poll_fn(move |context| {
-            let next = queue.poll_recv(context);
-            if next.is_ready() && state.wants_capacity.swap(false, Ordering::Relaxed) {
+        let state = self.state.clone();
+        let inbox = self.inbox.clone();
+
+        let frames = stream::poll_fn(move |context| {
+            let frame = ready!(queue.poll_recv(context));
+
+            let is_driver_waiting = state.wants_capacity.swap(false, Ordering::Relaxed);
+            if is_driver_waiting {
                 inbox.poke();
             }
-            next
-        }));
-        self.introduce(request, class)
+            Poll::Ready(frame)
+        });
+        self.introduce(Request::new(frames), class)
     }
 
     /// Adds the metadata that identifies both members and the connection.
     fn introduce<T>(&self, mut request: Request<T>, class: ConnectionClass) -> Request<T> {
         identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
-        if let Some(url) = lock(&self.state.urls).first() {
+
+        // If the peer has other ids than this member expects, it recognises itself by its URL.
+        if let Some(url) = self.state.urls.lock().first() {
             identity::name_url(&mut request, url);
         }
+
+        // The peer needs these to call back, if its log lacks this member or it has no TLS.
         identity::advertise_urls(&mut request, &self.local.dialer.own_urls);
         self.local.dialer.invitations.send(self.id, request.metadata_mut());
         request
     }
-}
-
-/// The replies that come on the streams of one connection.
-struct Replies {
-    /// The member that answers.
-    from: NodeId,
-    greeting: Greeting,
-    appends: Streaming<AppendEntriesResponse>,
-    votes: Streaming<RequestVoteResponse>,
-    forwards: Streaming<ForwardResponse>,
 }
 
 /// Returns the endpoint of a connection for small messages.
@@ -448,9 +515,8 @@ fn with_pings(endpoint: Endpoint, timeouts: Timeouts) -> Endpoint {
 
 /// Returns the endpoints of both connections. The data connection sends no HTTP/2 pings. On a slow
 /// link, a ping would wait behind megabytes of entries and time out.
-fn endpoints(url: &str, timeouts: Timeouts) -> Result<(Url<'_>, ByClass<Endpoint>), String> {
-    let url = Url::parse(url)?;
-    Ok((url, ByClass { control: endpoint(url, timeouts)?, data: plain_endpoint(url)? }))
+fn endpoints(url: Url<'_>, timeouts: Timeouts) -> Result<ByClass<Endpoint>, String> {
+    Ok(ByClass { control: endpoint(url, timeouts)?, data: plain_endpoint(url)? })
 }
 
 /// Returns the connector of the data connection. TCP closes the connection if the peer's host stops
@@ -458,6 +524,7 @@ fn endpoints(url: &str, timeouts: Timeouts) -> Result<(Url<'_>, ByClass<Endpoint
 fn data_connector(timeouts: Timeouts) -> HttpConnector {
     // The operating system measures idle time in whole seconds.
     let idle_max = timeouts.silence_max.max(Duration::from_secs(1));
+
     let mut connector = HttpConnector::new();
     connector.set_keepalive(Some(idle_max));
     connector.set_keepalive_interval(Some(idle_max));
@@ -467,10 +534,10 @@ fn data_connector(timeouts: Timeouts) -> HttpConnector {
 }
 
 /// Returns the reason why a connection ended, replacing the obscure HTTP/2 message for a dead peer.
-fn reason(status: &Status) -> String {
+fn reason(status: &Status) -> &str {
     let message = status.message();
     let is_closed = message.starts_with("h2 protocol error: error reading a body");
-    if is_closed { "the connection was closed".to_owned() } else { message.to_owned() }
+    if is_closed { "the connection was closed" } else { message }
 }
 
 /// Returns whether the status is a rejection that a retry will not fix.
@@ -482,10 +549,12 @@ fn is_rejection(status: &Status) -> bool {
 pub(super) fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
+
     while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
+        // Some errors already include the text of their source.
+        let detail = error.to_string();
+        if !text.contains(&detail) {
+            text = format!("{text}: {detail}");
         }
         cause = error.source();
     }

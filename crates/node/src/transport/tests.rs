@@ -19,7 +19,12 @@ const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_secs(30) };
 /// Bytes that the link carries on each connection before it stops.
 const LINK_BYTES_MAX: u64 = 256 * 1024;
 
-type Started = (Transport<EmptyMachine>, Arc<Inbox<EmptyMachine>>, SocketAddr);
+/// A running transport, with the inbox that it fills and the address at which it listens.
+pub(super) struct Started {
+    pub(super) transport: Transport<EmptyMachine>,
+    pub(super) inbox: Arc<Inbox<EmptyMachine>>,
+    pub(super) address: SocketAddr,
+}
 
 pub(super) fn start(member: NodeId) -> Started {
     start_with(member, TIMEOUTS)
@@ -28,9 +33,11 @@ pub(super) fn start(member: NodeId) -> Started {
 pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
+
     let mut local = LocalIdentity::for_test(1, member);
     local.dialer.timeouts = timeouts;
     local.publish_history(HistoryId::from_numbers([0xa, 0, 0]));
+
     let inbox = Arc::new(Inbox::new());
     let listeners = Listeners {
         clear: vec![listener.into()],
@@ -38,9 +45,10 @@ pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
         shared: None,
         checks_address: true,
     };
+
     let transport = Transport::start(local, listeners, SharedPeers::default(), &inbox).unwrap();
     transport.admit([(ME, Vec::new()), (PEER, Vec::new())].into());
-    (transport, inbox, address)
+    Started { transport, inbox, address }
 }
 
 /// Starts a proxy to `target`. Each connection forwards [`LINK_BYTES_MAX`] bytes and then stalls
@@ -48,12 +56,14 @@ pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
 async fn stopping_link(target: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+
     tokio::spawn(async move {
         loop {
             let (caller, _) = listener.accept().await.unwrap();
             let callee = TcpStream::connect(target).await.unwrap();
-            let ((from_caller, mut to_caller), (mut from_callee, mut to_callee)) =
-                (caller.into_split(), callee.into_split());
+            let (from_caller, mut to_caller) = caller.into_split();
+            let (mut from_callee, mut to_callee) = callee.into_split();
+
             tokio::spawn(async move { copy(&mut from_callee, &mut to_caller).await });
             tokio::spawn(async move {
                 let mut limited = from_caller.take(LINK_BYTES_MAX);
@@ -74,13 +84,14 @@ async fn wait_for(inbox: &Inbox<EmptyMachine>, fits: impl Fn(&Event<EmptyMachine
             inbox.take(&mut events);
         }
     };
+
     tokio::time::timeout(TIMEOUTS.silence_max, wait).await.expect("it happens");
 }
 
 #[tokio::test]
 async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
-    let (mut transport, inbox, _) = start(ME);
-    let (_peer, peer_inbox, address) = start(PEER);
+    let Started { mut transport, inbox, .. } = start(ME);
+    let Started { transport: _peer, inbox: peer_inbox, address } = start(PEER);
     let url = format!("http://{}", stopping_link(address).await);
     transport.connect_to(&BTreeMap::from([(PEER, Some(vec![url]))]));
     wait_for(&inbox, |event| matches!(event, Event::Connected(PEER, _))).await;
@@ -89,13 +100,13 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
     builder.push(EntryKind::Command, 1, 1, &vec![7; 1 << 20]);
     let blocks = vec![builder.finish(Index::new(1), Term::new(1))];
     let append = Append { previous: EntryId::ZERO, blocks, commit_index: Index::ZERO };
-    let (commit, round, sent_at) = (Index::ZERO, 1, Instant::default());
     let heartbeat = RaftMessage::Heartbeat {
-        commit_index: commit,
+        commit_index: Index::ZERO,
         acknowledged: EntryId::ZERO,
-        round,
-        sent_at,
+        round: 1,
+        sent_at: Instant::default(),
     };
+
     for body in [Body::Append(append), Body::Raft(heartbeat)] {
         transport.send(PeerMessage {
             from: ME,
@@ -105,6 +116,7 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
             body,
         });
     }
+
     let is_heartbeat = |event: &Event<EmptyMachine>| {
         let Event::Message(message) = event else { return false };
         matches!(message.body, Body::Raft(RaftMessage::Heartbeat { .. }))

@@ -29,7 +29,7 @@ use super::gate::Admitted;
 use super::outbound::causes;
 use super::services::tunnel_client::TunnelClient;
 use super::services::tunnel_server::Tunnel;
-use super::{Peers, SharedPeers, identity, lock};
+use super::{Peers, SharedPeers, identity};
 
 /// The first release with tunnels.
 pub(super) const RELEASE_WITH_TUNNELS: Release = Release { major: 0, minor: 3 };
@@ -48,9 +48,11 @@ pub(super) struct Offer {
 impl Offer {
     /// Opens a connection through the tunnel. It cannot reconnect.
     pub(super) async fn connect(self, endpoint: Endpoint) -> Result<Channel, Status> {
+        // The connector yields the pipe only once, so a later attempt to reconnect fails.
         let mut pipe = Some(TokioIo::new(self.pipe));
         let closed = || io::Error::from(io::ErrorKind::NotConnected);
         let connector = service_fn(move |_| std::future::ready(pipe.take().ok_or_else(closed)));
+
         let connected = endpoint.connect_with_connector(connector).await;
         connected.map_err(|error| Status::unavailable(causes(&error)))
     }
@@ -71,12 +73,15 @@ impl Tunnel for TunnelService {
     ) -> Result<Response<Self::OfferStream>, Status> {
         let admitted: Admitted = request.extensions_mut().remove().expect("it passed the gate");
         let class = identity::connection_class(request.metadata());
-        let state = self.states.get(admitted.route.from);
-        let state = state.ok_or_else(|| Status::unavailable("the caller has no other stream"))?;
+        let Some(state) = self.states.get(admitted.route.from) else {
+            return Err(Status::unavailable("the caller has no other stream"));
+        };
 
         let (pipe, far_end) = duplex(PAYLOAD_BYTES_MAX);
+        let offer = Offer { pipe, is_tls: admitted.is_tls() };
+        *state.offers.lock().of_mut(class) = Some(offer);
+
         let (reader, writer) = split(far_end);
-        *lock(&state.offers).of_mut(class) = Some(Offer { pipe, is_tls: admitted.is_tls() });
         tokio::spawn(receive(request.into_inner(), writer));
         Ok(Response::new(payloads(reader).map(Ok).boxed()))
     }
@@ -91,6 +96,7 @@ pub(super) async fn offer(
 ) -> Result<(), Status> {
     let (pipe, far_end) = duplex(PAYLOAD_BYTES_MAX);
     let (reader, mut writer) = split(far_end);
+
     let request = introduce(Request::new(())).map(|()| payloads(reader));
     let mut incoming = TunnelClient::new(channel).offer(request).await?.into_inner();
 
@@ -106,21 +112,40 @@ pub(super) async fn offer(
 
 /// Returns the bytes that the local end writes into a tunnel, until that end is closed.
 fn payloads(reader: ReadHalf<DuplexStream>) -> impl Stream<Item = Payload> + Send {
-    stream::unfold((reader, BytesMut::new()), |(mut reader, mut buffer)| async move {
-        // Most payloads are small, so they share one allocation.
-        if buffer.capacity() < PAYLOAD_BYTES_MAX / 4 {
-            buffer.reserve(PAYLOAD_BYTES_MAX);
-        }
-        reader.read_buf(&mut buffer).await.ok().filter(|count| 0 < *count)?;
-        Some((with_checksum(buffer.split().freeze()), (reader, buffer)))
+    let reader = PayloadReader { reader, buffer: BytesMut::new() };
+    stream::unfold(reader, |mut reader| async move {
+        let payload = reader.read().await?;
+        Some((payload, reader))
     })
+}
+
+/// A reader that cuts the bytes from the local end of a tunnel into payloads.
+struct PayloadReader {
+    reader: ReadHalf<DuplexStream>,
+    buffer: BytesMut,
+}
+
+impl PayloadReader {
+    /// Returns the next payload, or `None` if the local end is closed.
+    async fn read(&mut self) -> Option<Payload> {
+        // Most payloads are small, so they share one allocation.
+        if self.buffer.capacity() < PAYLOAD_BYTES_MAX / 4 {
+            self.buffer.reserve(PAYLOAD_BYTES_MAX);
+        }
+
+        match self.reader.read_buf(&mut self.buffer).await {
+            Ok(0) | Err(_) => None,
+            Ok(_) => Some(with_checksum(self.buffer.split().freeze())),
+        }
+    }
 }
 
 /// Passes the bytes of a tunnel to its local end. Any failure closes that end.
 async fn receive(mut incoming: Streaming<Payload>, mut writer: WriteHalf<DuplexStream>) {
-    while let Ok(Some(payload)) = incoming.message().await
-        && let Ok(bytes) = verify(payload)
-        && writer.write_all(&bytes).await.is_ok()
-    {}
+    while let Ok(Some(payload)) = incoming.message().await {
+        let Ok(bytes) = verify(payload) else { break };
+        let Ok(()) = writer.write_all(&bytes).await else { break };
+    }
+
     writer.shutdown().await.ok();
 }

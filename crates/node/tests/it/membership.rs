@@ -391,8 +391,10 @@ async fn members_join_and_leave_with_tls() {
         let tls = Tls::load(TlsConfig::peer_port_folder(pki.folder(&name))).unwrap();
         builder(&dir, id).members([(id, address)]).listener(listener).tls(tls)
     };
-    let (one, two) = (listener(), listener());
-    let (contact, address) = (one.0.clone(), two.0.clone());
+    let one = listener();
+    let two = listener();
+    let contact = one.0.clone();
+    let address = two.0.clone();
     let first = secure(1, one).start_raw(Text::default()).await.unwrap();
     propose(&first, "a").await;
     first.add_learner(2, &address).await.unwrap();

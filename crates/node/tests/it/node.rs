@@ -114,7 +114,8 @@ async fn any_member_accepts_commands_and_serves_reads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut snapshots, mut command) = (Vec::new(), String::new());
+    let mut snapshots = Vec::new();
+    let mut command = String::new();
     for _ in 0..2 {
         let (address, listener) = listeners(1).remove(0);
         let node = single(dir.path(), &address)

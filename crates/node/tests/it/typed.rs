@@ -53,7 +53,8 @@ async fn list(node: &Node<List>) -> Vec<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn each_command_is_applied_once_under_restarts_and_partitions() {
-    let (cluster, mut clients) = (Cluster::start(3, List::default).await, JoinSet::new());
+    let cluster = Cluster::start(3, List::default).await;
+    let mut clients = JoinSet::new();
     for first in 0..10 {
         let client = cluster.client();
         clients.spawn(async move {
@@ -150,14 +151,16 @@ fn members(dir: &Path, count: usize) -> impl Fn(u64) -> NodeBuilder {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_founds_a_cluster_of_another_size() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, cluster) = (dir.path().join("backup"), Cluster::start(5, List::default).await);
+    let file = dir.path().join("backup");
+    let cluster = Cluster::start(5, List::default).await;
     cluster.restart(cluster.leader().await).await;
     cluster.client().propose(Change::Push(1)).await.unwrap();
     cluster.client().propose_with_key(7, Change::Push(2)).await.unwrap();
     cluster.node(2).backup(&file).await.unwrap();
     cluster.client().propose(Change::Push(99)).await.unwrap();
 
-    let (member, mut nodes) = (members(dir.path(), 3), Vec::new());
+    let member = members(dir.path(), 3);
+    let mut nodes = Vec::new();
     for id in 1..=3 {
         member(id).restore(&file).unwrap();
         assert!(matches!(member(id).restore(&file), Err(BackupError::NotEmpty(_))));
@@ -175,7 +178,8 @@ async fn a_damaged_backup_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     Cluster::start(1, List::default).await.node(1).backup(&file).await.unwrap();
-    let (intact, member) = (std::fs::read(&file).unwrap(), members(dir.path(), 1)(1));
+    let intact = std::fs::read(&file).unwrap();
+    let member = members(dir.path(), 1)(1);
     for position in 0..intact.len() {
         let mut flipped = intact.clone();
         flipped[position] ^= 1;
@@ -190,8 +194,8 @@ async fn a_damaged_backup_is_refused_before_anything_is_written() {
 /// Serves the peers and a page at one address.
 async fn serve(secret: &str) -> (String, SharedPort) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let (address, port) =
-        (listener.local_addr().expect("it is bound").to_string(), SharedPort::new(secret));
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let port = SharedPort::new(secret);
     let routes = axum::Router::new().route("/", get(async || "own page")).merge(port.routes());
     tokio::spawn(axum::serve(listener, routes).into_future());
     (address, port)
@@ -222,7 +226,8 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
     let second = new(5).members([(5, &address)]).shared_port(&ports[0]).start(List::default());
     assert!(second.await.unwrap_err().to_string().contains("another member uses"));
 
-    let (mut page, mut stream) = (String::new(), TcpStream::connect(&addresses[0]).await.unwrap());
+    let mut page = String::new();
+    let mut stream = TcpStream::connect(&addresses[0]).await.unwrap();
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
     stream.read_to_string(&mut page).await.unwrap();
     assert!(page.ends_with("own page"), "{page}");
@@ -231,7 +236,8 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_secret_and_missing_routes_are_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let (own, port) = (ports::free_address(), SharedPort::new(SECRET));
+    let own = ports::free_address();
+    let port = SharedPort::new(SECRET);
     let server = tonic::transport::Server::builder().add_routes(port.routes().into());
     tokio::spawn(server.serve(own.parse().unwrap()));
     let (other, wrong) = serve("sixteen or more bytez").await;
@@ -245,7 +251,8 @@ async fn a_wrong_secret_and_missing_routes_are_reported() {
     let short = SharedPort::new("short");
     let refused = start(1, &short).await.unwrap_err();
     assert!(matches!(refused, StartError::Config(ConfigError::SecretTooShort)), "{refused}");
-    let (_first, second) = (start(1, &port).await.unwrap(), start(2, &wrong).await.unwrap());
+    let _first = start(1, &port).await.unwrap();
+    let second = start(2, &wrong).await.unwrap();
     let rejected = async {
         for (id, reason) in [(1, "the secret is wrong"), (3, "has no peer service")] {
             while !second.call(id, "".into()).await.unwrap_err().to_string().contains(reason) {

@@ -71,7 +71,8 @@ async fn count<const VERSION: u32>(node: &Node<Counter<VERSION>>) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     let network = Network::new(3);
-    let (one, two) = (start::<1>(network.builder(1)).await, start::<1>(network.builder(2)).await);
+    let one = start::<1>(network.builder(1)).await;
+    let two = start::<1>(network.builder(2)).await;
     let three = start::<0>(network.builder(3)).await;
     assert_eq!((count(&one).await, count(&three).await), (1, 2));
     let refused = Err(Error::NeedsUpgrade { needed: version(1), current: version(0) });
@@ -101,7 +102,8 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_finalizes_after_the_delay() {
-    let (network, delay) = (Network::new(1), Duration::from_secs(30));
+    let network = Network::new(1);
+    let delay = Duration::from_secs(30);
     let node = start::<0>(network.builder(1)).await;
     assert_eq!(count(&node).await, 1);
     node.stop().await;
@@ -115,7 +117,8 @@ async fn the_leader_finalizes_after_the_delay() {
 /// To save a new release, run this test with `QUORATE_SAVE_RELEASE=1`.
 #[tokio::test]
 async fn the_backup_of_each_release_is_restored_with_its_sessions() {
-    let (root, address) = (tempfile::tempdir().unwrap(), ports::free_address());
+    let root = tempfile::tempdir().unwrap();
+    let address = ports::free_address();
     let builder = |name: &_| NodeBuilder::new(1, root.path().join(name)).members([(1, &address)]);
     let saved = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
     let current = saved.join(version(0).to_string());
@@ -141,7 +144,8 @@ async fn the_backup_of_each_release_is_restored_with_its_sessions() {
 
 #[tokio::test]
 async fn a_backup_keeps_its_version() {
-    let (root, address) = (tempfile::tempdir().unwrap(), ports::free_address());
+    let root = tempfile::tempdir().unwrap();
+    let address = ports::free_address();
     let builder = |name: &str| NodeBuilder::new(1, root.path().join(name)).members([(1, &address)]);
     let [old, new] = ["old.backup", "new.backup"].map(|name| root.path().join(name));
     let node = start::<0>(builder("a")).await;

@@ -6,14 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::services::application_server::ApplicationServer;
-use super::services::members_server::MembersServer;
-use super::services::raft_server::{Raft, RaftServer};
-use super::services::tunnel_server::TunnelServer;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, RawStateMachine};
+use quorate_replica::{Body, ConnectionClass, RawStateMachine};
 use quorate_wire::Incoming;
 use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
@@ -29,10 +25,13 @@ use super::accept::Sockets;
 use super::calls::CallService;
 use super::gate::{Admitted, Gate, Gated};
 use super::members::MembersService;
+use super::services::application_server::ApplicationServer;
+use super::services::members_server::MembersServer;
+use super::services::raft_server::{Raft, RaftServer};
+use super::services::tunnel_server::TunnelServer;
 use super::tunnel::TunnelService;
 use super::{
     CONNECTION_WINDOW, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies, STREAM_WINDOW, identity,
-    lock,
 };
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
@@ -51,15 +50,20 @@ const FRAME_BYTES_MAX: u32 = 256 * 1024;
 /// The maximum number of concurrent calls on a connection.
 const CALLS_MAX: u32 = 512;
 
+/// Returns all peer services, behind `gate`.
 fn service<M: Machine>(gate: &Arc<Gate<M>>) -> Gated<M> {
-    let (founded, inbox, timeouts) = (gate.local.founded, gate.inbox.clone(), gate.timeouts);
-    let members = MembersService { founded, inbox, timeouts };
-    let raft = RaftServer::new(Service(gate.clone()));
-    let routes = Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    let raft = RaftService { gate: gate.clone() };
+    let members = MembersService {
+        founded: gate.local.founded,
+        inbox: gate.inbox.clone(),
+        timeouts: gate.timeouts,
+    };
+
+    let routes = Routes::new(RaftServer::new(raft).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ApplicationServer::new(CallService { states: gate.states.clone() }))
         .add_service(TunnelServer::new(TunnelService { states: gate.states.clone() }))
         .add_service(MembersServer::new(members).max_decoding_message_size(MEMBERS_REQUEST_MAX));
-    Gated(gate.clone(), routes.prepare())
+    Gated { gate: gate.clone(), routes: routes.prepare() }
 }
 
 /// Serves the peers for as long as the runtime lives.
@@ -74,6 +78,7 @@ pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
         .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
+
     tokio::spawn(async move {
         if let Err(error) = server.serve_with_incoming(service, sockets).await {
             tracing::error!(%error, "the peer URL is no longer served");
@@ -81,88 +86,144 @@ pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
     });
 }
 
-struct Service<M: RawStateMachine>(Arc<Gate<M>>);
+/// The service that accepts the Raft streams of peers.
+struct RaftService<M: RawStateMachine> {
+    gate: Arc<Gate<M>>,
+}
 
-impl<M: Machine> Service<M> {
+impl<M: Machine> RaftService<M> {
     /// Starts receiving the stream of an admitted caller. At the end of the stream, the driver
     /// receives the event that `ended` returns, unless a newer stream has replaced this one.
-    fn open<Q: Incoming + Message + 'static, A: Send + 'static>(
+    fn open<Frame: Incoming + Message + 'static, Reply: Send + 'static>(
         &self,
-        mut request: Request<Streaming<Q>>,
-        sender_of: fn(&mut Replies) -> &mut Option<mpsc::Sender<A>>,
+        mut request: Request<Streaming<Frame>>,
+        sender_of: SenderOf<Reply>,
         ended: fn(NodeId) -> Option<Event<M>>,
-    ) -> Result<Response<BoxStream<A>>, Status> {
+    ) -> Result<Response<BoxStream<Reply>>, Status> {
         let admitted: Admitted = request.extensions_mut().remove().expect("it passed the gate");
-        let (gate, route) = (self.0.clone(), admitted.route);
-        let (sender, mut answers) = mpsc::channel(QUEUE_MAX);
-        let state = gate.states.admit(route.from).ok_or_else(|| {
-            Status::resource_exhausted(
-                "too many connections from unknown peers; check what is connecting to the peer \
-                 port",
-            )
-        })?;
-        *lock(&state.advertised_urls) = admitted.urls.clone();
+        let caller = admitted.route.from;
+        let state = self.gate.states.admit(caller).ok_or_else(too_many_peers)?;
+        *state.advertised_urls.lock() = admitted.urls.clone();
+
         let class = identity::connection_class(request.metadata());
-        // Keep only a weak handle, so that the peer state owns the only sender. If a newer stream
-        // replaces that sender, this stream ends and its caller reconnects.
-        let own = sender.downgrade();
-        {
-            let mut replies = lock(&state.replies);
-            let replies = replies.of_mut(class);
-            if replies.caller != route.from {
-                // Drop the streams of the peer's former data directory.
-                *replies = Replies { caller: route.from, ..Replies::default() };
-            }
-            *sender_of(replies) = Some(sender);
-        }
+        let (sender, replies) = mpsc::channel(QUEUE_MAX);
+        let queue = ReplyQueue::register(state.clone(), class, caller, sender_of, sender);
+
+        let frames = request.into_inner();
+        let inbox = self.gate.inbox.clone();
+        let mut receiver = tokio::spawn(receive(frames, admitted.clone(), state, inbox));
+
         // A separate task keeps the gate's timers out of the path of each message.
-        let (requests, inbox) = (request.into_inner(), gate.inbox.clone());
-        let mut receiver = tokio::spawn(receive(requests, admitted.clone(), state.clone(), inbox));
+        let gate = self.gate.clone();
         tokio::spawn(async move {
             tokio::select! {
                 _ = &mut receiver => {}
                 () = gate.expelled(&admitted) => receiver.abort(),
             }
-            let mut replies = lock(&state.replies);
-            let current = sender_of(replies.of_mut(class));
-            let is_own = |current: &mpsc::Sender<A>| {
-                own.upgrade().is_some_and(|own| current.same_channel(&own))
-            };
-            if current.as_ref().is_some_and(is_own) {
-                *current = None;
-                if let Some(event) = ended(route.from) {
-                    gate.inbox.push(event);
-                }
-            }
+            queue.close(&gate.inbox, ended(caller));
         });
-        let answers = stream::poll_fn(move |context| answers.poll_recv(context));
-        let mut response = Response::new(answers.map(Ok).boxed());
-        identity::name_directory(response.metadata_mut(), self.0.local.member);
-        identity::greet(response.metadata_mut(), self.0.local.greeting());
-        Ok(response)
+
+        Ok(self.response(replies))
+    }
+
+    /// Returns a response that streams `replies`, with this member's directory id and versions.
+    fn response<Reply: Send + 'static>(
+        &self,
+        mut replies: mpsc::Receiver<Reply>,
+    ) -> Response<BoxStream<Reply>> {
+        let replies = stream::poll_fn(move |context| replies.poll_recv(context));
+        let mut response = Response::new(replies.map(Ok).boxed());
+
+        identity::name_directory(response.metadata_mut(), self.gate.local.member);
+        identity::greet(response.metadata_mut(), self.gate.local.greeting());
+        response
     }
 }
 
-async fn receive<Q: Incoming + Message, M: Machine>(
-    mut requests: Streaming<Q>,
-    Admitted { route, is_confirmed, .. }: Admitted,
+fn too_many_peers() -> Status {
+    Status::resource_exhausted(
+        "too many connections from unknown peers; check what is connecting to the peer port",
+    )
+}
+
+/// A function that selects the queue of one RPC among those of a connection.
+type SenderOf<Reply> = fn(&mut Replies) -> &mut Option<mpsc::Sender<Reply>>;
+
+/// A handle to the queue of the replies on one inbound stream.
+struct ReplyQueue<Reply> {
+    state: Arc<PeerState>,
+    class: ConnectionClass,
+    sender_of: SenderOf<Reply>,
+    /// A weak handle, so that the peer state owns the only sender. If a newer stream replaces that
+    /// sender, this stream ends and its caller reconnects.
+    sender: mpsc::WeakSender<Reply>,
+}
+
+impl<Reply> ReplyQueue<Reply> {
+    /// Directs the replies for `caller` to `sender`, which ends the stream that received them.
+    fn register(
+        state: Arc<PeerState>,
+        class: ConnectionClass,
+        caller: NodeId,
+        sender_of: SenderOf<Reply>,
+        sender: mpsc::Sender<Reply>,
+    ) -> Self {
+        let queue = Self { state, class, sender_of, sender: sender.downgrade() };
+
+        let mut connections = queue.state.replies.lock();
+        let replies = connections.of_mut(class);
+        if replies.caller != caller {
+            // Drop the streams of the peer's former data directory.
+            *replies = Replies { caller, ..Replies::default() };
+        }
+        *sender_of(replies) = Some(sender);
+        drop(connections);
+
+        queue
+    }
+
+    /// Ends the stream and pushes `event`, unless a newer stream has replaced this one.
+    fn close<M: Machine>(&self, inbox: &Inbox<M>, event: Option<Event<M>>) {
+        let mut connections = self.state.replies.lock();
+        let current = (self.sender_of)(connections.of_mut(self.class));
+        if !current.as_ref().is_some_and(|sender| self.is_own(sender)) {
+            return;
+        }
+
+        *current = None;
+        if let Some(event) = event {
+            inbox.push(event);
+        }
+    }
+
+    fn is_own(&self, sender: &mpsc::Sender<Reply>) -> bool {
+        self.sender.upgrade().is_some_and(|own| sender.same_channel(&own))
+    }
+}
+
+/// Passes the messages of a stream to the driver, until the stream ends or a frame is malformed.
+async fn receive<Frame: Incoming + Message, M: Machine>(
+    mut frames: Streaming<Frame>,
+    admitted: Admitted,
     state: Arc<PeerState>,
     inbox: Arc<Inbox<M>>,
 ) {
     loop {
-        match requests.message().await {
-            Ok(Some(request)) => {
-                let Ok(message) = state.decode(request, route) else { return };
-                if is_confirmed.load(Ordering::Relaxed) || !needs_member(&message.body) {
-                    inbox.push(Event::Message(message));
-                }
-            }
+        let frame = match frames.message().await {
+            Ok(Some(frame)) => frame,
             Ok(None) => return,
             Err(status) => {
                 let reason = status.message();
                 tracing::debug!(peer = %state.name(), reason, "a peer's stream ended");
                 return;
             }
+        };
+        let Ok(message) = state.decode(frame, admitted.route) else { return };
+
+        // The gate may confirm the caller while the stream runs.
+        let is_confirmed = admitted.is_confirmed.load(Ordering::Relaxed);
+        if is_confirmed || !needs_member(&message.body) {
+            inbox.push(Event::Message(message));
         }
     }
 }
@@ -183,7 +244,7 @@ const fn needs_member(body: &Body) -> bool {
 }
 
 #[tonic::async_trait]
-impl<M: Machine> Raft for Service<M> {
+impl<M: Machine> Raft for RaftService<M> {
     type AppendEntriesStream = BoxStream<AppendEntriesResponse>;
     type RequestVoteStream = BoxStream<RequestVoteResponse>;
     type ForwardStream = BoxStream<ForwardResponse>;
@@ -220,7 +281,6 @@ mod tests {
     use std::pin::Pin;
     use std::task::{Context, Poll};
 
-    use crate::transport::services::raft_client::RaftClient;
     use futures_core::Stream;
     use quorate_raft::{EntryId, Index, Instant, Membership, Message, Term};
     use quorate_replica::{Body, HistoryId, Members, PeerMessage};
@@ -230,7 +290,8 @@ mod tests {
     use super::*;
     use crate::driver::EmptyMachine;
     use crate::driver::inbox::MembersView;
-    use crate::transport::tests::{start, start_with};
+    use crate::transport::services::raft_client::RaftClient;
+    use crate::transport::tests::{Started, start, start_with};
     use crate::transport::{LocalIdentity, Removed, Timeouts};
 
     const ME: NodeId = NodeId::new(1);
@@ -260,12 +321,11 @@ mod tests {
     }
 
     fn heartbeat(round: u64) -> AppendEntriesRequest {
-        let (commit, sent_at) = (Index::new(1), Instant::default());
         let body = Body::Raft(Message::Heartbeat {
-            commit_index: commit,
+            commit_index: Index::new(1),
             acknowledged: EntryId::ZERO,
             round,
-            sent_at,
+            sent_at: Instant::default(),
         });
         let message =
             PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
@@ -275,13 +335,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_frame_ends_its_stream_and_never_reaches_the_replica() {
-        let (_transport, inbox, address) = start(ME);
+        let Started { transport: _transport, inbox, address } = start(ME);
         let url = format!("http://{address}");
 
         let damaged = AppendEntriesRequest { term: 3, ..heartbeat(2) };
         let frames = Frames(vec![heartbeat(1), damaged, heartbeat(3)].into_iter());
         let mut request = Request::new(frames);
         identity::introduce(&mut request, &local(PEER), ME);
+
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
         let mut client = RaftClient::new(channel);
         let mut answers = client.append_entries(request).await.unwrap().into_inner();
@@ -301,27 +362,32 @@ mod tests {
 
     #[tokio::test]
     async fn an_unconfirmed_caller_only_leads_and_is_expelled_by_the_next_list() {
-        let (transport, inbox, address) = start_with(ME, SHORT);
+        let Started { transport, inbox, address } = start_with(ME, SHORT);
         transport.admit([(ME, Vec::new())].into());
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+
         let body = Body::SnapshotRequest { last_included: EntryId::ZERO, delta: 0, offset: 0 };
         let message =
             PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
         let Outgoing::Forward(download) = encode(message) else { panic!("a follower sends it") };
+
         let caller = async {
             let mut forward = Request::new(Frames(vec![download].into_iter()));
             let mut append = Request::new(Frames(vec![heartbeat(1)].into_iter()));
             identity::introduce(&mut forward, &local(PEER), ME);
             identity::introduce(&mut append, &local(PEER), ME);
+
             let mut client = RaftClient::new(channel);
             let mut forward = client.forward(forward).await.unwrap().into_inner();
             let mut append = client.append_entries(append).await.unwrap().into_inner();
             assert!(forward.message().await.unwrap().is_none());
             assert!(append.message().await.unwrap().is_none());
         };
+
         // This driver confirms no read until it has received the heartbeat.
         let driver = async {
-            let (mut events, mut has_quorum) = (Vec::new(), false);
+            let mut events = Vec::new();
+            let mut has_quorum = false;
             loop {
                 inbox.wait().await;
                 inbox.take(&mut events);
@@ -337,6 +403,7 @@ mod tests {
                 }
             }
         };
+
         tokio::select! {
             () = caller => {}
             _ = tokio::time::timeout(TIMEOUT, driver) => panic!("the streams did not end"),
@@ -360,7 +427,8 @@ mod tests {
 
     /// Acts as a driver that hears from `leader`, but whose reads never complete.
     async fn apply_slowly(inbox: &Inbox<EmptyMachine>, leader: Option<NodeId>) -> Infallible {
-        let (mut events, mut reads) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut reads = Vec::new();
         loop {
             inbox.wait().await;
             inbox.take(&mut events);
@@ -386,9 +454,11 @@ mod tests {
             (None, None, true),
         ] {
             let timeouts = Timeouts { silence_max: Duration::from_millis(400) };
-            let (transport, inbox, address) = start_with(ME, timeouts);
-            let (_other, other_inbox, other) = start_with(OTHER, SHORT);
+            let Started { transport, inbox, address } = start_with(ME, timeouts);
+            let Started { transport: _other, inbox: other_inbox, address: other } =
+                start_with(OTHER, SHORT);
             transport.admit([(ME, Vec::new()), (OTHER, vec![format!("http://{other}")])].into());
+
             tokio::select! {
                 opened = open(address) => {
                     assert_eq!(opened.is_ok(), is_admitted, "{own:?} {others:?}");
@@ -401,12 +471,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_of_another_history_is_rejected_and_reported() {
-        let (_transport, inbox, address) = start(ME);
-        let (caller, history) = (local(PEER), HistoryId::from_numbers([0xb, 0, 0]));
+        let Started { transport: _transport, inbox, address } = start(ME);
+        let caller = local(PEER);
+        let history = HistoryId::from_numbers([0xb, 0, 0]);
         caller.publish_history(history);
+
         let error = open_as(&caller, address).await.unwrap_err();
         let both = "2 has history 000000000000000b, but member 1 has history 000000000000000a";
         assert!(error.message().contains(both), "{error}");
+
         let mut events = Vec::new();
         inbox.take(&mut events);
         assert!(matches!(events[..], [Event::Contacted(PEER, theirs)] if theirs == history));
@@ -414,11 +487,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_streams_of_a_removed_member_end() {
-        let (transport, _, address) = start_with(ME, SHORT);
+        let Started { transport, address, .. } = start_with(ME, SHORT);
         let mut answers = open(address).await.unwrap();
+
         transport.reject(Removed { ids: [PEER].into(), members: [ME.value()].into() });
         let ended = tokio::time::timeout(TIMEOUT, answers.message()).await;
         assert!(ended.expect("the stream ends").unwrap().is_none());
+
         assert!(identity::is_removal(&open(address).await.unwrap_err()));
     }
 
@@ -426,7 +501,7 @@ mod tests {
     /// peer's own stream must end, or the peer would wait on it for replies that never arrive.
     #[tokio::test]
     async fn a_stream_ends_when_another_one_gets_the_replies() {
-        let (_transport, _, address) = start(ME);
+        let Started { transport: _transport, address, .. } = start(ME);
         let mut opened = [open(address).await.unwrap(), open(address).await.unwrap()];
         let ended = tokio::time::timeout(TIMEOUT, opened[0].message()).await;
         assert!(ended.expect("the first stream ends").expect("it ends cleanly").is_none());

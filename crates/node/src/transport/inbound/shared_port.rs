@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 use std::hint::black_box;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use axum::Router;
 use axum::extract::Request;
+use parking_lot::Mutex;
 use quorate_tls::RemoteAddress;
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -19,12 +20,14 @@ use tower::util::BoxCloneService;
 use tower::{ServiceExt, service_fn};
 
 use crate::driver::Machine;
-use crate::lock;
 use crate::transport::SharedPeers;
 use crate::transport::accept::Caller;
 use crate::transport::gate::{Gate, PACKAGE};
 
 const SECRET_HEADER: &str = "quorate-secret-bin";
+
+/// The names of the services in `peer.proto`.
+const SERVICES: [&str; 4] = ["Raft", "Members", "Application", "Tunnel"];
 
 type Service = BoxCloneService<Request<Body>, Response<Body>, Infallible>;
 
@@ -37,8 +40,16 @@ type Service = BoxCloneService<Request<Body>, Response<Body>, Infallible>;
 #[derive(Clone)]
 pub struct SharedPort {
     pub(crate) secret: Arc<[u8]>,
-    /// The service and the runtime of the running member.
-    member: Arc<Mutex<Option<(Service, Handle)>>>,
+    /// `None` while no member is running.
+    member: Arc<Mutex<Option<RunningMember>>>,
+}
+
+/// The member that serves the calls at a shared port.
+#[derive(Clone)]
+struct RunningMember {
+    service: Service,
+    /// The runtime of the member's driver.
+    driver: Handle,
 }
 
 impl SharedPort {
@@ -53,26 +64,36 @@ impl SharedPort {
     pub fn routes<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
         let port = self.clone();
         let service = service_fn(move |request| port.clone().call(request));
-        ["Raft", "Members", "Application", "Tunnel"].into_iter().fold(
-            Router::new(),
-            |router, name| {
-                router.route_service(&format!("{PACKAGE}{name}/{{method}}"), service.clone())
-            },
-        )
+
+        let mut router = Router::new();
+        for name in SERVICES {
+            let path = format!("{PACKAGE}{name}/{{method}}");
+            router = router.route_service(&path, service.clone());
+        }
+        router
     }
 
+    /// Passes a call that has the secret to the running member.
     async fn call(self, mut request: Request) -> Result<Response<Body>, Infallible> {
         if !self.has_secret(&MetadataMap::from_headers(request.headers().clone())) {
             let text = "the secret is wrong; pass the same to each `SharedPort`";
             return Ok(Status::failed_precondition(text).into_http());
         }
+
         let stopped = || Ok(Status::unavailable("the member is not running").into_http());
-        let Some((service, driver)) = lock(&self.member).clone() else { return stopped() };
+        let Some(RunningMember { service, driver }) = self.member.lock().clone() else {
+            return stopped();
+        };
+
+        // The gate needs a caller, but the application has accepted this connection. Only a tonic
+        // server provides the address.
         let address = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
         let address = address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
         request.extensions_mut().insert(Arc::new(Caller::at(RemoteAddress::Tcp(address))));
+
         // The tasks of the call must end with the member, so they run in its runtime.
-        driver.spawn(service.oneshot(request.map(Body::new))).await.unwrap_or_else(|_| stopped())
+        let task = driver.spawn(service.oneshot(request.map(Body::new)));
+        task.await.unwrap_or_else(|_| stopped())
     }
 
     pub(in crate::transport) fn add_secret(&self, metadata: &mut MetadataMap) {
@@ -82,11 +103,18 @@ impl SharedPort {
     }
 
     fn has_secret(&self, metadata: &MetadataMap) -> bool {
-        let sent = metadata.get_bin(SECRET_HEADER).and_then(|it| it.to_bytes().ok());
+        let Some(value) = metadata.get_bin(SECRET_HEADER) else { return false };
+        let Ok(sent) = value.to_bytes() else { return false };
+        if sent.len() != self.secret.len() {
+            return false;
+        }
+
         // The time of the comparison must not reveal the length of a correct prefix.
-        sent.filter(|sent| sent.len() == self.secret.len()).is_some_and(|sent| {
-            self.secret.iter().zip(sent).fold(0, |all, (a, b)| all | black_box(a ^ b)) == 0
-        })
+        let mut difference = 0_u8;
+        for (own_byte, sent_byte) in self.secret.iter().zip(sent) {
+            difference |= black_box(*own_byte ^ sent_byte);
+        }
+        difference == 0
     }
 
     /// Serves the member of `gate` in the current runtime, until the result is dropped.
@@ -94,11 +122,13 @@ impl SharedPort {
         &self,
         gate: &Arc<Gate<M>>,
     ) -> io::Result<Mounted> {
-        let mut member = lock(&self.member);
+        let mut member = self.member.lock();
         if member.is_some() {
             return Err(io::Error::other("another member uses this `SharedPort`; stop it first"));
         }
-        *member = Some((BoxCloneService::new(super::service(gate)), Handle::current()));
+
+        let service = BoxCloneService::new(super::service(gate));
+        *member = Some(RunningMember { service, driver: Handle::current() });
         Ok(Mounted { port: self.clone(), states: gate.states.clone() })
     }
 }
@@ -118,7 +148,7 @@ pub(in crate::transport) struct Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        *lock(&self.port.member) = None;
+        *self.port.member.lock() = None;
         self.states.close_inbound();
     }
 }
