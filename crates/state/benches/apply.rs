@@ -71,7 +71,8 @@ fn puts() {
 }
 
 fn reads() {
-    let (state, mut random) = (filled(KEYS), Random(2));
+    let state = filled(KEYS);
+    let mut random = Random(2);
     let reader = state.store().reader();
     let one = |number| RangeRequest { key: key(number), ..Default::default() };
     let requests: Vec<_> = (0..KEYS).map(|_| one(random.below(KEYS))).collect();
@@ -118,7 +119,8 @@ fn reads() {
 }
 
 fn txns() {
-    let (mut state, mut random) = (filled(KEYS), Random(3));
+    let mut state = filled(KEYS);
+    let mut random = Random(3);
     let txn = |number| {
         let compare = Compare {
             key: key(number),
@@ -141,10 +143,11 @@ fn txns() {
 /// Applies commands while another thread repeatedly reads all keys.
 #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
 fn contended() {
-    let (mut state, mut random) = (filled(KEYS), Random(4));
+    let mut state = filled(KEYS);
+    let mut random = Random(4);
     let reader = state.store().reader();
-    let (done, updates) =
-        (AtomicBool::new(false), commands((0..KEYS).map(|_| put(random.below(KEYS)))));
+    let done = AtomicBool::new(false);
+    let updates = commands((0..KEYS).map(|_| put(random.below(KEYS))));
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| {
@@ -178,7 +181,8 @@ fn contended() {
 }
 
 fn compaction() {
-    let (mut state, mut random) = (filled(KEYS), Random(5));
+    let mut state = filled(KEYS);
+    let mut random = Random(5);
     apply_all(
         &mut state,
         &commands((0..KEYS).map(|_| put(random.below(KEYS)))),
@@ -213,7 +217,8 @@ fn compaction() {
 /// Writes and restores a snapshot of a million keys.
 fn snapshot() {
     let state = filled(MILLION);
-    let (mut bytes, before) = (Vec::with_capacity(400_000_000), resident());
+    let mut bytes = Vec::with_capacity(400_000_000);
+    let before = resident();
     let snapshot = state.snapshot();
     measure("write, each of a million keys", MILLION, || {
         snapshot(&mut bytes).expect("writing to a vector succeeds");
@@ -283,7 +288,9 @@ fn filled(keys: u64) -> ServerState {
 }
 
 fn apply_all(state: &mut ServerState, commands: &[Bytes], reply_mode: ReplyMode) {
-    let (index, term, mut replies) = (Index::new(1), Term::new(1), Vec::new());
+    let index = Index::new(1);
+    let term = Term::new(1);
+    let mut replies = Vec::new();
     for body in commands.iter().cloned() {
         state.apply(&[Command { index, term, incarnation: 1, body, reply_mode }], &mut replies);
         black_box(replies.pop());

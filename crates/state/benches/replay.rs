@@ -22,7 +22,8 @@ fn main() {
             let put = PutRequest { key, value: vec![7; 32].into(), ..PutRequest::default() };
             store.put(&put, ReplyMode::NoReply).expect("a put without a lease succeeds");
         }
-        let (start, replays) = (processor_millis(), EVENTS / keys);
+        let start = processor_millis();
+        let replays = EVENTS / keys;
         (0..replays).for_each(|_| assert_eq!(replay(&store), keys));
         let millis = (processor_millis() - start) / f64::from(replays);
         println!("{keys} events: {millis:.1} ms");
@@ -33,9 +34,12 @@ fn main() {
 
 /// Returns the number of events.
 fn replay(store: &Store) -> u32 {
-    let (key, range_end) = ("k".into(), "l".into());
+    let key = "k".into();
+    let range_end = "l".into();
     let request = WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
-    let (mut stream, mut count, mut out) = (store.reader().watch(), 0, Vec::new());
+    let mut stream = store.reader().watch();
+    let mut count = 0;
+    let mut out = Vec::new();
     stream.create(&request).expect("the request is valid");
     loop {
         match stream.step(Waker::noop()) {

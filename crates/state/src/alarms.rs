@@ -8,9 +8,15 @@ use sha2::{Digest, Sha256};
 /// The number of alarms above which clients cannot activate more. They may name any member id.
 pub const ALARMS_MAX: usize = 256;
 
-/// The encoded size of an alarm: the member id, 1 for an operator's alarm or else 0, and the quota.
-/// Numbers are little-endian.
+/// The encoded size of an alarm: the member id, the tag of its cause, and the quota. Numbers are
+/// little-endian.
 const ALARM_BYTES: usize = 17;
+
+/// The tag of [`Cause::Quota`].
+const QUOTA_TAG: u8 = 0;
+
+/// The tag of [`Cause::Operator`], whose encoded quota is 0.
+const OPERATOR_TAG: u8 = 1;
 
 /// The reason for an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,51 +49,82 @@ impl Alarms {
         self.0.iter().map(|(member, cause)| (*member, *cause))
     }
 
+    /// Records that a member exceeds its quota, unless it has an operator's alarm.
     pub(crate) fn raise(&mut self, member: u64, quota: u64) {
         if self.of(member) != Some(Cause::Operator) {
             self.0.insert(member, Cause::Quota(quota));
         }
     }
 
+    /// Removes a member's alarm, unless it is an operator's.
     pub(crate) fn clear(&mut self, member: u64) {
         if self.of(member) != Some(Cause::Operator) {
             self.0.remove(&member);
         }
     }
 
+    /// Sets an operator's alarm, unless there are already [`ALARMS_MAX`] of them.
     pub(crate) fn activate(&mut self, member: u64) {
-        if self.iter().filter(|(_, cause)| *cause == Cause::Operator).count() < ALARMS_MAX {
+        let operator_alarms = self.0.values().filter(|cause| **cause == Cause::Operator).count();
+        if operator_alarms < ALARMS_MAX {
             self.0.insert(member, Cause::Operator);
         }
     }
 
+    /// Removes a member's alarm, whatever its cause.
     pub(crate) fn deactivate(&mut self, member: u64) {
         self.0.remove(&member);
     }
 
+    /// Returns [`ALARM_BYTES`] for each alarm, in the order of their member ids.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (member, cause) in self.iter() {
             bytes.put_u64_le(member);
-            bytes.put_u8((cause == Cause::Operator).into());
-            bytes.put_u64_le(if let Cause::Quota(quota) = cause { quota } else { 0 });
+            match cause {
+                Cause::Quota(quota) => {
+                    bytes.put_u8(QUOTA_TAG);
+                    bytes.put_u64_le(quota);
+                }
+                Cause::Operator => {
+                    bytes.put_u8(OPERATOR_TAG);
+                    bytes.put_u64_le(0);
+                }
+            }
         }
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (alarms, []) = bytes.as_chunks::<ALARM_BYTES>() else { return None };
-        let decode = |mut alarm: &[u8]| match (alarm.get_u64_le(), alarm.get_u8()) {
-            (member, 0) => Some((member, Cause::Quota(alarm.get_u64_le()))),
-            (member, 1) => Some((member, Cause::Operator)),
-            _ => None,
-        };
-        alarms.iter().map(|alarm| decode(alarm)).collect::<Option<_>>().map(Self)
+    /// Parses the output of [`Self::encode`]. Returns `None` if it is invalid.
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        if !bytes.len().is_multiple_of(ALARM_BYTES) {
+            return None;
+        }
+
+        let mut alarms = BTreeMap::new();
+        while !bytes.is_empty() {
+            let member = bytes.get_u64_le();
+            let tag = bytes.get_u8();
+            let quota = bytes.get_u64_le();
+
+            let cause = match tag {
+                QUOTA_TAG => Cause::Quota(quota),
+                OPERATOR_TAG => Cause::Operator,
+                _ => return None,
+            };
+            alarms.insert(member, cause);
+        }
+        Some(Self(alarms))
     }
 
     /// Returns a hash of the alarms, or 0 without any.
     pub(crate) fn digest(&self) -> u64 {
-        if self.is_empty() { 0 } else { (&Sha256::digest(self.encode())[..]).get_u64_le() }
+        if self.is_empty() {
+            return 0;
+        }
+
+        let hash = Sha256::digest(self.encode());
+        (&hash[..]).get_u64_le()
     }
 }
 
@@ -102,6 +139,7 @@ mod tests {
         alarms.raise(1, 5);
         alarms.clear(1);
         assert_eq!(alarms.of(1), Some(Cause::Operator));
+
         alarms.deactivate(1);
         assert!(alarms.is_empty());
     }
@@ -112,6 +150,7 @@ mod tests {
         (1..1000).for_each(|member| alarms.activate(member));
         alarms.raise(0, 5);
         assert_eq!(alarms.iter().count(), ALARMS_MAX + 1);
+
         let bytes = alarms.encode();
         assert_eq!(Alarms::decode(&bytes), Some(alarms));
         assert_eq!(Alarms::decode(&bytes[1..]), None);

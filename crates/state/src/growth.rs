@@ -24,9 +24,11 @@ const CONTAINER_BYTES: usize = 1024;
 /// it was measured, so few ranges may be pending at once, even if they are empty.
 const RANGE_STEPS: u64 = 1024;
 
-/// The steps that a transaction may need in any store, and for each key of the store. The first
-/// are several seconds of work, during which no member applies anything else.
+/// The steps that a transaction may need in any store. They are several seconds of work, during
+/// which no member applies anything else.
 const TXN_STEPS_MAX: u64 = 1 << 28;
+
+/// The additional steps that a transaction may need for each key of the store.
 const KEY_STEPS_MAX: u64 = 64;
 
 impl Entry {
@@ -34,15 +36,16 @@ impl Entry {
     #[must_use]
     pub fn growth(&self) -> usize {
         match &self.operation {
-            Operation::Put(put) => of_put(put),
-            Operation::Txn(txn) => of_txn(txn),
+            Operation::Put(put) => put_growth(put),
+            Operation::Txn(txn) => txn_growth(txn),
             Operation::LeaseGrant(_) | Operation::NewLease(_) | Operation::CreateTopic(_) => {
                 CONTAINER_BYTES
             }
-            Operation::LeasedTxn(leased) => CONTAINER_BYTES + of_txn(&leased.txn),
+            Operation::LeasedTxn(leased) => CONTAINER_BYTES + txn_growth(&leased.txn),
             Operation::Append(append) => {
                 append.messages.iter().map(|body| ITEM_BYTES + body.len()).sum()
             }
+
             // Operators must be able to log in and revoke rights during an alarm.
             Operation::Auth(_)
             | Operation::DeleteRange(_)
@@ -77,7 +80,8 @@ impl Entry {
                 if !is_short_txn(txn) =>
             {
                 let cost = store.cost_of_txn(txn);
-                Cost { steps: cost.steps.saturating_add(RANGE_STEPS * ranges(txn)), ..cost }
+                let range_steps = RANGE_STEPS * count_ranges(txn);
+                Cost { steps: cost.steps.saturating_add(range_steps), ..cost }
             }
             Operation::DeleteRange(delete) if !delete.range_end.is_empty() => {
                 store.cost_of_delete_range(delete)
@@ -90,7 +94,8 @@ impl Entry {
     /// Returns whether the entry may copy several values, and so add far more than one request.
     #[must_use]
     pub fn copies_values(&self) -> bool {
-        matches!(&self.operation, Operation::Txn(txn) if 1 < kept_values(txn))
+        let Operation::Txn(txn) = &self.operation else { return false };
+        1 < count_kept_values(txn)
     }
 }
 
@@ -98,61 +103,90 @@ impl Entry {
 #[must_use]
 pub fn is_too_slow(cost: Cost, store: &Reader) -> bool {
     let excess = cost.steps.saturating_sub(TXN_STEPS_MAX);
-    0 < excess && store.status().keys.unsigned_abs() < excess / KEY_STEPS_MAX
+    if excess == 0 {
+        return false;
+    }
+
+    let keys = store.status().keys.unsigned_abs();
+    keys < excess / KEY_STEPS_MAX
 }
 
 /// Returns whether a transaction may copy `bytes` of values. Each of the `members` may admit one
 /// at the same time, and together they may exceed the quota by a quarter.
 #[must_use]
 pub fn can_copy(usage: Usage, bytes: u64, members: u64) -> bool {
-    let available = usage.limit.saturating_add(usage.limit / 4).saturating_sub(usage.used());
-    bytes <= REQUEST_BYTES_MAX as u64 || bytes.saturating_mul(members) <= available
+    // An ordinary request may add as much.
+    if bytes <= REQUEST_BYTES_MAX as u64 {
+        return true;
+    }
+
+    let used_max = usage.limit.saturating_add(usage.limit / 4);
+    let available = used_max.saturating_sub(usage.used());
+    bytes.saturating_mul(members) <= available
 }
 
 /// Returns whether a grantee may have another lease, if its leases without keys use `empty_bytes`.
 /// They may use as much as a compaction would leave free. A lease with keys is ordinary data.
 #[must_use]
 pub fn can_grant(usage: Usage, empty_bytes: u64) -> bool {
-    empty_bytes <= usage.limit.saturating_add(usage.history).saturating_sub(usage.used())
+    let free_after_compaction =
+        usage.limit.saturating_add(usage.history).saturating_sub(usage.used());
+    empty_bytes <= free_after_compaction
 }
 
-fn of_put(put: &PutRequest) -> usize {
+fn put_growth(put: &PutRequest) -> usize {
     // With `ignore_value`, a small request copies a value of unknown size.
-    let value = if put.ignore_value { REQUEST_BYTES_MAX } else { put.value.len() };
+    let value_bytes = if put.ignore_value { REQUEST_BYTES_MAX } else { put.value.len() };
+
     // The version, the leaf, a fence and a lease can each hold the key.
-    ITEM_BYTES + 4 * put.key.len() + value
+    let key_bytes = 4 * put.key.len();
+
+    ITEM_BYTES + key_bytes + value_bytes
 }
 
 /// Returns the growth of the larger branch. As in etcd, the comparisons do not matter.
-fn of_txn(txn: &TxnRequest) -> usize {
-    let of_operation = |operation: &RequestOp| match &operation.request {
-        Some(Request::RequestPut(put)) => of_put(put),
-        Some(Request::RequestTxn(txn)) => of_txn(txn),
-        Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
-    };
-    let of_branch =
-        |branch: &[RequestOp]| branch.iter().map(of_operation).fold(0, usize::saturating_add);
-    of_branch(&txn.success).max(of_branch(&txn.failure))
+fn txn_growth(txn: &TxnRequest) -> usize {
+    branch_growth(&txn.success).max(branch_growth(&txn.failure))
+}
+
+fn branch_growth(branch: &[RequestOp]) -> usize {
+    let mut total: usize = 0;
+    for operation in branch {
+        let growth = match &operation.request {
+            Some(Request::RequestPut(put)) => put_growth(put),
+            Some(Request::RequestTxn(nested)) => txn_growth(nested),
+            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
+        };
+        total = total.saturating_add(growth);
+    }
+    total
 }
 
 /// Counts the ranges in all comparisons and branches of a transaction.
-fn ranges(txn: &TxnRequest) -> u64 {
-    let of_operation = |operation: &RequestOp| match &operation.request {
-        Some(Request::RequestRange(range)) => u64::from(!range.range_end.is_empty()),
-        Some(Request::RequestTxn(txn)) => ranges(txn),
-        // A key is deleted only once, so the work of its put has already paced its deletion.
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => 0,
-    };
-    let compared = txn.compare.iter().map(|compare| u64::from(!compare.range_end.is_empty()));
-    txn.success.iter().chain(&txn.failure).map(of_operation).chain(compared).sum()
+fn count_ranges(txn: &TxnRequest) -> u64 {
+    let compared_ranges = txn.compare.iter().filter(|compare| !compare.range_end.is_empty());
+    let mut count = compared_ranges.count() as u64;
+
+    for operation in txn.success.iter().chain(&txn.failure) {
+        count += match &operation.request {
+            Some(Request::RequestRange(range)) => u64::from(!range.range_end.is_empty()),
+            Some(Request::RequestTxn(nested)) => count_ranges(nested),
+            // A key is deleted only once, so the work of its put has already paced its deletion.
+            Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => 0,
+        };
+    }
+    count
 }
 
 /// Counts the puts with `ignore_value` in all branches of a transaction.
-fn kept_values(txn: &TxnRequest) -> usize {
-    let of_operation = |operation: &RequestOp| match &operation.request {
-        Some(Request::RequestPut(put)) => usize::from(put.ignore_value),
-        Some(Request::RequestTxn(txn)) => kept_values(txn),
-        Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
-    };
-    txn.success.iter().chain(&txn.failure).map(of_operation).sum()
+fn count_kept_values(txn: &TxnRequest) -> usize {
+    let mut count = 0;
+    for operation in txn.success.iter().chain(&txn.failure) {
+        count += match &operation.request {
+            Some(Request::RequestPut(put)) => usize::from(put.ignore_value),
+            Some(Request::RequestTxn(nested)) => count_kept_values(nested),
+            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
+        };
+    }
+    count
 }

@@ -26,7 +26,7 @@ mod entry;
 mod growth;
 pub mod locks;
 mod machine;
-#[cfg(feature = "next-release")]
+#[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]
 pub mod next_release;
 mod recovery;
 pub mod snapshot;
@@ -48,7 +48,4 @@ pub use recovery::{
 pub use time::{RELEASE_WITH_TIMES, Times};
 
 /// The newest release whose entries and checkpoints the server supports.
-pub const RELEASE: quorate_replica::Release = std::cfg_select! {
-    feature = "next-release" => next_release::NEXT,
-    _ => quorate_replica::Release::CURRENT,
-};
+pub const RELEASE: quorate_replica::Release = next_release::NEWEST;

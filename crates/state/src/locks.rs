@@ -59,7 +59,10 @@ impl Claim {
     #[must_use]
     pub fn of_put(name: &[u8], lease: i64, response: PutResponse) -> Self {
         let revision = response.header.unwrap_or_default().revision;
+
+        // A put that finds the key is a retry, and the claim keeps its first token.
         let token = response.prev_kv.map_or(revision, |pair| pair.create_revision);
+
         Self { name: Bytes::copy_from_slice(name), key: key(name, lease), token, revision }
     }
 
@@ -74,29 +77,36 @@ impl Claim {
     /// includes the claim. No older claim can appear, so the second one may see a later revision.
     #[must_use]
     pub fn reads(&self) -> [RangeRequest; 2] {
+        // The predecessor is the newest of the claims that were created before this one.
         let predecessor = RangeRequest {
             sort_order: SortOrder::Descend.into(),
             max_create_revision: self.token - 1,
             ..holder(&self.name)
         };
-        [predecessor, RangeRequest { key: self.key.clone(), ..RangeRequest::default() }]
+        let own = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
+        [predecessor, own]
     }
 
     /// Returns the position of the claim, given the responses to [`Self::reads`].
     #[must_use]
     pub fn position(&self, responses: [RangeResponse; 2]) -> Position {
-        let [(seen, predecessor), (revision, own)] = responses.map(first_pair);
-        if own.is_none_or(|own| own.create_revision != self.token) {
+        let [predecessor_response, own_response] = responses;
+        let (predecessor_revision, predecessor) = first_pair(predecessor_response);
+        let (own_revision, own) = first_pair(own_response);
+
+        // A key that was deleted and created again is another claim.
+        if own.is_none_or(|pair| pair.create_revision != self.token) {
             return Position::Ended;
         }
-        let Some(predecessor) = predecessor else { return Position::Holding(revision) };
-        let deletion = |key| WatchCreateRequest {
-            key,
-            start_revision: seen + 1,
-            filters: vec![FilterType::Noput.into()],
-            ..WatchCreateRequest::default()
-        };
-        Position::Waiting(vec![deletion(predecessor.key), deletion(self.key.clone())])
+
+        let Some(predecessor) = predecessor else { return Position::Holding(own_revision) };
+
+        // The predecessor may have been deleted between the two reads, so the first one counts.
+        let start_revision = predecessor_revision + 1;
+        Position::Waiting(vec![
+            watch_deletion(predecessor.key, start_revision),
+            watch_deletion(self.key.clone(), start_revision),
+        ])
     }
 
     /// Returns whether an earlier call created the key.
@@ -110,17 +120,20 @@ impl Claim {
     #[must_use]
     pub fn withdrawal(&self, holder: Option<KeyValue>) -> Option<TxnRequest> {
         // A later call with the same lease changes the key.
-        let mut conditions = vec![Compare {
+        let is_unchanged = Compare {
             target: CompareTarget::Mod.into(),
             key: self.key.clone(),
             target_union: Some(TargetUnion::ModRevision(self.revision)),
             ..Compare::default()
-        }];
+        };
+        let mut conditions = vec![is_unchanged];
+
         // An earlier call cannot have succeeded while another claim holds the lock.
         if self.is_retry() {
-            let holder = holder.filter(|holder| holder.key != self.key)?;
-            conditions.push(is_claimed(holder.key, holder.create_revision));
+            let other_holder = holder.filter(|holder| holder.key != self.key)?;
+            conditions.push(is_claimed(other_holder.key, other_holder.create_revision));
         }
+
         Some(change_if(conditions, deletion(self.key.clone())))
     }
 }
@@ -143,6 +156,7 @@ impl Holders {
     /// Discards the unread events, and returns the watcher for those after `revision`.
     pub fn restart(&mut self, revision: i64) -> WatchCreateRequest {
         self.on_events(Events::default());
+
         let RangeRequest { key, range_end, .. } = holder(&self.name);
         WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() }
     }
@@ -154,15 +168,22 @@ impl Holders {
 
     /// Returns the read of the holder at the next revision at which it may have changed.
     pub fn next_read(&mut self) -> Option<RangeRequest> {
-        let matters = |event: &Event| self.holder.as_ref().is_none_or(|it| it.key == event.key());
-        let revision = self.unread.find(matters)?.revision();
+        // While the lock is held, only an event of the holder's key can change the holder.
+        let can_change_holder = |event: &Event| match &self.holder {
+            Some(holder) => holder.key == event.key(),
+            None => true,
+        };
+
+        let revision = self.unread.find(can_change_holder)?.revision();
         Some(RangeRequest { revision, ..holder(&self.name) })
     }
 
     /// Records the result of a read. Returns the holder if it or its value is new.
     pub fn on_read(&mut self, holder: Option<KeyValue>) -> Option<KeyValue> {
-        let previous = std::mem::replace(&mut self.holder, holder);
-        self.holder.clone().filter(|holder| Some(holder) != previous.as_ref())
+        let is_new = holder != self.holder;
+        self.holder = holder;
+
+        if is_new { self.holder.clone() } else { None }
     }
 }
 
@@ -170,7 +191,8 @@ impl Holders {
 #[must_use]
 pub fn key(name: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
-    [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
+    let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
+    [name, suffix.as_bytes()].concat().into()
 }
 
 /// Returns the read of the claim that holds a lock. Its range covers all claims.
@@ -178,6 +200,7 @@ pub fn key(name: &[u8], lease: i64) -> Bytes {
 pub fn holder(name: &[u8]) -> RangeRequest {
     RangeRequest {
         key: [name, b"/"].concat().into(),
+        // The byte `0` follows `/`, so the range has exactly the keys with that prefix.
         range_end: [name, b"0"].concat().into(),
         limit: 1,
         sort_target: SortTarget::Create.into(),
@@ -189,7 +212,8 @@ pub fn holder(name: &[u8]) -> RangeRequest {
 /// Returns the revision and the first pair of a response.
 #[must_use]
 pub fn first_pair(response: RangeResponse) -> (i64, Option<KeyValue>) {
-    (response.header.unwrap_or_default().revision, response.kvs.into_iter().next())
+    let revision = response.header.unwrap_or_default().revision;
+    (revision, response.kvs.into_iter().next())
 }
 
 /// Returns the condition that the claim with this key and token exists.
@@ -209,6 +233,16 @@ pub fn deletion(key: Bytes) -> Request {
 #[must_use]
 pub fn change_if(compare: Vec<Compare>, change: Request) -> TxnRequest {
     TxnRequest { compare, success: vec![RequestOp { request: Some(change) }], failure: Vec::new() }
+}
+
+/// Returns the watcher that reports only the deletions of a key.
+fn watch_deletion(key: Bytes, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key,
+        start_revision,
+        filters: vec![FilterType::Noput.into()],
+        ..WatchCreateRequest::default()
+    }
 }
 
 #[cfg(test)]
@@ -236,10 +270,15 @@ mod tests {
         }
 
         fn apply(&mut self, operation: Operation) -> Response {
-            let (index, term, mut replies) = (Index::new(1), Term::new(1), Vec::new());
-            let body = Entry::from(operation).encode();
-            let command =
-                Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::Reply };
+            let command = Command {
+                index: Index::new(1),
+                term: Term::new(1),
+                incarnation: 1,
+                body: Entry::from(operation).encode(),
+                reply_mode: ReplyMode::Reply,
+            };
+
+            let mut replies = Vec::new();
             self.0.apply(&[command], &mut replies);
             replies.pop().unwrap().unwrap()
         }
@@ -263,7 +302,8 @@ mod tests {
         }
 
         fn withdrawal(&self, claim: &Claim) -> Option<TxnRequest> {
-            claim.withdrawal(first_pair(self.read(&holder(b"l"))).1)
+            let (_, holder) = first_pair(self.read(&holder(b"l")));
+            claim.withdrawal(holder)
         }
     }
 
@@ -273,12 +313,16 @@ mod tests {
         let [first, second, third] = [3, 1, 2].map(|lease| lock.claim(lease));
         let watched = |lock: &Lock| {
             let Position::Waiting(watchers) = lock.position(&third) else { panic!("no wait") };
-            watchers.into_iter().map(|it| (it.key, it.start_revision)).collect::<Vec<_>>()
+            let start_of = |watcher: WatchCreateRequest| (watcher.key, watcher.start_revision);
+            watchers.into_iter().map(start_of).collect::<Vec<_>>()
         };
+
         assert_eq!(lock.position(&first), Position::Holding(4));
         assert_eq!(watched(&lock), [("l/1".into(), 5), ("l/2".into(), 5)]);
+
         lock.release(&second);
         assert_eq!(watched(&lock), [("l/3".into(), 6), ("l/2".into(), 6)]);
+
         lock.release(&first);
         assert_eq!(lock.position(&third), Position::Holding(6));
     }
@@ -288,8 +332,10 @@ mod tests {
         let mut lock = Lock::new();
         let [first, _, retry] = [1, 2, 1].map(|lease| lock.claim(lease));
         assert_eq!((retry.token, lock.position(&retry)), (first.token, Position::Holding(4)));
+
         lock.release(&first);
         assert_eq!(lock.position(&first), Position::Ended);
+
         lock.claim(1);
         assert_eq!(lock.position(&first), Position::Ended);
     }
@@ -299,11 +345,14 @@ mod tests {
         let mut lock = Lock::new();
         let [first, retry, waiter, waiters_retry] = [1, 1, 2, 2].map(|lease| lock.claim(lease));
         assert_eq!(lock.withdrawal(&retry), None);
-        let [outdated, late] = [&waiter, &waiters_retry].map(|it| lock.withdrawal(it).unwrap());
+
+        let outdated = lock.withdrawal(&waiter).unwrap();
+        let late = lock.withdrawal(&waiters_retry).unwrap();
         lock.apply(Operation::Txn(outdated));
         lock.release(&first);
         lock.apply(Operation::Txn(late));
         assert!(matches!(lock.position(&waiter), Position::Holding(_)));
+
         let [single, _, repeated] = [1, 3, 3].map(|lease| lock.claim(lease));
         for claim in [single, repeated] {
             lock.apply(Operation::Txn(lock.withdrawal(&claim).unwrap()));
@@ -313,14 +362,17 @@ mod tests {
 
     #[test]
     fn an_observer_sees_every_holder_and_value_once() {
-        let (mut lock, mut holders) = (Lock::new(), Holders::new("l".into()));
+        let mut lock = Lock::new();
+        let mut holders = Holders::new("l".into());
         let reader = lock.0.store().reader();
         let mut stream = reader.watch();
         stream.create(&holders.restart(1)).unwrap();
+
         let [first, second, _] = [1, 2, 1].map(|lease| lock.claim(lease));
         lock.release(&first);
         lock.release(&second);
         reader.dispatch();
+
         let mut seen = Vec::new();
         loop {
             match stream.step(Waker::noop()) {
@@ -328,12 +380,15 @@ mod tests {
                 WatchStep::Send(_) | WatchStep::Again => {}
                 WatchStep::Idle => break,
             }
+
             while let Some(read) = holders.next_read() {
-                let holder = first_pair(lock.read(&read)).1;
-                seen.push((read.revision, holders.on_read(holder.clone()).map(|pair| pair.lease)));
+                let (_, holder) = first_pair(lock.read(&read));
+                let new_lease = holders.on_read(holder.clone()).map(|pair| pair.lease);
+                seen.push((read.revision, new_lease));
                 assert_eq!(holders.on_read(holder), None);
             }
         }
+
         assert_eq!(seen, [(2, Some(1)), (4, Some(1)), (5, Some(2)), (6, None)]);
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_auth::Auth;
-use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
+use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish, RaiseAlarm};
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Term};
 use quorate_replica::sessions::{Limits, SessionTable};
@@ -18,6 +18,7 @@ use quorate_store::Store;
 
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
+use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
 use crate::snapshot::{self, Head, LoadStore};
 use crate::{
@@ -46,8 +47,8 @@ pub struct ServerState {
     load_store: LoadStore,
     /// The cluster version, on which every new behaviour and format must depend.
     version: Version,
-    #[cfg(feature = "next-release")]
-    proposers: crate::next_release::Proposers,
+    /// The state that the next release adds. It is empty without the feature `next-release`.
+    proposers: Proposers,
 }
 
 /// The parts of the state that have changed, for waking the tasks that wait for them. The store
@@ -78,6 +79,16 @@ struct Data {
     changes: Changes,
 }
 
+/// The parameters with which one operation runs.
+#[derive(Clone, Copy)]
+struct Execution {
+    /// The term of the operation's entry.
+    term: Term,
+    reply_mode: ReplyMode,
+    /// The number of pairs after which the reply may omit the others.
+    pairs_max: usize,
+}
+
 impl ServerState {
     /// Combines the parts into one state machine. It has no alarms and no sessions.
     #[must_use]
@@ -92,6 +103,7 @@ impl ServerState {
             awaits_bump: false,
             changes: Changes::default(),
         };
+
         Self {
             data,
             sessions: SessionTable::new(Limits::STANDARD),
@@ -99,8 +111,7 @@ impl ServerState {
             lineage: Lineage::default(),
             load_store: snapshot::load_store,
             version: Version::FIRST,
-            #[cfg(feature = "next-release")]
-            proposers: Default::default(),
+            proposers: Proposers::default(),
         }
     }
 
@@ -174,7 +185,8 @@ impl ServerState {
     /// Returns the parts that a backup contains.
     #[must_use]
     pub fn into_data(self) -> (Store, Topics, quorate_auth::View) {
-        (self.data.store, self.data.topics, Arc::unwrap_or_clone(self.data.auth.view()))
+        let Data { store, topics, auth, .. } = self.data;
+        (store, topics, Arc::unwrap_or_clone(auth.view()))
     }
 
     /// Returns the changes since the last call.
@@ -192,92 +204,102 @@ impl ServerState {
             self.lineage.record(command);
         }
 
-        #[cfg(feature = "next-release")]
-        let command = &self.proposers.apply(command, self.version);
+        let command = self.proposers.apply(command, self.version);
+        let has_times = RELEASE_WITH_TIMES <= self.version.release;
         let reply = match Entry::decode(&command.body) {
-            Ok(entry) if RELEASE_WITH_TIMES <= self.version.release => {
-                self.run_timed_entry(command, entry)
-            }
-            Ok(entry) => self.run_entry(command, entry),
+            Ok(entry) if has_times => self.run_timed_entry(&command, entry),
+            Ok(entry) => self.run_entry(&command, entry),
             Err(Error::Unknown) => return Err(Error::Unknown),
-            Err(error) => (command.reply_mode == ReplyMode::Reply).then_some(Err(error)),
+            // No member can decode the entry, so all of them skip it.
+            Err(error) if command.reply_mode == ReplyMode::Reply => Some(Err(error)),
+            Err(_) => None,
         };
 
+        // One step for each entry lets a compaction keep up with the writes.
         self.data.store.free_step();
         Ok(reply)
     }
 
     /// Runs an entry, and records its time.
     fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
-        let index = command.index.value();
         if let Operation::ClockJump(jump) = entry.operation {
-            self.times.on_jump(index, self.data.store.status().revision, jump);
+            let revision = self.store().status().revision;
+            self.times.on_jump(command.index.value(), revision, jump);
             return self.run_entry(command, entry);
         }
 
         // Most entries share the mark of their second, and need not read the store's status.
         let id = EntryId::new(command.term, command.index);
-        if !self.times.on_command(id, entry.time, || self.data.store.status().revision) {
+        let read_revision = || self.data.store.status().revision;
+        let needs_mark = self.times.on_command(id, entry.time, read_revision);
+        if !needs_mark {
             return self.run_entry(command, entry);
         }
 
-        let before = self.store().status().revision;
+        let revision_before = self.store().status().revision;
         let reply = self.run_entry(command, entry);
-        let after = self.store().status();
-        if before < after.revision {
-            self.times.add_mark(before + 1, after.compacted);
+
+        // A mark dates a revision, so an entry that has created none gets no mark.
+        let status = self.store().status();
+        if revision_before < status.revision {
+            self.times.add_mark(revision_before + 1, status.compacted);
         }
         reply
     }
 
     /// Checks the access, the session and the alarms, and executes the operation.
     fn run_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
-        let is_wanted = command.reply_mode == ReplyMode::Reply;
         let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
+
         // No caller is denied a trim, and `execute` cannot reach the sessions.
         if let Operation::TrimSessions(trim) = entry.operation {
             sessions.trim(trim.bytes_max);
         }
-        let repeated = session.map(|header| (header, entry.repeated_part(&command.body)));
-        // A retry receives its saved reply even after a loss of rights, and during an alarm.
-        let run = |reply_mode, pairs_max| match denial {
-            Some(error) => Err(Error::Denied(error)),
-            None if !data.alarms.is_empty() && 0 < entry.growth() => Err(Error::NoSpace),
-            None if entry.is_over_quota => Err(Error::NoSpace),
-            None => {
-                let reply = data.execute(entry.operation, command.term, reply_mode, pairs_max);
-                if let Ok(Response::LeaseGrant(granted)) = &reply
-                    && let Some(user) = entry.principal.number(|| data.auth.view())
-                {
-                    data.store.set_lease_user(granted.id, user);
-                }
-                reply
-            }
+
+        let is_reply_wanted = command.reply_mode == ReplyMode::Reply;
+        let Some(header) = session else {
+            let execution = Execution {
+                term: command.term,
+                reply_mode: command.reply_mode,
+                pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
+            };
+            let reply = data.check_and_execute(entry, denial, execution);
+            return is_reply_wanted.then_some(reply);
         };
-        let Some((header, request)) = repeated else {
-            return is_wanted
-                .then_some(run(command.reply_mode, if is_wanted { usize::MAX } else { 0 }));
-        };
+
         // Every member builds the reply, because a retry may reach any of them.
-        let pairs_max = if is_wanted { usize::MAX } else { UNSAVED_PAIRS };
-        let saved = sessions
-            .apply_once(command, &header, request, || Saved(run(ReplyMode::Reply, pairs_max)));
-        saved.map(|saved| saved?.0)
+        let execution = Execution {
+            term: command.term,
+            reply_mode: ReplyMode::Reply,
+            pairs_max: if is_reply_wanted { usize::MAX } else { UNSAVED_PAIRS },
+        };
+
+        // The checks can reject only the first attempt. A retry receives its saved reply even after
+        // a loss of rights, and during an alarm.
+        let request = entry.repeated_part(&command.body);
+        let first_attempt = || Saved(data.check_and_execute(entry, denial, execution));
+        match sessions.apply_once(command, &header, request, first_attempt)? {
+            Ok(Saved(reply)) => Some(reply),
+            Err(error) => Some(Err(Error::Session(error))),
+        }
     }
 
     /// Captures everything except the store, which `keys` writes.
     fn capture(&self, keys: WriteSnapshot) -> WriteSnapshot {
+        // The result is written while later entries are applied, so it must own all parts.
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let (alarms, times) = (self.alarms().clone(), self.times.clone());
-        let (auth, topics) = (self.auth().view(), self.topics().snapshot());
+        let alarms = self.alarms().clone();
+        let times = self.times.clone();
+        let auth = self.auth().view();
+        let topics = self.topics().snapshot();
         let lineage = self.lineage.clone();
         let backups = self.backups().clone();
         let awaits_bump = self.awaits_bump();
-        #[cfg(feature = "next-release")]
         let proposers = self.proposers.section(self.version);
+
         self.sessions.followed_by(Box::new(move |out| {
-            Head {
+            let head = Head {
                 members,
                 alarms,
                 times,
@@ -286,10 +308,9 @@ impl ServerState {
                 awaits_bump,
                 auth: &auth,
                 topics: &topics,
-                #[cfg(feature = "next-release")]
                 proposers,
-            }
-            .write(out, Vec::new(), keys)
+            };
+            head.write(out, Vec::new(), keys)
         }))
     }
 }
@@ -301,27 +322,54 @@ impl Default for ServerState {
 }
 
 impl Data {
-    /// Runs an operation. Its reply may omit the pairs after the first `pairs_max`.
-    fn execute(
+    /// Executes an entry's operation, unless the access check or a lack of space rejects it.
+    fn check_and_execute(
         &mut self,
-        operation: Operation,
-        term: Term,
-        reply_mode: ReplyMode,
-        pairs_max: usize,
+        entry: Entry,
+        denial: Option<quorate_auth::Error>,
+        execution: Execution,
     ) -> Reply {
-        let Self { store, topics, attributes, .. } = self;
-        Ok(match operation {
+        if let Some(error) = denial {
+            return Err(Error::Denied(error));
+        }
+
+        let grows_during_alarm = !self.alarms.is_empty() && 0 < entry.growth();
+        if grows_during_alarm || entry.is_over_quota {
+            return Err(Error::NoSpace);
+        }
+
+        let reply = self.execute(entry.operation, execution);
+
+        // Each user's leases without keys are limited, so the store must know their user.
+        if let Ok(Response::LeaseGrant(granted)) = &reply
+            && let Some(user) = entry.principal.number(|| self.auth.view())
+        {
+            self.store.set_lease_user(granted.id, user);
+        }
+        reply
+    }
+
+    /// Passes an operation to the part of the state that it changes.
+    fn execute(&mut self, operation: Operation, execution: Execution) -> Reply {
+        let Execution { term, reply_mode, pairs_max } = execution;
+        let Self { store, topics, .. } = self;
+
+        let response = match operation {
             Operation::Put(put) => Response::Put(store.put(&put, reply_mode)?),
             Operation::DeleteRange(range) => {
                 Response::DeleteRange(store.delete_range_within(&range, pairs_max))
             }
             Operation::Txn(txn) => Response::Txn(store.txn_within(&txn, pairs_max)?),
             Operation::Compact(compact) => Response::Compact(store.compact(compact)?),
+
             Operation::LeaseGrant(grant) => Response::LeaseGrant(store.grant_lease(grant)?),
             Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new)?),
             Operation::LeasedTxn(leased) => Response::LeasedTxn(store.leased_txn(leased)?),
             Operation::LeaseRevoke(lease) => Response::LeaseRevoke(store.revoke_lease(lease.id)?),
-            Operation::Expire(expiry) => store.expire(term.value(), &expiry).map(|()| DONE)?,
+            Operation::Expire(expiry) => {
+                store.expire(term.value(), &expiry)?;
+                DONE
+            }
 
             Operation::CreateTopic(create) => Response::CreateTopic(topics.create(&create)?),
             Operation::DeleteTopic(delete) => Response::DeleteTopic(topics.delete(&delete)?),
@@ -335,34 +383,48 @@ impl Data {
             }
 
             Operation::Auth(command) => {
-                self.change_users(&command).map(|()| DONE).map_err(Error::Auth)?
-            }
-            Operation::Publish(member) => {
-                let mut known = attributes.write().unwrap_or_else(PoisonError::into_inner);
-                known.insert(member.id, member);
+                self.change_users(&command).map_err(Error::Auth)?;
                 DONE
             }
-            Operation::RaiseAlarm(alarm) => {
-                self.change_alarms(|all| all.raise(alarm.member, alarm.quota))
-            }
-            Operation::ClearAlarm(alarm) => self.change_alarms(|all| all.clear(alarm.member)),
-            Operation::ActivateAlarm(alarm) => self.change_alarms(|all| all.activate(alarm.member)),
-            Operation::DeactivateAlarm(alarm) => {
-                self.change_alarms(|all| all.deactivate(alarm.member))
-            }
-            // The caller has handled these, because their state is not part of the data.
-            Operation::TrimSessions(_) | Operation::ClockJump(_) => DONE,
-            Operation::PauseWrites(_) => {
-                self.changes.pause = true;
-                DONE
-            }
+            Operation::Publish(member) => self.publish(member),
 
-            Operation::BackupSettings(new) => self.change_backups(|all| all.set_settings(new)),
-            Operation::BackupProgress(new) => {
-                self.change_backups(|all| all.set_progress(term, &new))
+            Operation::RaiseAlarm(RaiseAlarm { member, quota }) => {
+                self.change_alarms(|alarms| alarms.raise(member, quota))
+            }
+            Operation::ClearAlarm(alarm) => self.change_alarms(|alarms| alarms.clear(alarm.member)),
+            Operation::ActivateAlarm(alarm) => {
+                self.change_alarms(|alarms| alarms.activate(alarm.member))
+            }
+            Operation::DeactivateAlarm(alarm) => {
+                self.change_alarms(|alarms| alarms.deactivate(alarm.member))
+            }
+            Operation::PauseWrites(_) => self.pause_writes(),
+
+            Operation::BackupSettings(settings) => {
+                self.change_backups(|backups| backups.set_settings(settings))
+            }
+            Operation::BackupProgress(progress) => {
+                self.change_backups(|backups| backups.set_progress(term, &progress))
             }
             Operation::BumpRevision(bump) => self.bump_revision(bump),
-        })
+
+            // `ServerState` has handled these, because their state is not part of the data.
+            Operation::TrimSessions(_) | Operation::ClockJump(_) => DONE,
+        };
+        Ok(response)
+    }
+
+    /// Replaces the published attributes of a member.
+    fn publish(&self, member: Publish) -> Response {
+        let mut attributes = self.attributes.write().unwrap_or_else(PoisonError::into_inner);
+        attributes.insert(member.id, member);
+        DONE
+    }
+
+    /// Reports the request for a pause. The replicated state does not change.
+    fn pause_writes(&mut self) -> Response {
+        self.changes.pause = true;
+        DONE
     }
 
     fn change_backups(&mut self, change: impl FnOnce(&mut Backups)) -> Response {
@@ -373,7 +435,8 @@ impl Data {
 
     /// Raises the numbers of a restored state. Each member proposes this, and the first one wins.
     fn bump_revision(&mut self, bump: BumpRevision) -> Response {
-        if std::mem::take(&mut self.awaits_bump) {
+        if self.awaits_bump {
+            self.awaits_bump = false;
             apply_bump(bump, &mut self.store, &mut self.topics);
         }
         DONE
@@ -387,10 +450,13 @@ impl Data {
 
     fn change_users(&mut self, command: &AuthCommand) -> quorate_auth::Reply {
         let command = quorate_auth::Command::try_from(command)?;
-        // Logins are frequent and remove no rights, so they must not wake every open stream.
         let is_login = matches!(command, quorate_auth::Command::Authenticate { .. });
         self.auth.apply(command)?;
-        self.changes.auth |= !is_login;
+
+        // Logins are frequent and remove no rights, so they must not wake every open stream.
+        if !is_login {
+            self.changes.auth = true;
+        }
         Ok(())
     }
 }
@@ -400,6 +466,7 @@ impl RawStateMachine for ServerState {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         assert!(!self.store().status().is_discarded, "a discarded state applies nothing");
+
         for command in commands {
             // Other members may know the entry, so skipping it would make the states diverge.
             let Ok(reply) = self.try_apply(command) else {
@@ -434,19 +501,27 @@ impl RawStateMachine for ServerState {
     }
 
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let store = self.data.store.checkpoint(stored.cast_signed());
-        let keys = store.head();
+        let stored = stored.cast_signed();
+        let store = self.data.store.checkpoint(stored);
+
+        // The head has the leases and the compacted revision, which change without a new revision.
+        let store_head = store.head();
+
         let status = store.view().status();
-        let (revision, bytes) =
-            (status.compacted.cast_unsigned(), status.bytes_live.cast_unsigned());
+        let base = store.base().map(|content| Base {
+            revision: status.compacted.cast_unsigned(),
+            bytes: status.bytes_live.cast_unsigned(),
+            content,
+        });
         let history = History {
-            base: store.base().map(|content| Base { revision, bytes, content }),
+            base,
             revision: store.view().revision().cast_unsigned(),
             bytes: store.bytes_estimate(),
-            can_continue: store.can_continue(stored.cast_signed()),
-            encode: Box::new(|earlier, stored| store.into_delta(earlier, stored.cast_signed())),
+            can_continue: store.can_continue(stored),
+            encode: Box::new(|earlier, after| store.into_delta(earlier, after.cast_signed())),
         };
-        let head = self.capture(Box::new(move |out| out.write_all(&keys)));
+
+        let head = self.capture(Box::new(move |out| out.write_all(&store_head)));
         Checkpoint { head, history: Some(history) }
     }
 
@@ -459,10 +534,12 @@ impl RawStateMachine for ServerState {
         deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
+        // Read everything first, so that a damaged checkpoint changes nothing.
         let sessions = SessionTable::read(head, Limits::STANDARD)?;
         let loaded = snapshot::read(head, deltas, self.load_store)?;
+
+        // The users come first, because no reader may see the new keys with the old permissions.
         let data = &mut self.data;
-        // No reader may see the new keys with the old permissions.
         data.auth.replace(loaded.auth);
         data.store.replace(loaded.store);
         data.topics.replace(loaded.topics);
@@ -470,12 +547,14 @@ impl RawStateMachine for ServerState {
         *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
         data.backups = loaded.backups;
         data.awaits_bump = loaded.awaits_bump;
+
+        // Any part may have changed. A pause is not a part of the state, so none is reported.
         data.changes = Changes { auth: true, alarms: true, pause: false, backups: true };
-        (self.sessions, self.times, self.lineage) = (sessions, loaded.times, loaded.lineage);
-        #[cfg(feature = "next-release")]
-        {
-            self.proposers = loaded.proposers;
-        }
+
+        self.sessions = sessions;
+        self.times = loaded.times;
+        self.lineage = loaded.lineage;
+        self.proposers = loaded.proposers;
         Ok(())
     }
 
@@ -488,10 +567,13 @@ impl RawStateMachine for ServerState {
     }
 
     fn digest(&self) -> u64 {
-        let data = self.store().state_hash() ^ self.topics().state_hash() ^ self.times.digest();
-        let data = data ^ u64::from(self.awaits_bump());
-        #[cfg(feature = "next-release")]
-        let data = data ^ self.proposers.digest();
-        self.sessions.digest(data ^ self.alarms().digest() ^ self.auth().view().state_hash())
+        let without_sessions = self.store().state_hash()
+            ^ self.topics().state_hash()
+            ^ self.times.digest()
+            ^ u64::from(self.awaits_bump())
+            ^ self.proposers.digest()
+            ^ self.alarms().digest()
+            ^ self.auth().view().state_hash();
+        self.sessions.digest(without_sessions)
     }
 }

@@ -27,7 +27,9 @@ pub struct Content {
 impl Content {
     /// Captures the state without copying it.
     pub fn of(state: &ServerState) -> Self {
-        let (store, topics) = (state.store().snapshot(), state.topics().snapshot());
+        let store = state.store().snapshot();
+        let topics = state.topics().snapshot();
+
         Self {
             version: state.cluster_version(),
             store,
@@ -47,6 +49,7 @@ impl Content {
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
+
         // The empty parts belong to the old cluster.
         Head {
             members: Default::default(),
@@ -57,7 +60,6 @@ impl Content {
             awaits_bump: false,
             auth: &self.auth,
             topics: &self.topics,
-            #[cfg(feature = "next-release")]
             proposers: None,
         }
         .write(out, copies, keys)
@@ -66,12 +68,25 @@ impl Content {
     /// Returns whether the deltas are intact and free of compacted versions. A backup must not
     /// contain values that were deleted and compacted.
     fn can_copy(&self, deltas: &Deltas<Storage>) -> bool {
+        if !self.store.can_continue(deltas.revision().cast_signed()) {
+            return false;
+        }
+
+        // A delta from before the last compaction may still hold the versions that it removed.
         let compacted = self.store.view().status().compacted;
-        let is_current = |reader| Delta::open(reader).is_ok_and(|one| one.compacted() == compacted);
-        let warn = |error: &_| tracing::warn!(%error, "the backup does not use a damaged delta");
-        self.store.can_continue(deltas.revision().cast_signed())
-            && deltas.readers().into_iter().all(is_current)
-            && deltas.verify().inspect_err(warn).is_ok()
+        for reader in deltas.readers() {
+            let is_current = Delta::open(reader).is_ok_and(|delta| delta.compacted() == compacted);
+            if !is_current {
+                return false;
+            }
+        }
+
+        // This check reads every delta in full, so it comes last.
+        if let Err(error) = deltas.verify() {
+            tracing::warn!(%error, "the backup does not use a damaged delta");
+            return false;
+        }
+        true
     }
 
     /// Returns the approximate encoded size.

@@ -35,12 +35,14 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
     ) -> Result<R::Response, Error> {
         let bytes = request.size();
-        if self.request_bytes_max < bytes {
+        if bytes > self.request_bytes_max {
             return Err(Error::TooLarge);
         }
+
         let entry = Entry { session, ..Entry::new(request) };
         let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
+
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
 
@@ -55,27 +57,33 @@ impl LocalMember {
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
     }
 
+    /// Authorizes the current caller, and proposes the entry on its behalf.
     async fn propose_for_caller(
         &self,
         mut entry: Entry,
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
         record_keys(&entry.operation);
+
         let mut has_retried = false;
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
+
             let reply = self.propose_entry(&mut entry, cancellation).await?;
             self.await_vote().await?;
-            let Err(Rejection::Denied(error)) = reply else { return Ok(reply) };
+            let Err(Rejection::Denied(denial)) = reply else { return Ok(reply) };
+
             // If users were enabled after the check, the caller's credentials now matter.
-            if entry.principal != Principal::Anonymous || has_retried {
-                return Err(Caller::current().denial(error));
+            let can_retry = entry.principal == Principal::Anonymous && !has_retried;
+            if !can_retry {
+                return Err(Caller::current().denial(denial));
             }
             has_retried = true;
         }
     }
 
+    /// Waits for the entry's admission and then for its reply, within the timeout of a write.
     async fn propose_entry(
         &self,
         entry: &mut Entry,
@@ -87,16 +95,21 @@ impl LocalMember {
                 Box::pin(self.accepts_writes.wait()).await;
             }
 
-            let pending = self.admission.guard(admission::admit(self, entry).await?);
+            let charges = admission::admit(self, entry).await?;
+            let pending = self.admission.guard(charges);
             let reply = self.submit(entry, cancellation).await;
+
+            // The reply stays in memory until the response is written, so its charge must too.
             if let Some(charge) = pending.finish(reply.as_ref().ok()) {
                 self.delivery().hold(charge);
             }
             reply
         };
+
         quota::in_time(self, proposed).await?
     }
 
+    /// Passes the entry to the node, and waits until it is applied. The caller sets the timeout.
     async fn submit(
         &self,
         entry: &mut Entry,
@@ -108,22 +121,20 @@ impl LocalMember {
 
         // The time is unknown below cluster version 0.3, whose entries have none.
         entry.time = self.clock.now().map(|time| time.as_secs());
+
         let entry = &*entry;
         let propose = || {
             let body = entry.encode();
-            #[cfg(feature = "next-release")]
-            let body = quorate_state::next_release::with_proposer(
-                body,
-                self.id,
-                self.node.status().cluster_version,
-            );
+            let cluster_version = || self.node.status().cluster_version;
+            let body = quorate_state::next_release::with_proposer(body, self.id, cluster_version);
             self.node.propose_timed(body, cancelled(cancellation), slow::record_stages)
         };
         Ok(Self::until_accepted(propose).await?)
     }
 
+    /// Returns whether the entries of the cluster's version carry a time.
     pub(super) fn has_times(&self) -> bool {
-        quorate_state::RELEASE_WITH_TIMES <= self.node.status().cluster_version.release
+        self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_TIMES
     }
 }
 
@@ -139,16 +150,15 @@ async fn cancelled(cancellation: Option<&Cancellation>) {
 /// Records the keys or the topic for the log of slow requests.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the log names only keys and topics")]
 fn record_keys(operation: &Operation) {
-    let record_topic = slow::record_topic;
     match operation {
         Operation::Put(put) => slow::record_key(&put.key, &[]),
         Operation::DeleteRange(range) => slow::record_key(&range.key, &range.range_end),
         Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => slow::record_txn(txn),
-        Operation::CreateTopic(create) => record_topic(&create.topic),
-        Operation::DeleteTopic(delete) => record_topic(&delete.topic),
-        Operation::Append(append) => record_topic(&append.topic),
-        Operation::Take(take) | Operation::TakeWait(take) => record_topic(&take.topic),
-        Operation::Ack(ack) => record_topic(&ack.topic),
+        Operation::CreateTopic(create) => slow::record_topic(&create.topic),
+        Operation::DeleteTopic(delete) => slow::record_topic(&delete.topic),
+        Operation::Append(append) => slow::record_topic(&append.topic),
+        Operation::Take(take) | Operation::TakeWait(take) => slow::record_topic(&take.topic),
+        Operation::Ack(ack) => slow::record_topic(&ack.topic),
         _ => {}
     }
 }

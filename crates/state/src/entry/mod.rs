@@ -58,7 +58,34 @@ impl Principal {
     /// Returns the number of the user, if there is one. Only then does it call `users`.
     pub fn number(&self, users: impl FnOnce() -> Arc<View>) -> Option<NonZeroU32> {
         let Self::User(identity) = self else { return None };
-        NonZeroU32::new(users().user(&identity.user)?.number)
+
+        let view = users();
+        let user = view.user(&identity.user)?;
+        NonZeroU32::new(user.number)
+    }
+
+    /// Converts the principal for an entry. An anonymous one has no field there.
+    fn to_caller(&self) -> Option<Caller> {
+        match self {
+            Self::Anonymous => None,
+            Self::System => Some(Caller::System(Empty {})),
+            Self::User(Identity { user, revision }) => {
+                let name = Bytes::copy_from_slice(user.as_bytes());
+                Some(Caller::User(proto::User { name, revision: *revision }))
+            }
+        }
+    }
+
+    /// Reverses [`Self::to_caller`]. Fails if the user's name is not UTF-8.
+    fn from_caller(caller: Option<Caller>) -> Result<Self, Error> {
+        match caller {
+            None => Ok(Self::Anonymous),
+            Some(Caller::System(_)) => Ok(Self::System),
+            Some(Caller::User(proto::User { name, revision })) => {
+                let name = str::from_utf8(&name).map_err(|_| Error::Malformed)?;
+                Ok(Self::User(Identity { user: name.into(), revision }))
+            }
+        }
     }
 }
 
@@ -78,18 +105,14 @@ impl Entry {
     /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let caller = match &self.principal {
-            Principal::Anonymous => None,
-            Principal::System => Some(Caller::System(Empty {})),
-            Principal::User(Identity { user, revision }) => {
-                let name = Bytes::copy_from_slice(user.as_bytes());
-                Some(Caller::User(proto::User { name, revision: *revision }))
-            }
+        let header = proto::Entry {
+            caller: self.principal.to_caller(),
+            session: self.session.map(|header| to_session(header, self.is_over_quota)),
+            time: self.time,
+            operation: None,
         };
+
         // Appending the operation gives the same bytes as setting the field, without a clone.
-        let is_over_quota = self.is_over_quota.then_some(true);
-        let session = self.session.map(|header| Session { is_over_quota, ..session(header) });
-        let header = proto::Entry { caller, session, time: self.time, operation: None };
         let mut bytes = Vec::with_capacity(header.encoded_len() + self.operation.encoded_len());
         header.encode(&mut bytes).expect("the buffer grows as needed");
         self.operation.encode(&mut bytes);
@@ -103,25 +126,21 @@ impl Entry {
     /// they have parts that this release would ignore.
     pub fn decode(bytes: &Bytes) -> Result<Self, Error> {
         let entry = proto::Entry::decode(bytes.clone()).map_err(|_| Error::Malformed)?;
+
         // prost drops unknown fields at any depth, and members encode no redundant bytes.
-        let has_unknown_kind = matches!(&entry.operation, Some(Operation::Auth(command))
-            if proto::auth_command::Kind::try_from(command.kind).is_err());
-        if entry.encoded_len() < bytes.len() || has_unknown_kind {
+        let has_unknown_fields = entry.encoded_len() < bytes.len();
+        if has_unknown_fields || has_unknown_auth_kind(&entry) {
             return Err(Error::Unknown);
         }
-        let principal = match entry.caller {
-            None => Principal::Anonymous,
-            Some(Caller::System(_)) => Principal::System,
-            Some(Caller::User(proto::User { name, revision })) => {
-                let user = str::from_utf8(&name).map_err(|_| Error::Malformed)?.into();
-                Principal::User(Identity { user, revision })
-            }
-        };
+
+        let principal = Principal::from_caller(entry.caller)?;
+
         let is_over_quota = entry.session.is_some_and(|session| session.is_over_quota());
-        let session = entry.session.map(request_header);
-        if session.is_some_and(|session| !session.is_valid()) {
+        let session = entry.session.map(to_request_header);
+        if session.is_some_and(|header| !header.is_valid()) {
             return Err(Error::Malformed);
         }
+
         let operation = entry.operation.ok_or(Error::Malformed)?;
         Ok(Self { principal, session, is_over_quota, time: entry.time, operation })
     }
@@ -129,7 +148,7 @@ impl Entry {
     /// Returns the time of an encoded entry, without decoding its operation.
     #[must_use]
     pub fn time_of(bytes: &[u8]) -> Option<u64> {
-        split(bytes).0
+        split(bytes).time
     }
 
     /// Returns the rights that the caller needs. An operation that no client can request is public.
@@ -143,17 +162,21 @@ impl Entry {
             }
             Operation::LeaseGrant(_) | Operation::NewLease(_) => Access::AnyUser,
             Operation::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
+
             Operation::CreateTopic(create) => Access::WriteTopic(&create.topic),
             Operation::DeleteTopic(delete) => Access::WriteTopic(&delete.topic),
             Operation::Append(append) => Access::WriteTopic(&append.topic),
             Operation::Take(take) | Operation::TakeWait(take) => Access::TakeFromTopic(&take.topic),
             Operation::Ack(ack) => Access::WriteTopic(&ack.topic),
-            Operation::Auth(command) => {
-                quorate_auth::Command::try_from(command).map_or(Access::Admin, |it| it.access())
-            }
+
+            Operation::Auth(command) => match quorate_auth::Command::try_from(command) {
+                Ok(command) => command.access(),
+                Err(_) => Access::Admin,
+            },
             Operation::Compact(_) | Operation::ActivateAlarm(_) | Operation::DeactivateAlarm(_) => {
                 Access::Admin
             }
+
             Operation::Expire(_)
             | Operation::Redeliver(_)
             | Operation::Publish(_)
@@ -170,8 +193,11 @@ impl Entry {
 
     /// Returns the part of the entry's encoding that is equal in all attempts of a request.
     pub(crate) fn repeated_part<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        let operation = split(bytes).operation;
+
+        // These operations end with a random number, from which apply derives the id of a lease.
+        // Each attempt draws another one.
         let has_random = matches!(self.operation, Operation::NewLease(_) | Operation::LeasedTxn(_));
-        let (_, operation) = split(bytes);
         match operation.split_last_chunk::<{ size_of::<u64>() }>() {
             Some((repeated, _random)) if has_random => repeated,
             Some(_) | None => operation,
@@ -182,42 +208,78 @@ impl Entry {
 /// Returns whether an encoded entry is certain to access only a few keys. A put is not decoded.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the apply thread is right for any operation")]
 pub(crate) fn is_short(bytes: &Bytes) -> bool {
-    let (_, operation) = split(bytes);
-    if operation.first() == Some(&PUT_KEY) {
+    let encoded_operation = split(bytes).operation;
+    if encoded_operation.first() == Some(&PUT_KEY) {
         return true;
     }
-    let entry = proto::Entry::decode(bytes.slice_ref(operation));
-    entry.ok().and_then(|entry| entry.operation).is_some_and(|operation| match operation {
+
+    let Ok(entry) = proto::Entry::decode(bytes.slice_ref(encoded_operation)) else { return false };
+    let Some(operation) = entry.operation else { return false };
+
+    match operation {
         Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
         Operation::DeleteRange(range) => range.range_end.is_empty(),
         Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
             is_short_txn(&txn)
         }
         _ => false,
-    })
+    }
 }
 
-/// Returns the time of an encoded entry, and the bytes of its operation.
-fn split(mut bytes: &[u8]) -> (Option<u64>, &[u8]) {
-    while let Some((..PUT_KEY, mut field)) = bytes.split_first().map(|(key, rest)| (*key, rest))
-        && let Ok(length) = prost::decode_length_delimiter(&mut field)
-        && let Some(rest) = field.get(length..)
-    {
+/// Returns whether an entry changes the users in a way that this release does not know. prost
+/// keeps an unknown value of an enum, so the entry's length does not reveal it.
+fn has_unknown_auth_kind(entry: &proto::Entry) -> bool {
+    let Some(Operation::Auth(command)) = &entry.operation else { return false };
+    proto::auth_command::Kind::try_from(command.kind).is_err()
+}
+
+/// The parts of an encoded entry that follow its caller and its session.
+struct SplitEntry<'a> {
+    time: Option<u64>,
+    /// The encoded operation, including its key.
+    operation: &'a [u8],
+}
+
+/// Finds the time and the operation in an encoded entry, without decoding the other fields.
+fn split(mut bytes: &[u8]) -> SplitEntry<'_> {
+    while let Some(rest) = skip_caller_or_session(bytes) {
         bytes = rest;
     }
-    let Some((&TIME_KEY, mut rest)) = bytes.split_first() else { return (None, bytes) };
-    (quorate_codec::take_varint(&mut rest), rest)
+
+    let Some((&TIME_KEY, mut rest)) = bytes.split_first() else {
+        return SplitEntry { time: None, operation: bytes };
+    };
+    let time = quorate_codec::take_varint(&mut rest);
+    SplitEntry { time, operation: rest }
+}
+
+/// Returns the bytes after the first field, if that is a complete caller or session.
+fn skip_caller_or_session(bytes: &[u8]) -> Option<&[u8]> {
+    let (&key, mut rest) = bytes.split_first()?;
+    if PUT_KEY <= key {
+        return None;
+    }
+
+    let length = prost::decode_length_delimiter(&mut rest).ok()?;
+    rest.get(length..)
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "each cast selects one half")]
-fn session(RequestHeader { client, sequence, acknowledged, since }: RequestHeader) -> Session {
-    let (client_high, client_low) = ((client.value() >> u64::BITS) as u64, client.value() as u64);
-    let since = since.map(Index::value);
-    Session { client_high, client_low, sequence, acknowledged, since, is_over_quota: None }
+fn to_session(header: RequestHeader, is_over_quota: bool) -> Session {
+    let RequestHeader { client, sequence, acknowledged, since } = header;
+    Session {
+        client_high: (client.value() >> u64::BITS) as u64,
+        client_low: client.value() as u64,
+        sequence,
+        acknowledged,
+        since: since.map(Index::value),
+        // An unset field adds no bytes to the entry, whereas `Some(false)` would.
+        is_over_quota: is_over_quota.then_some(true),
+    }
 }
 
-fn request_header(session: Session) -> RequestHeader {
+fn to_request_header(session: Session) -> RequestHeader {
     let Session { client_high, client_low, sequence, acknowledged, since, .. } = session;
-    let client = ClientId::new(u128::from(client_high) << u64::BITS | u128::from(client_low));
+    let client = ClientId::new((u128::from(client_high) << u64::BITS) | u128::from(client_low));
     RequestHeader { client, sequence, acknowledged, since: since.map(Index::new) }
 }

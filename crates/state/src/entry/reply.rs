@@ -48,55 +48,70 @@ impl SavedReply for Saved {
     fn saved_len(&self) -> usize {
         match &self.0 {
             Ok(response) => response.encoded_len(),
-            Err(error) => failure(*error).map_or(0, |failure| failure.encoded_len()),
+            Err(error) => to_failure(*error).map_or(0, |failure| failure.encoded_len()),
         }
     }
 
     fn save(&self, out: &mut Vec<u8>) {
         match &self.0 {
             Ok(response) => response.encode(out),
-            Err(error) => failure(*error).into_iter().for_each(|failure| failure.encode(out)),
+            Err(error) => {
+                if let Some(failure) = to_failure(*error) {
+                    failure.encode(out);
+                }
+            }
         }
     }
 
     fn load(bytes: &[u8]) -> Option<Self> {
         let proto::Reply { response, failure } = Message::decode(bytes).ok()?;
-        match (response, failure) {
-            (Some(response), None) => Some(Self(Ok(response))),
-            (None, Some(failure)) => Some(Self(Err(error(failure)?))),
-            (Some(_), Some(_)) | (None, None) => None,
-        }
+        let reply = match (response, failure) {
+            (Some(response), None) => Ok(response),
+            (None, Some(failure)) => Err(to_error(failure)?),
+            (Some(_), Some(_)) | (None, None) => return None,
+        };
+        Some(Self(reply))
     }
 
     fn is_final(&self) -> bool {
-        !matches!(&self.0, Ok(Response::TakeWait(taken)) if taken.messages.is_empty())
+        // A waiting consumer repeats its request until the topic has a message.
+        let must_wait =
+            matches!(&self.0, Ok(Response::TakeWait(taken)) if taken.messages.is_empty());
+        !must_wait
     }
 }
 
 /// Converts an error for a session. Returns `None` for the errors that no operation returns.
-fn failure(error: Error) -> Option<Failure> {
-    fn number<E: PartialEq>(all: &[E], error: &E) -> Option<u32> {
-        all.iter().position(|known| known == error)?.try_into().ok()
-    }
+fn to_failure(error: Error) -> Option<Failure> {
     match error {
-        Error::Store(error) => number(&quorate_store::Error::ALL, &error).map(Failure::Store),
-        Error::Queue(error) => number(&quorate_queue::Error::ALL, &error).map(Failure::Queue),
-        Error::Auth(error) => number(&quorate_auth::Error::ALL, &error).map(Failure::Auth),
-        Error::Denied(error) => number(&quorate_auth::Error::ALL, &error).map(Failure::Denied),
+        Error::Store(error) => number_of(&quorate_store::Error::ALL, &error).map(Failure::Store),
+        Error::Queue(error) => number_of(&quorate_queue::Error::ALL, &error).map(Failure::Queue),
+        Error::Auth(error) => number_of(&quorate_auth::Error::ALL, &error).map(Failure::Auth),
+        Error::Denied(error) => number_of(&quorate_auth::Error::ALL, &error).map(Failure::Denied),
         Error::NoSpace => Some(Failure::NoSpace(Empty {})),
         Error::Malformed | Error::Unknown | Error::Session(_) => None,
     }
 }
 
-fn error(failure: Failure) -> Option<Error> {
-    fn at<E: Copy>(all: &[E], number: u32) -> Option<E> {
-        all.get(usize::try_from(number).ok()?).copied()
-    }
+/// Reverses [`to_failure`]. Returns `None` if the number of the error is unknown.
+fn to_error(failure: Failure) -> Option<Error> {
     match failure {
-        Failure::Store(number) => at(&quorate_store::Error::ALL, number).map(Error::Store),
-        Failure::Queue(number) => at(&quorate_queue::Error::ALL, number).map(Error::Queue),
-        Failure::Auth(number) => at(&quorate_auth::Error::ALL, number).map(Error::Auth),
-        Failure::Denied(number) => at(&quorate_auth::Error::ALL, number).map(Error::Denied),
+        Failure::Store(number) => error_at(&quorate_store::Error::ALL, number).map(Error::Store),
+        Failure::Queue(number) => error_at(&quorate_queue::Error::ALL, number).map(Error::Queue),
+        Failure::Auth(number) => error_at(&quorate_auth::Error::ALL, number).map(Error::Auth),
+        Failure::Denied(number) => error_at(&quorate_auth::Error::ALL, number).map(Error::Denied),
         Failure::NoSpace(_) => Some(Error::NoSpace),
     }
+}
+
+/// Returns the number under which an error is saved, which is its position among `all` errors.
+fn number_of<E: PartialEq>(all: &[E], error: &E) -> Option<u32> {
+    let position = all.iter().position(|known| known == error)?;
+    u32::try_from(position).ok()
+}
+
+/// Reverses [`number_of`].
+fn error_at<E: Copy>(all: &[E], number: u32) -> Option<E> {
+    let position = usize::try_from(number).ok()?;
+    all.get(position).copied()
 }

@@ -71,22 +71,26 @@ requests! {
     DeleteRange(etcd::DeleteRangeRequest) -> DeleteRange(etcd::DeleteRangeResponse);
     Txn(etcd::TxnRequest) -> Txn(etcd::TxnResponse);
     Compact(etcd::CompactionRequest) -> Compact(etcd::CompactionResponse);
+
     LeaseGrant(etcd::LeaseGrantRequest) -> LeaseGrant(etcd::LeaseGrantResponse);
     NewLease(entry::NewLease) -> LeaseGrant(etcd::LeaseGrantResponse);
     LeasedTxn(entry::LeasedTxn) -> LeasedTxn(entry::LeasedTxnResponse);
     LeaseRevoke(etcd::LeaseRevokeRequest) -> LeaseRevoke(etcd::LeaseRevokeResponse);
     Expire(lessor::Expiry);
+
     CreateTopic(v1::CreateTopicRequest) -> CreateTopic(v1::CreateTopicResponse);
     DeleteTopic(v1::DeleteTopicRequest) -> DeleteTopic(v1::DeleteTopicResponse);
     Append(v1::AppendRequest) -> Append(v1::AppendResponse);
     Take(v1::TakeRequest) -> Take(v1::TakeResponse);
     Ack(v1::AckRequest) -> Ack(v1::AckResponse);
     Redeliver(v1::Redelivery);
+
     Publish(entry::Publish);
     RaiseAlarm(entry::RaiseAlarm);
     ClearAlarm(entry::ClearAlarm);
     ActivateAlarm(entry::ActivateAlarm);
     DeactivateAlarm(entry::DeactivateAlarm);
+
     TrimSessions(entry::TrimSessions);
     ClockJump(entry::ClockJump);
     BackupSettings(entry::BackupSettings);

@@ -28,11 +28,14 @@ impl Backups {
     /// `current` one, so no single flag can shorten it.
     #[must_use]
     pub fn retention(&self, current: Duration) -> Duration {
-        let of = |member: &u64| {
-            let settings = self.settings().iter().find(|settings| settings.member == *member);
-            settings.and_then(|it| it.retention).map_or(current, Duration::from_secs)
-        };
-        self.0.members.iter().map(of).max().unwrap_or(current)
+        let retention_of = |member: &u64| self.retention_of(*member).unwrap_or(current);
+        self.0.members.iter().map(retention_of).max().unwrap_or(current)
+    }
+
+    /// Returns the retention that a member has announced, if any.
+    fn retention_of(&self, member: u64) -> Option<Duration> {
+        let settings = self.settings().iter().find(|settings| settings.member == member)?;
+        settings.retention.map(Duration::from_secs)
     }
 
     /// Returns the archive in a target.
@@ -47,12 +50,15 @@ impl Backups {
         self.0.archives.last().copied()
     }
 
+    /// Replaces the settings of a member. Settings without a target turn its backup off.
     pub(crate) fn set_settings(&mut self, new: BackupSettings) {
         self.set_members(&new.members);
+
         let proto::Backups { settings, archives, members } = &mut self.0;
         settings.retain(|old| old.member != new.member);
 
         if new.target.is_some() {
+            // The list of the members is kept once, and not in each member's settings.
             settings.push(BackupSettings { members: Vec::new(), ..new });
         } else if settings.is_empty() {
             // The operator may now delete the archives, so a later backup begins a new one.
@@ -70,6 +76,7 @@ impl Backups {
 
         self.set_members(&progress.members);
 
+        // The archives are in the order of their last progress, so the first one is the stalest.
         let archives = &mut self.0.archives;
         archives.retain(|old| old.target != progress.archive.target);
         if ARCHIVES_MAX <= archives.len() {
@@ -78,6 +85,7 @@ impl Backups {
         archives.push(progress.archive);
     }
 
+    /// Records the current members, and forgets the settings of those that were removed.
     fn set_members(&mut self, members: &[u64]) {
         self.0.settings.retain(|settings| members.contains(&settings.member));
         self.0.members = members.to_vec();

@@ -7,6 +7,7 @@
 //! **Invariant:** if two lineages have the same id, their logs are equal as far as both have its
 //! term. Both have it from the same leader, so the Log Matching Property applies (§5.3).
 
+use bytes::{Buf, BufMut};
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, Release};
 
@@ -15,6 +16,9 @@ pub const RELEASE_WITH_LINEAGE: Release = Release { major: 0, minor: 3 };
 
 /// The maximum number of terms. Above it, the oldest one is dropped.
 const TERMS_MAX: usize = 1 << 12;
+
+/// The encoded size of a [`Span`]: three little-endian numbers of 64 bits.
+const SPAN_BYTES: usize = 3 * size_of::<u64>();
 
 /// The latest terms that have commands, oldest first. No result of an operation depends on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,15 +54,23 @@ impl Lineage {
         self.0.iter().rfind(|span| span.id == id).copied()
     }
 
-    pub(crate) fn record(&mut self, &Command { index, term, incarnation, .. }: &Command) {
-        if let Some(span) = self.0.last_mut().filter(|span| span.term == term) {
+    /// Adds the next command of the log.
+    pub(crate) fn record(&mut self, command: &Command) {
+        let Command { index, term, incarnation, .. } = *command;
+        if let Some(span) = self.0.last_mut()
+            && span.term == term
+        {
             span.last = index;
             return;
         }
+
         if self.0.len() == TERMS_MAX {
             self.0.remove(0);
         }
-        self.0.push(Span { term, id: incarnation ^ term.value(), last: index });
+
+        // One incarnation can propose the first commands of several terms, whose ids must differ.
+        let id = incarnation ^ term.value();
+        self.0.push(Span { term, id, last: index });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -68,20 +80,31 @@ impl Lineage {
     /// Returns three numbers for each term: the term, its id, and the index of its last command.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let numbers = self.0.iter().flat_map(|it| [it.term.value(), it.id, it.last.value()]);
-        numbers.flat_map(u64::to_le_bytes).collect()
+        let mut bytes = Vec::with_capacity(self.0.len() * SPAN_BYTES);
+        for span in &self.0 {
+            bytes.put_u64_le(span.term.value());
+            bytes.put_u64_le(span.id);
+            bytes.put_u64_le(span.last.value());
+        }
+        bytes
     }
 
     /// Parses the output of [`Self::encode`]. Returns `None` if it is invalid.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (numbers, []) = bytes.as_chunks() else { return None };
-        let (spans, []) = numbers.as_chunks::<3>() else { return None };
-        let spans = spans.iter().map(|span| {
-            let [term, id, last] = span.map(u64::from_le_bytes);
-            Span { term: Term::new(term), id, last: Index::new(last) }
-        });
-        (spans.len() <= TERMS_MAX).then(|| Self(spans.collect()))
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let count = bytes.len() / SPAN_BYTES;
+        if !bytes.len().is_multiple_of(SPAN_BYTES) || TERMS_MAX < count {
+            return None;
+        }
+
+        let mut spans = Vec::with_capacity(count);
+        for _ in 0..count {
+            let term = Term::new(bytes.get_u64_le());
+            let id = bytes.get_u64_le();
+            let last = Index::new(bytes.get_u64_le());
+            spans.push(Span { term, id, last });
+        }
+        Some(Self(spans))
     }
 }
 
@@ -99,9 +122,13 @@ mod tests {
         let mut lineage = Lineage::default();
         for (index, &(term, incarnation)) in (1..).zip(log) {
             let Some(incarnation) = incarnation else { continue };
-            let (index, term, body) = (Index::new(index), Term::new(term), Bytes::new());
-            let reply_mode = ReplyMode::NoReply;
-            lineage.record(&Command { index, term, incarnation, body, reply_mode });
+            lineage.record(&Command {
+                index: Index::new(index),
+                term: Term::new(term),
+                incarnation,
+                body: Bytes::new(),
+                reply_mode: ReplyMode::NoReply,
+            });
         }
         lineage
     }
@@ -126,17 +153,21 @@ mod tests {
     #[test]
     fn an_id_matches_exactly_if_the_log_up_to_its_command_is_shared() {
         for archived in continuations(&[(1, None)], 1 << 32, 5) {
-            let (end, theirs) = (archived.len(), lineage(&archived));
+            let end = archived.len();
+            let theirs = lineage(&archived);
+
             for copied in 1..=end {
                 // A copy begins with an election, and its members have new incarnations.
                 let copy = [&archived[..copied], &[(archived[copied - 1].0 + 1, None)]].concat();
                 for own in continuations(&copy, 2 << 32, 3) {
                     let ours = lineage(&own);
+
                     for index in 1..=end {
                         let Some(command) = (index..=end).find(|at| archived[at - 1].1.is_some())
                         else {
                             break;
                         };
+
                         let at = Index::new(index as u64);
                         let is_equal = id_at(&ours, at) == id_at(&theirs, at);
                         let is_shared = |end| own.get(..end) == archived.get(..end);
@@ -150,9 +181,12 @@ mod tests {
 
     #[test]
     fn the_oldest_terms_are_dropped_and_then_match_no_longer() {
-        let log = Vec::from_iter((1..=TERMS_MAX as u64 + 1).map(|term| (term, Some(7))));
-        let (old, new) = (lineage(&log[..2]), lineage(&log));
-        assert_eq!([0, 1].map(|it| new.span(old.spans()[it].id).is_some()), [false, true]);
+        let log: Vec<Entry> = (1..=TERMS_MAX as u64 + 1).map(|term| (term, Some(7))).collect();
+        let old = lineage(&log[..2]);
+        let new = lineage(&log);
+        let is_kept = |position: usize| new.span(old.spans()[position].id).is_some();
+        assert_eq!([0, 1].map(is_kept), [false, true]);
+
         let bytes = new.encode();
         assert_eq!(Lineage::decode(&bytes), Some(new));
         for invalid in [&bytes[1..], &bytes[8..], &bytes.repeat(2)] {

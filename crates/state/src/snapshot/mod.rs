@@ -1,6 +1,6 @@
 //! The encoding of the state in snapshots and backups (`docs/internals/snapshots.md`).
 
-mod sections;
+pub(crate) mod sections;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
@@ -10,30 +10,39 @@ use quorate_proto::entry::Publish;
 use quorate_replica::DeltaReader;
 use quorate_store::Delta;
 
-use self::sections::{Label, Section, array, expect_end};
-#[cfg(feature = "next-release")]
+use self::sections::{Label, Section, expect_end, read_array};
 use crate::next_release::Proposers;
 use crate::{Alarms, Backups, Lineage, Times};
 
 /// The published attributes of the members.
-const MEMBERS: Label<'_> = ("members", 2);
-const ALARMS: Label<'_> = ("alarms", 2);
+const MEMBERS: Label<'_> = Label { name: "members", version: 2 };
+
+/// The active alarms.
+const ALARMS: Label<'_> = Label { name: "alarms", version: 2 };
+
 /// The times of the revisions. Only cluster versions from 0.3 on have any.
-const TIMES: Label<'_> = ("times", 1);
+const TIMES: Label<'_> = Label { name: "times", version: 1 };
+
 /// The summary of the log. Only cluster versions from 0.3 on have one.
-const LINEAGE: Label<'_> = ("lineage", 1);
+const LINEAGE: Label<'_> = Label { name: "lineage", version: 1 };
+
 /// The knowledge of the continuous backup. Only cluster versions from 0.3 on have any.
-const BACKUPS: Label<'_> = ("backups", 1);
+const BACKUPS: Label<'_> = Label { name: "backups", version: 1 };
+
 /// An empty section, which a restored state has until its revision is raised. It needs 0.3.
-const AWAITS_BUMP: Label<'_> = ("awaits-bump", 1);
-const AUTH: Label<'_> = ("auth", 1);
-const TOPICS: Label<'_> = ("topics", 1);
-#[cfg(feature = "next-release")]
-const PROPOSERS: Label<'_> = ("proposers", 1);
+const AWAITS_BUMP: Label<'_> = Label { name: "awaits-bump", version: 1 };
+
+/// The users and roles.
+const AUTH: Label<'_> = Label { name: "auth", version: 1 };
+
+/// The topics and their messages.
+const TOPICS: Label<'_> = Label { name: "topics", version: 1 };
+
 /// A copy of one delta of a checkpoint. Only backups have such sections.
-const DELTA: Label<'_> = ("delta", 1);
+const DELTA: Label<'_> = Label { name: "delta", version: 1 };
+
 /// The part of the store that follows all deltas.
-const KEYS: Label<'_> = ("keys", 2);
+const KEYS: Label<'_> = Label { name: "keys", version: 2 };
 
 /// The maximum number of deltas in a backup. Loading needs a thread for each.
 const DELTAS_MAX: usize = 1024;
@@ -65,7 +74,6 @@ pub struct Head<'a> {
     /// The topics.
     pub topics: &'a quorate_queue::Snapshot,
     /// The section of the next release, if the cluster version has it.
-    #[cfg(feature = "next-release")]
     pub proposers: Option<Proposers>,
 }
 
@@ -81,41 +89,59 @@ impl Head<'_> {
         deltas: Vec<DeltaReader>,
         keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let Self { members, alarms, times, lineage, auth, topics, .. } = self;
         out.write_all(&sections::MAGIC)?;
-        if !alarms.is_empty() {
-            sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
-        }
-        if !auth.is_untouched() {
-            sections::write(out, AUTH, |out| out.write_all(&auth.encode()))?;
-        }
-        if self.awaits_bump {
-            sections::write(out, AWAITS_BUMP, |_| Ok(()))?;
-        }
-        if !self.backups.is_empty() {
-            sections::write(out, BACKUPS, |out| out.write_all(&self.backups.encode()))?;
-        }
-        if !lineage.is_empty() {
-            sections::write(out, LINEAGE, |out| out.write_all(&lineage.encode()))?;
-        }
-        if !members.is_empty() {
-            sections::write(out, MEMBERS, |out| out.write_all(&encode_members(members)))?;
-        }
-        if !times.is_empty() {
-            sections::write(out, TIMES, |out| times.write(out))?;
-        }
-        if !topics.is_untouched() {
-            sections::write(out, TOPICS, |out| topics.write_to(out))?;
-        }
-        #[cfg(feature = "next-release")]
-        if let Some(proposers) = self.proposers {
-            sections::write(out, PROPOSERS, |out| proposers.write(out))?;
-        }
+        self.write_used_parts(out)?;
+
+        // The reader loads the store when it reaches the keys, so all deltas must precede them.
         for mut delta in deltas {
             sections::write(out, DELTA, |out| io::copy(&mut delta, out).map(drop))?;
         }
         sections::write(out, KEYS, keys)?;
+
         sections::end(out)
+    }
+
+    /// Writes the sections that precede the store. Their order is part of the format.
+    ///
+    /// A part that the cluster version lacks is empty, and so has no section. An older release can
+    /// therefore read the output until the upgrade is finalized.
+    fn write_used_parts(&self, out: &mut dyn Write) -> io::Result<()> {
+        if !self.alarms.is_empty() {
+            sections::write(out, ALARMS, |out| out.write_all(&self.alarms.encode()))?;
+        }
+
+        if !self.auth.is_untouched() {
+            sections::write(out, AUTH, |out| out.write_all(&self.auth.encode()))?;
+        }
+
+        if self.awaits_bump {
+            sections::write(out, AWAITS_BUMP, |_| Ok(()))?;
+        }
+
+        if !self.backups.is_empty() {
+            sections::write(out, BACKUPS, |out| out.write_all(&self.backups.encode()))?;
+        }
+
+        if !self.lineage.is_empty() {
+            sections::write(out, LINEAGE, |out| out.write_all(&self.lineage.encode()))?;
+        }
+
+        if !self.members.is_empty() {
+            sections::write(out, MEMBERS, |out| out.write_all(&encode_members(&self.members)))?;
+        }
+
+        if !self.times.is_empty() {
+            sections::write(out, TIMES, |out| self.times.write(out))?;
+        }
+
+        if !self.topics.is_untouched() {
+            sections::write(out, TOPICS, |out| self.topics.write_to(out))?;
+        }
+
+        if let Some(proposers) = self.proposers {
+            proposers.write_section(out)?;
+        }
+        Ok(())
     }
 }
 
@@ -174,7 +200,6 @@ pub struct Loaded {
     /// The keys and leases.
     pub store: quorate_store::Loaded,
     /// The state of the next release.
-    #[cfg(feature = "next-release")]
     pub proposers: Proposers,
 }
 
@@ -184,67 +209,20 @@ pub struct Loaded {
 /// Fails if the input fails, or if it is truncated, damaged or in an unknown format.
 pub fn read(
     from: &mut dyn Read,
-    mut deltas: Vec<DeltaReader>,
+    deltas: Vec<DeltaReader>,
     load_store: LoadStore,
 ) -> Result<Loaded, ReadError> {
-    if array(from)? != sections::MAGIC {
+    if read_array(from)? != sections::MAGIC {
         return Err(invalid("the state has no sections; use the version that wrote it").into());
     }
-    let (mut members, mut alarms, mut times, mut auth, mut topics) = Default::default();
-    let (mut lineage, mut store) = (Lineage::default(), None);
-    let mut backups = Backups::default();
-    let mut awaits_bump = false;
-    #[cfg(feature = "next-release")]
-    let mut proposers = Proposers::default();
+
+    let mut parts = Parts { deltas, ..Parts::default() };
     while let Some(mut section) = Section::next(from)? {
-        match (section.name.as_str(), section.version) {
-            ALARMS => {
-                let decoded = Alarms::decode(&bytes(&mut section)?);
-                alarms = decoded.ok_or_else(|| invalid("the section of the alarms is invalid"))?;
-            }
-            AUTH => auth = quorate_auth::View::decode(&bytes(&mut section)?).map_err(invalid)?,
-            AWAITS_BUMP => awaits_bump = true,
-            BACKUPS => backups = Backups::decode(&bytes(&mut section)?).map_err(invalid)?,
-            LINEAGE => {
-                let decoded = Lineage::decode(&bytes(&mut section)?);
-                lineage =
-                    decoded.ok_or_else(|| invalid("the section of the lineage is invalid"))?;
-            }
-            MEMBERS => members = decode_members(&bytes(&mut section)?).map_err(invalid)?,
-            TIMES => times = Times::read(&mut section)?,
-            TOPICS => {
-                if array(&mut section)? != quorate_queue::MAGIC {
-                    return Err(invalid("the section of the topics is invalid").into());
-                }
-                topics = quorate_queue::load(&mut section)?;
-            }
-            #[cfg(feature = "next-release")]
-            PROPOSERS => proposers = Proposers::read(&mut section)?,
-            DELTA if store.is_some() || deltas.len() == DELTAS_MAX => {
-                return Err(invalid("there are too many deltas").into());
-            }
-            DELTA => deltas.push(Box::new(Buffered::of(&mut section)?)),
-            KEYS => store = Some(load_store(std::mem::take(&mut deltas), &mut section)?),
-            (name, version) => {
-                return Err(ReadError::UnknownSection { name: name.to_owned(), version });
-            }
-        }
+        parts.read_section(&mut section, load_store)?;
         expect_end(&mut section)?;
     }
-    let store = store.ok_or(quorate_store::RestoreError::NoSnapshot)?;
-    Ok(Loaded {
-        members,
-        alarms,
-        times,
-        lineage,
-        backups,
-        awaits_bump,
-        auth,
-        topics,
-        store,
-        #[cfg(feature = "next-release")]
-        proposers,
-    })
+
+    parts.finish()
 }
 
 /// Loads the store on the calling thread.
@@ -256,27 +234,117 @@ pub(crate) fn load_store(
     Ok(quorate_store::load(deltas, last)?)
 }
 
+/// The parts of a [`Loaded`] state that have been read so far. A part without a section is unused,
+/// and keeps its default.
+#[derive(Default)]
+struct Parts {
+    members: BTreeMap<u64, Publish>,
+    alarms: Alarms,
+    times: Times,
+    lineage: Lineage,
+    backups: Backups,
+    awaits_bump: bool,
+    auth: quorate_auth::View,
+    topics: quorate_queue::Loaded,
+    proposers: Proposers,
+    /// The deltas that wait for the section of the keys, oldest first.
+    deltas: Vec<DeltaReader>,
+    store: Option<quorate_store::Loaded>,
+}
+
+impl Parts {
+    /// Reads one section into its part.
+    fn read_section(
+        &mut self,
+        section: &mut Section<'_>,
+        load_store: LoadStore,
+    ) -> Result<(), ReadError> {
+        match section.label() {
+            ALARMS => self.alarms = read_alarms(section)?,
+            AUTH => self.auth = read_auth(section)?,
+            AWAITS_BUMP => self.awaits_bump = true,
+            BACKUPS => self.backups = read_backups(section)?,
+            LINEAGE => self.lineage = read_lineage(section)?,
+            MEMBERS => self.members = read_members(section)?,
+            TIMES => self.times = Times::read(section)?,
+            TOPICS => self.topics = read_topics(section)?,
+            DELTA => self.buffer_delta(section)?,
+            KEYS => {
+                let deltas = std::mem::take(&mut self.deltas);
+                self.store = Some(load_store(deltas, section)?);
+            }
+            _ => match Proposers::read_section(section)? {
+                Some(proposers) => self.proposers = proposers,
+                None => {
+                    let Label { name, version } = section.label();
+                    return Err(ReadError::UnknownSection { name: name.to_owned(), version });
+                }
+            },
+        }
+        Ok(())
+    }
+
+    /// Keeps a delta of a backup in memory, because the store is loaded from all deltas at once.
+    fn buffer_delta(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let follows_keys = self.store.is_some();
+        if follows_keys || self.deltas.len() == DELTAS_MAX {
+            return Err(invalid("there are too many deltas"));
+        }
+
+        let delta = Buffered::read_from(from)?;
+        self.deltas.push(Box::new(delta));
+        Ok(())
+    }
+
+    /// Returns the state after its last section. Fails if the section of the keys was missing.
+    fn finish(self) -> Result<Loaded, ReadError> {
+        let store = self.store.ok_or(quorate_store::RestoreError::NoSnapshot)?;
+        Ok(Loaded {
+            members: self.members,
+            alarms: self.alarms,
+            times: self.times,
+            lineage: self.lineage,
+            backups: self.backups,
+            awaits_bump: self.awaits_bump,
+            auth: self.auth,
+            topics: self.topics,
+            store,
+            proposers: self.proposers,
+        })
+    }
+}
+
 /// Bytes in memory that are freed while they are read.
-struct Buffered(VecDeque<VecDeque<u8>>);
+struct Buffered {
+    /// The unread bytes, in pieces of at most [`BUFFER_BYTES`].
+    pieces: VecDeque<VecDeque<u8>>,
+}
 
 impl Buffered {
-    fn of(from: &mut dyn Read) -> io::Result<Self> {
-        let mut parts = VecDeque::new();
+    /// Reads `from` to its end.
+    fn read_from(from: &mut dyn Read) -> io::Result<Self> {
+        let mut pieces = VecDeque::new();
         loop {
-            let mut part = Vec::new();
-            if from.take(BUFFER_BYTES).read_to_end(&mut part)? == 0 {
-                return Ok(Self(parts));
+            let mut piece = Vec::new();
+            from.take(BUFFER_BYTES).read_to_end(&mut piece)?;
+            if piece.is_empty() {
+                return Ok(Self { pieces });
             }
-            part.shrink_to_fit();
-            parts.push_back(part.into());
+
+            piece.shrink_to_fit();
+            pieces.push_back(piece.into());
         }
     }
 }
 
 impl Read for Buffered {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.pop_front_if(|part| part.is_empty());
-        self.0.front_mut().map_or(Ok(0), |part| part.read(buffer))
+        self.pieces.pop_front_if(|piece| piece.is_empty());
+
+        match self.pieces.front_mut() {
+            Some(piece) => piece.read(buffer),
+            None => Ok(0),
+        }
     }
 }
 
@@ -285,16 +353,48 @@ fn encode_members(members: &BTreeMap<u64, Publish>) -> Vec<u8> {
     members.values().flat_map(Publish::encode_length_delimited_to_vec).collect()
 }
 
-fn decode_members(mut bytes: &[u8]) -> Result<BTreeMap<u64, Publish>, prost::DecodeError> {
+/// Reads the output of [`encode_members`].
+fn read_members(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Publish>> {
+    let bytes = read_all(from)?;
+    let mut unread = bytes.as_slice();
+
     let mut members = BTreeMap::new();
-    while !bytes.is_empty() {
-        let member = Publish::decode_length_delimited(&mut bytes)?;
+    while !unread.is_empty() {
+        let member = Publish::decode_length_delimited(&mut unread).map_err(invalid)?;
         members.insert(member.id, member);
     }
     Ok(members)
 }
 
-fn bytes(from: &mut dyn Read) -> io::Result<Vec<u8>> {
+fn read_alarms(from: &mut dyn Read) -> io::Result<Alarms> {
+    let bytes = read_all(from)?;
+    Alarms::decode(&bytes).ok_or_else(|| invalid("the section of the alarms is invalid"))
+}
+
+fn read_auth(from: &mut dyn Read) -> io::Result<quorate_auth::View> {
+    let bytes = read_all(from)?;
+    quorate_auth::View::decode(&bytes).map_err(invalid)
+}
+
+fn read_backups(from: &mut dyn Read) -> io::Result<Backups> {
+    let bytes = read_all(from)?;
+    Backups::decode(&bytes).map_err(invalid)
+}
+
+fn read_lineage(from: &mut dyn Read) -> io::Result<Lineage> {
+    let bytes = read_all(from)?;
+    Lineage::decode(&bytes).ok_or_else(|| invalid("the section of the lineage is invalid"))
+}
+
+fn read_topics(from: &mut dyn Read) -> Result<quorate_queue::Loaded, ReadError> {
+    if read_array(from)? != quorate_queue::MAGIC {
+        return Err(invalid("the section of the topics is invalid").into());
+    }
+
+    Ok(quorate_queue::load(from)?)
+}
+
+fn read_all(from: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.read_to_end(&mut bytes)?;
     Ok(bytes)

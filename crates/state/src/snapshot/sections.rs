@@ -12,21 +12,34 @@ pub(super) const MAGIC: [u8; 8] = *b"quorsec\n";
 /// The maximum size of a chunk.
 const CHUNK_BYTES_MAX: u16 = u16::MAX;
 
+/// The length of the empty chunk that ends a section.
+const END_OF_SECTION: [u8; 2] = [0; 2];
+
 /// The name and version of a section.
-pub(super) type Label<'a> = (&'a str, u32);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Label<'a> {
+    pub(crate) name: &'a str,
+    /// The version of the section's format.
+    pub(crate) version: u32,
+}
 
 /// Writes one section, whose data comes from `body`.
-pub(super) fn write(
+pub(crate) fn write(
     out: &mut dyn Write,
-    (name, version): Label<'_>,
+    label: Label<'_>,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
-    out.write_all(&[u8::try_from(name.len()).expect("a name is short")])?;
-    out.write_all(name.as_bytes())?;
-    out.write_all(&version.to_le_bytes())?;
-    let mut chunks = BufWriter::with_capacity(CHUNK_BYTES_MAX.into(), ChunkWriter(out));
-    body(&mut chunks)?;
-    chunks.into_inner()?.0.write_all(&[0; 2])
+    let name_length = u8::try_from(label.name.len()).expect("a name is short");
+    out.write_all(&[name_length])?;
+    out.write_all(label.name.as_bytes())?;
+    out.write_all(&label.version.to_le_bytes())?;
+
+    // Without the buffer, each small write would become a chunk of its own.
+    let mut buffered = BufWriter::with_capacity(CHUNK_BYTES_MAX.into(), ChunkWriter { out });
+    body(&mut buffered)?;
+
+    let chunks = buffered.into_inner()?;
+    chunks.out.write_all(&END_OF_SECTION)
 }
 
 /// Writes the empty name that follows the last section.
@@ -34,15 +47,21 @@ pub(super) fn end(out: &mut dyn Write) -> io::Result<()> {
     out.write_all(&[0])
 }
 
-struct ChunkWriter<'a>(&'a mut dyn Write);
+/// A writer that turns each write into one chunk.
+struct ChunkWriter<'a> {
+    out: &'a mut dyn Write,
+}
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = u16::try_from(bytes.len()).unwrap_or(CHUNK_BYTES_MAX);
-        if 0 < length {
-            self.0.write_all(&length.to_le_bytes())?;
-            self.0.write_all(&bytes[..length.into()])?;
+        // An empty chunk would end the section.
+        if bytes.is_empty() {
+            return Ok(0);
         }
+
+        let length = u16::try_from(bytes.len()).unwrap_or(CHUNK_BYTES_MAX);
+        self.out.write_all(&length.to_le_bytes())?;
+        self.out.write_all(&bytes[..length.into()])?;
         Ok(length.into())
     }
 
@@ -52,38 +71,47 @@ impl Write for ChunkWriter<'_> {
 }
 
 /// A reader for the data of one section.
-pub(super) struct Section<'a> {
-    pub(super) name: String,
-    pub(super) version: u32,
+pub(crate) struct Section<'a> {
+    name: String,
+    version: u32,
     from: &'a mut dyn Read,
     /// The unread bytes of the current chunk, or `None` after the last chunk.
-    left: Option<usize>,
+    unread: Option<usize>,
 }
 
 impl<'a> Section<'a> {
     /// Opens the next section, or returns `None` after the last one.
     pub(super) fn next(from: &'a mut dyn Read) -> io::Result<Option<Self>> {
-        let [length] = array(from)?;
-        if length == 0 {
-            return expect_end(from).map(|()| None);
+        let [name_length] = read_array(from)?;
+        if name_length == 0 {
+            expect_end(from)?;
+            return Ok(None);
         }
-        let mut name = vec![0; length.into()];
+
+        let mut name = vec![0; name_length.into()];
         from.read_exact(&mut name)?;
         let name = String::from_utf8_lossy(&name).into_owned();
-        Ok(Some(Self { name, version: u32::from_le_bytes(array(from)?), from, left: Some(0) }))
+
+        let version = u32::from_le_bytes(read_array(from)?);
+        Ok(Some(Self { name, version, from, unread: Some(0) }))
+    }
+
+    pub(crate) fn label(&self) -> Label<'_> {
+        Label { name: &self.name, version: self.version }
     }
 }
 
 impl Read for Section<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.left == Some(0) {
-            let length = u16::from_le_bytes(array(self.from)?);
-            self.left = (0 < length).then_some(length.into());
+        if self.unread == Some(0) {
+            let length = u16::from_le_bytes(read_array(self.from)?);
+            self.unread = if length == 0 { None } else { Some(length.into()) };
         }
-        let Some(left) = &mut self.left else { return Ok(0) };
-        let count = buffer.len().min(*left);
+        let Some(unread) = &mut self.unread else { return Ok(0) };
+
+        let count = buffer.len().min(*unread);
         self.from.read_exact(&mut buffer[..count])?;
-        *left -= count;
+        *unread -= count;
         Ok(count)
     }
 }
@@ -96,7 +124,8 @@ pub(super) fn expect_end(from: &mut dyn Read) -> io::Result<()> {
     }
 }
 
-pub(super) fn array<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
+/// Reads exactly `N` bytes.
+pub(crate) fn read_array<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes)?;
     Ok(bytes)

@@ -58,6 +58,7 @@ pub struct Compaction {
     next_tick: Duration,
 }
 
+/// The revision of the store at a time.
 #[derive(Debug)]
 struct Sample {
     time: Duration,
@@ -67,15 +68,22 @@ struct Sample {
 impl Task for Compaction {
     fn step(&mut self, _: Event, context: &Context<'_>) -> Step {
         // The module's invariant requires reading the revision before the clock.
-        let (store, now) = (context.store.status(), (context.clock)());
-        if self.next_tick <= now {
-            self.next_tick = now.saturating_add(self.interval());
-            let target = self.on_tick(now, store.revision, store.compacted);
-            if let Some(revision) = target.filter(|_| context.leader_term.is_some()) {
-                let request = CompactionRequest { revision, physical: false };
-                return Step::Propose(Operation::Compact(request));
-            }
+        let status = context.store.status();
+        let now = (context.clock)();
+        if now < self.next_tick {
+            return Step::Sleep(Some(self.next_tick));
         }
+        self.next_tick = now.saturating_add(self.interval());
+
+        // A follower records samples too, because it may become the leader.
+        let target = self.on_tick(now, status.revision, status.compacted);
+        if let Some(revision) = target
+            && context.leader_term.is_some()
+        {
+            let request = CompactionRequest { revision, physical: false };
+            return Step::Propose(Operation::Compact(request));
+        }
+
         Step::Sleep(Some(self.next_tick))
     }
 }
@@ -103,15 +111,26 @@ impl Compaction {
         let target = match self.mode {
             AutoCompaction::UpTo(retention) | AutoCompaction::Periodic(retention) => {
                 self.samples.push_back(Sample { time: now, revision });
-                let cutoff = now.checked_sub(retention)?;
-                let expired = self.samples.partition_point(|sample| sample.time <= cutoff);
-                // The newest expired sample remains, so that a failed compaction is retried.
-                self.samples.drain(..expired.checked_sub(1)?);
-                self.samples.front()?.revision
+                self.newest_expired_revision(now, retention)?
             }
             AutoCompaction::Revision(count) => revision.saturating_sub_unsigned(count),
         };
-        (compacted.max(FIRST_REVISION) < target).then_some(target)
+
+        let oldest = compacted.max(FIRST_REVISION);
+        (oldest < target).then_some(target)
+    }
+
+    /// Returns the revision of the newest sample that has expired, and drops all older samples.
+    fn newest_expired_revision(&mut self, now: Duration, retention: Duration) -> Option<i64> {
+        let cutoff = now.checked_sub(retention)?;
+        let expired_count = self.samples.partition_point(|sample| sample.time <= cutoff);
+        if expired_count == 0 {
+            return None;
+        }
+
+        // The newest expired sample remains, so that a failed compaction is retried.
+        self.samples.drain(..expired_count - 1);
+        self.samples.front().map(|sample| sample.revision)
     }
 }
 
@@ -130,16 +149,29 @@ pub(super) fn early_target(usage: Usage, live_peak: u64, store: &Status) -> Opti
     let Usage { limit, history, freed, .. } = usage;
     let space = limit.saturating_sub(usage.live());
     let space_at_peak = limit.saturating_sub(live_peak);
-    let is_crowded = space / 4 * 3 < history && limit - space_at_peak / 4 < usage.used();
 
-    let oldest = store.compacted.max(FIRST_REVISION);
-    if !is_crowded || freed < store.compacted || store.revision <= oldest {
+    let history_max = space / 4 * 3;
+    let used_max = limit - space_at_peak / 4;
+    let is_crowded = history_max < history && used_max < usage.used();
+    if !is_crowded {
         return None;
     }
 
+    // Until the previous compaction has freed its versions, the usage overstates the history.
+    if freed < store.compacted {
+        return None;
+    }
+
+    let oldest = store.compacted.max(FIRST_REVISION);
+    if store.revision <= oldest {
+        return None;
+    }
+
+    // Compact the same share of the revisions as the excess has of the history.
     let excess = u128::from(history - space / 8 * 5);
-    let revisions = (u128::from(store.revision.abs_diff(oldest)) * excess).div_ceil(history.into());
-    Some(oldest + i64::try_from(revisions).expect("the excess is a part of the history"))
+    let retained_revisions = u128::from(store.revision.abs_diff(oldest));
+    let excess_revisions = (retained_revisions * excess).div_ceil(history.into());
+    Some(oldest + i64::try_from(excess_revisions).expect("the excess is a part of the history"))
 }
 
 #[cfg(test)]
@@ -150,6 +182,7 @@ mod tests {
     use super::*;
 
     const MINUTE: Duration = Duration::from_secs(60);
+
     /// The compacted revision of a store that was never compacted.
     const NEVER: i64 = -1;
 
@@ -159,13 +192,17 @@ mod tests {
 
     #[test]
     fn a_new_leader_compacts_with_its_samples_as_a_follower_once_per_tick() {
-        let (mut member, mut task) = (Member { leader_term: None, ..Member::leader() }, hourly());
+        let mut member = Member { leader_term: None, ..Member::leader() };
+        let mut task = hourly();
         member.apply(Operation::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(360_000));
+
         member.now = 60 * MINUTE;
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(3_960_000));
+
         member.leader_term = Some(2);
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(3_960_000));
+
         member.now = 66 * MINUTE;
         let compact = Operation::Compact(CompactionRequest { revision: 2, physical: false });
         assert_eq!(member.step(&mut task, Event::Woken), Step::Propose(compact));
@@ -178,6 +215,7 @@ mod tests {
         // Each tick is a second late, and each second has one revision.
         let step = task.interval() + Duration::from_secs(1);
         let mut compacted = NEVER;
+
         for now in (0..100).map(|tick| step * tick) {
             let revision = 100 + i64::try_from(now.as_secs()).unwrap();
             let target = task.on_tick(now, revision, compacted);

@@ -17,9 +17,11 @@ const TICK: Duration = Duration::from_millis(50);
 pub struct LeaseExpiry {
     /// The term of the leadership that the other fields belong to.
     term: Option<u64>,
+    /// True once a linearizable read has confirmed the leadership, and the timers have started.
     has_timers: bool,
     /// The reading of the clock at which a timer was found due.
     due: Option<Duration>,
+    /// The time before which the task only sleeps.
     paused_until: Duration,
 }
 
@@ -27,35 +29,67 @@ impl Task for LeaseExpiry {
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
         let Context { clock, lessor, leader_term, .. } = *context;
         if self.term != leader_term {
-            let ended = std::mem::replace(self, Self { term: leader_term, ..Self::default() });
-            return ended.term.map_or(Step::Linearize, Step::FreeTimers);
+            return self.on_leadership_change(leader_term);
         }
         let Some(term) = self.term else { return Step::Sleep(None) };
+
         match event {
+            // The first answer in a term starts all timers, even without a query.
             Event::Linearized => self.has_timers = lessor.answer(term, clock, &[]).is_some(),
             // The pause lets the followers send their renewals too.
             Event::RenewalsAnswered => self.paused_until = clock() + TICK,
-            Event::Failed => (self.due, self.paused_until) = (None, clock() + TICK),
+            // The lessor reports a lease until it has ended, so the next tick finds it again.
+            Event::Failed => {
+                self.due = None;
+                self.paused_until = clock() + TICK;
+            }
             Event::Woken | Event::Applied | Event::Members(_) => {}
         }
+
         if clock() < self.paused_until {
             return Step::Sleep(Some(self.paused_until));
         }
         if !self.has_timers {
             return Step::Linearize;
         }
-        match self.due.and_then(|due| lessor.expire(due)) {
+
+        self.check_timers(context)
+    }
+}
+
+impl LeaseExpiry {
+    /// Forgets the previous leadership. Its timers are freed before those of a new one start.
+    fn on_leadership_change(&mut self, leader_term: Option<u64>) -> Step {
+        let ended_term = self.term;
+        *self = Self { term: leader_term, ..Self::default() };
+
+        match ended_term {
+            Some(term) => Step::FreeTimers(term),
+            None => Step::Linearize,
+        }
+    }
+
+    /// Proposes the next batch of the leases that were found due. After the last batch, it looks
+    /// for timers that have become due since.
+    fn check_timers(&mut self, context: &Context<'_>) -> Step {
+        let Context { clock, lessor, .. } = *context;
+
+        if let Some(due) = self.due
+            && let Some(expiry) = lessor.expire(due)
+        {
             // This batch had only renewed leases. Other tasks may run before the next one.
-            Some(expiry) if expiry.leases.is_empty() && expiry.checkpoints.is_empty() => {
+            if expiry.leases.is_empty() && expiry.checkpoints.is_empty() {
                 return Step::Sleep(Some(clock()));
             }
-            Some(expiry) => return Step::Propose(Operation::Expire(expiry)),
-            None => self.due = lessor.tick(clock),
+            return Step::Propose(Operation::Expire(expiry));
         }
+
+        self.due = lessor.tick(clock);
         if self.due.is_some() {
             // A slow read may have delayed renewals that arrived in time.
             return Step::AnswerRenewals;
         }
+
         self.paused_until = clock() + TICK;
         Step::Sleep(Some(self.paused_until))
     }
@@ -85,8 +119,11 @@ impl TimerRound {
         leader_term: Option<u64>,
         clock: impl FnOnce() -> Duration,
     ) -> Option<Vec<TimerState>> {
-        let term = leader_term.filter(|term| *term == self.term)?;
-        lessor.answer(term, clock, &self.queries)
+        if leader_term != Some(self.term) {
+            return None;
+        }
+
+        lessor.answer(self.term, clock, &self.queries)
     }
 }
 
@@ -99,8 +136,10 @@ mod tests {
 
     /// Returns a leader whose timers started at 0, with lease 7 of one second.
     fn leader_with_lease() -> (Member, LeaseExpiry) {
-        let (mut member, mut task) = (Member::leader(), LeaseExpiry::default());
+        let mut member = Member::leader();
+        let mut task = LeaseExpiry::default();
         member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 1 }));
+
         assert_eq!(member.step(&mut task, Event::Woken), Step::Linearize);
         assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(50));
         (member, task)
@@ -119,11 +158,13 @@ mod tests {
     fn a_lease_expires_after_the_renewals_and_a_pause_and_a_failure_is_retried() {
         let (mut member, mut task) = leader_with_lease();
         assert_eq!(step_at(&mut member, &mut task, 999, Event::Woken), sleep_until(1049));
+
         for start in [1049, 1149] {
             let mut step = |ms, event| step_at(&mut member, &mut task, start + ms, event);
             assert_eq!(step(0, Event::Woken), Step::AnswerRenewals);
             assert_eq!(step(0, Event::RenewalsAnswered), sleep_until(start + 50));
             assert_eq!(step(49, Event::Woken), sleep_until(start + 50));
+
             let Step::Propose(expiry) = step(50, Event::Woken) else { panic!("no expiry") };
             if start == 1049 {
                 assert_eq!(step(50, Event::Failed), sleep_until(start + 100));
@@ -131,6 +172,7 @@ mod tests {
                 member.apply(expiry);
             }
         }
+
         assert!(member.state.store().reader().leases().is_empty());
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(1249));
     }
@@ -140,6 +182,7 @@ mod tests {
         let (mut member, mut task) = leader_with_lease();
         assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::AnswerRenewals);
         assert_eq!(member.step(&mut task, Event::RenewalsAnswered), sleep_until(1050));
+
         let round = begin_renewal(&member);
         assert_eq!(step_at(&mut member, &mut task, 1050, Event::Woken), sleep_until(1100));
         assert_eq!(round.finish(&member.lessor(), Some(1), || member.now).unwrap()[0].ttl, 1);
@@ -147,10 +190,12 @@ mod tests {
 
     #[test]
     fn a_checkpoint_is_proposed_even_if_no_lease_ends() {
-        let (mut member, mut task) = (Member::leader(), LeaseExpiry::default());
+        let mut member = Member::leader();
+        let mut task = LeaseExpiry::default();
         member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 1000 }));
         member.step(&mut task, Event::Woken);
         member.step(&mut task, Event::Linearized);
+
         member.lessor().with_checkpoints(true).tick(|| Duration::from_secs(400));
         assert_eq!(step_at(&mut member, &mut task, 400_000, Event::Woken), Step::AnswerRenewals);
         let Step::Propose(checkpoint) = member.step(&mut task, Event::Woken) else { panic!() };
@@ -167,6 +212,7 @@ mod tests {
         assert_eq!(member.step(&mut task, Event::Failed), sleep_until(5050));
         assert_eq!(step_at(&mut member, &mut task, 5050, Event::Woken), Step::Linearize);
         assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(5100));
+
         member.leader_term = None;
         assert_eq!(member.step(&mut task, Event::Woken), Step::FreeTimers(3));
         assert_eq!(member.step(&mut task, Event::Woken), Step::Sleep(None));

@@ -18,6 +18,15 @@ const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The memory that the deletion of a key needs until a checkpoint frees its tombstone.
 const DELETE_BYTES: u64 = 160;
 
+/// The divisor of the limit that yields the memory which must stay free.
+const RESERVE_DIVISOR: u64 = 10;
+
+/// The divisor of the limit that yields the lowest ceiling.
+const CEILING_MIN_DIVISOR: u64 = 8;
+
+/// The divisor of the limit that yields the memory which a large response may always use.
+const RESPONSE_MIN_DIVISOR: u64 = 16;
+
 /// A measurement of a member's memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemorySample {
@@ -32,6 +41,7 @@ pub struct MemorySample {
 }
 
 impl MemorySample {
+    /// Returns the resident memory that the estimates do not explain.
     fn waste(self) -> u64 {
         self.resident.saturating_sub(self.used + self.tombstones)
     }
@@ -44,6 +54,7 @@ pub struct MemoryCheck {
     /// The memory limit of the member.
     limit: u64,
     ceiling: u64,
+    /// The time before which the ceiling does not change.
     held_until: Duration,
     /// The lowest waste since the last defragmentation. Another one could not remove it.
     waste_min: u64,
@@ -54,14 +65,15 @@ pub struct MemoryCheck {
     phase: Phase,
 }
 
+/// The progress towards the next defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The waste is low, or the pause that ends at this time is not over.
-    Idle(Duration),
-    /// The waste has been high since this time.
-    Purging(Duration),
-    /// The defragmentation began at this time.
-    Defragmenting(Duration),
+    /// The waste is low, or the pause after a defragmentation is not over.
+    Idle { paused_until: Duration },
+    /// The waste is high, but the allocator may still return it to the system.
+    Purging { since: Duration },
+    /// The caller defragments the store.
+    Defragmenting { since: Duration },
 }
 
 impl MemoryCheck {
@@ -71,15 +83,14 @@ impl MemoryCheck {
     /// Returns the check for a member with this memory limit.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        let (held_until, phase) = (Duration::ZERO, Phase::Idle(Duration::ZERO));
         Self {
             limit,
             ceiling: u64::MAX,
-            held_until,
+            held_until: Duration::ZERO,
             waste_min: 0,
             last: MemorySample::default(),
             freed: 0,
-            phase,
+            phase: Phase::Idle { paused_until: Duration::ZERO },
         }
     }
 
@@ -96,55 +107,102 @@ impl MemoryCheck {
     /// Returns the memory that one large response may use beside that of the last sample.
     #[must_use]
     pub fn response_max(&self) -> u64 {
-        self.mark(self.limit / 10).saturating_sub(self.last.resident).max(self.limit / 16)
+        let resident_max = self.resident_max(self.limit / RESERVE_DIVISOR);
+        let available = resident_max.saturating_sub(self.last.resident);
+        available.max(self.limit / RESPONSE_MIN_DIVISOR)
     }
 
     /// Returns the resident memory that leaves `reserve` free, or more if the tombstones need it.
-    fn mark(&self, reserve: u64) -> u64 {
-        self.limit.saturating_sub(reserve.max(self.last.keys * DELETE_BYTES + reserve / 4))
+    fn resident_max(&self, reserve: u64) -> u64 {
+        // Even the deletion of all keys must leave a quarter of the reserve.
+        let reserve_for_deletes = self.last.keys * DELETE_BYTES + reserve / 4;
+        self.limit.saturating_sub(reserve.max(reserve_for_deletes))
     }
 
     /// Returns whether the caller must defragment the store.
     #[must_use]
     pub fn is_defragmenting(&self) -> bool {
-        matches!(self.phase, Phase::Defragmenting(_))
+        matches!(self.phase, Phase::Defragmenting { .. })
     }
 
     /// Handles a measurement.
     pub fn on_sample(&mut self, now: Duration, sample: MemorySample) {
-        let (MemorySample { resident, used, .. }, waste) = (sample, sample.waste());
-        let freed = std::mem::replace(&mut self.last, sample).used.saturating_sub(used);
-        self.freed = if self.is_defragmenting() { self.freed + freed } else { 0 };
-        self.waste_min = self.waste_min.min(waste);
-        let is_short = self.limit / 4 * 3 < resident;
-        let growth_max = if is_short { self.limit / 32 } else { WASTE_BYTES_MIN.max(used / 4) };
-        let is_wasteful = growth_max < waste - self.waste_min;
-        self.phase = match self.phase {
-            Phase::Idle(_) | Phase::Purging(_) if is_wasteful && is_short => {
-                Phase::Defragmenting(now)
-            }
-            Phase::Idle(until) if is_wasteful && until <= now => Phase::Purging(now),
-            Phase::Purging(_) if !is_wasteful => Phase::Idle(now),
-            Phase::Purging(since) if since + Self::PURGE_TIME <= now => Phase::Defragmenting(now),
-            phase @ (Phase::Idle(_) | Phase::Purging(_) | Phase::Defragmenting(_)) => phase,
-        };
+        if self.is_defragmenting() {
+            self.freed += self.last.used.saturating_sub(sample.used);
+        } else {
+            self.freed = 0;
+        }
+
+        self.last = sample;
+        self.waste_min = self.waste_min.min(sample.waste());
+        self.phase = self.next_phase(now);
+
         if self.held_until <= now {
-            // A defragmentation may make the alarm unnecessary, so it gets half of the reserve.
-            let mark = self.mark(self.limit / if self.is_defragmenting() { 20 } else { 10 });
-            self.ceiling = used.saturating_add(mark).saturating_sub(resident).max(self.limit / 8);
-            if self.ceiling < used {
-                self.held_until = now + HOLD_TIME;
+            self.update_ceiling(now);
+        }
+    }
+
+    /// Returns the phase that follows from the last sample.
+    fn next_phase(&self, now: Duration) -> Phase {
+        let is_wasteful = self.is_wasteful();
+        match self.phase {
+            // A member that is short of memory waits neither for the pause nor for the allocator.
+            Phase::Idle { .. } | Phase::Purging { .. } if is_wasteful && self.is_short() => {
+                Phase::Defragmenting { since: now }
             }
+            Phase::Idle { paused_until } if is_wasteful && paused_until <= now => {
+                Phase::Purging { since: now }
+            }
+            Phase::Purging { .. } if !is_wasteful => Phase::Idle { paused_until: now },
+            Phase::Purging { since } if since + Self::PURGE_TIME <= now => {
+                Phase::Defragmenting { since: now }
+            }
+            Phase::Idle { .. } | Phase::Purging { .. } | Phase::Defragmenting { .. } => self.phase,
+        }
+    }
+
+    /// Returns whether more than three quarters of the limit are resident.
+    fn is_short(&self) -> bool {
+        self.limit / 4 * 3 < self.last.resident
+    }
+
+    /// Returns whether the waste has grown enough to justify a defragmentation. That is a quarter
+    /// of the usage, or a 32nd of the limit while memory is short.
+    fn is_wasteful(&self) -> bool {
+        let growth = self.last.waste() - self.waste_min;
+        let growth_max =
+            if self.is_short() { self.limit / 32 } else { WASTE_BYTES_MIN.max(self.last.used / 4) };
+        growth_max < growth
+    }
+
+    /// Derives the ceiling from the last sample, and holds it if the usage exceeds it.
+    fn update_ceiling(&mut self, now: Duration) {
+        let MemorySample { resident, used, .. } = self.last;
+
+        // A defragmentation may make the alarm unnecessary, so it gets half of the reserve.
+        let mut reserve = self.limit / RESERVE_DIVISOR;
+        if self.is_defragmenting() {
+            reserve /= 2;
+        }
+
+        // The usage may grow by as much as the resident memory may, or must shrink by its excess.
+        let used_max = used.saturating_add(self.resident_max(reserve)).saturating_sub(resident);
+        self.ceiling = used_max.max(self.limit / CEILING_MIN_DIVISOR);
+
+        if self.ceiling < used {
+            self.held_until = now + HOLD_TIME;
         }
     }
 
     /// Handles the end of the defragmentation. Call this [`Self::PURGE_TIME`] after its last step.
     pub fn on_defragmented(&mut self, now: Duration) {
-        if let Phase::Defragmenting(since) = self.phase {
-            let duration = now.saturating_sub(since + Self::PURGE_TIME);
-            self.phase = Phase::Idle(now + duration * PAUSE_FACTOR);
-            self.waste_min = self.last.waste().saturating_sub(self.freed);
-        }
+        let Phase::Defragmenting { since } = self.phase else { return };
+
+        let duration = now.saturating_sub(since + Self::PURGE_TIME);
+        self.phase = Phase::Idle { paused_until: now + duration * PAUSE_FACTOR };
+
+        // The holes of concurrent deletes may remain, and another defragmentation can remove them.
+        self.waste_min = self.last.waste().saturating_sub(self.freed);
     }
 }
 
@@ -167,18 +225,23 @@ mod tests {
         for (second, resident) in [(0, 250), (3, 250), (4, 400), (5, 250), (6, 400), (7, 400)] {
             assert!(!defragments(&mut check, second, resident), "{second}");
         }
-        assert!(defragments(&mut check, 8, 400) && defragments(&mut check, 10, 300));
+        assert!(defragments(&mut check, 8, 400));
+        assert!(defragments(&mut check, 10, 300));
+
         check.on_defragmented(Duration::from_secs(11));
         for (second, resident) in [(11, 300), (12, 400), (18, 400), (19, 350), (30, 350)] {
             assert!(!defragments(&mut check, second, resident), "{second}");
         }
-        assert!(!defragments(&mut check, 31, 351) && defragments(&mut check, 33, 351));
+        assert!(!defragments(&mut check, 31, 351));
+        assert!(defragments(&mut check, 33, 351));
     }
 
     #[test]
     fn deletes_during_a_defragmentation_cause_another_one() {
         let mut check = MemoryCheck::new(1000 << 20);
-        assert!(sample(&mut check, 0, 800, 700).0 && sample(&mut check, 1, 800, 100).0);
+        assert!(sample(&mut check, 0, 800, 700).0);
+        assert!(sample(&mut check, 1, 800, 100).0);
+
         check.on_defragmented(Duration::from_secs(3));
         assert!(sample(&mut check, 3, 800, 100).0);
     }
@@ -202,8 +265,13 @@ mod tests {
     #[test]
     fn writes_and_responses_leave_memory_for_deleting_all_keys() {
         let mut check = MemoryCheck::new(1000 << 20);
-        let (resident, used, keys) = (500 << 20, 400 << 20, (300 << 20) / DELETE_BYTES);
-        check.on_sample(Duration::ZERO, MemorySample { resident, used, tombstones: 0, keys });
+        let sample = MemorySample {
+            resident: 500 << 20,
+            used: 400 << 20,
+            tombstones: 0,
+            keys: (300 << 20) / DELETE_BYTES,
+        };
+        check.on_sample(Duration::ZERO, sample);
         assert_eq!([check.ceiling() >> 20, check.response_max() >> 20], [575, 175]);
     }
 

@@ -120,14 +120,12 @@ mod fixture {
     impl Member {
         /// Returns the leader of term 1, with an empty state and no quota.
         pub(super) fn leader() -> Self {
-            let usage = Usage { limit: u64::MAX, ..Usage::default() };
-            let (state, quotas) = Default::default();
             Self {
-                state,
+                state: ServerState::default(),
                 now: Duration::ZERO,
                 leader_term: Some(1),
-                usage,
-                quotas,
+                usage: Usage { limit: u64::MAX, ..Usage::default() },
+                quotas: Vec::new(),
                 is_learner: false,
             }
         }
@@ -152,10 +150,13 @@ mod fixture {
         }
 
         pub(super) fn apply(&mut self, operation: Operation) {
-            let (index, term) = (Index::new(1), Term::new(self.leader_term.unwrap_or(1)));
-            let body = Entry::from(operation).encode();
-            let command =
-                Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply };
+            let command = Command {
+                index: Index::new(1),
+                term: Term::new(self.leader_term.unwrap_or(1)),
+                incarnation: 1,
+                body: Entry::from(operation).encode(),
+                reply_mode: ReplyMode::NoReply,
+            };
             self.state.apply(&[command], &mut Vec::new());
         }
     }

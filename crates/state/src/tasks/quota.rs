@@ -19,7 +19,7 @@ use quorate_proto::entry::{ClearAlarm, Empty, RaiseAlarm, TrimSessions};
 
 use super::compaction::early_target;
 use super::{AutoCompaction, Context, Event, Step, Task};
-use crate::{Cause, Operation, ServerState};
+use crate::{Alarms, Cause, Operation, ServerState};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,6 +53,12 @@ const SESSION_BYTES_MIN: u64 = 16 << 20;
 /// The bytes by which the writes in progress may exceed even a small quota.
 const OVERSHOOT_BYTES_MIN: u64 = 16 << 20;
 
+/// The divisor of the quota that yields the overshoot of the writes in progress.
+const OVERSHOOT_DIVISOR: u64 = 8;
+
+/// The divisor of the quota that yields the memory of tombstones above which checkpoints start.
+const TOMBSTONES_DIVISOR: u64 = 4;
+
 /// A member's quota, and the estimated memory of its state. All sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -74,10 +80,15 @@ impl Usage {
     /// Measures a state.
     #[must_use]
     pub fn of(state: &ServerState, limit: u64) -> Self {
-        let (store, status) = (state.store(), state.store().status());
-        let (data, sessions) = (state.usage(), state.sessions().usage());
-        let history = status.usage.values - status.usage_live;
-        Self { limit, data, sessions, history, freed: store.freed(), write_waits: 0 }
+        let status = state.store().status();
+        Self {
+            limit,
+            data: state.usage(),
+            sessions: state.sessions().usage(),
+            history: status.usage.values - status.usage_live,
+            freed: state.store().freed(),
+            write_waits: 0,
+        }
     }
 
     /// Returns the bytes to which the quota applies. Clients cannot delete sessions, so sessions
@@ -102,7 +113,8 @@ impl Usage {
     /// The member then applies a backlog, which no pause of the writes can delay.
     #[must_use]
     pub fn is_far_exceeded(self) -> bool {
-        self.limit.saturating_add(OVERSHOOT_BYTES_MIN.max(self.limit / 8)) < self.used()
+        let overshoot_max = OVERSHOOT_BYTES_MIN.max(self.limit / OVERSHOOT_DIVISOR);
+        self.limit.saturating_add(overshoot_max) < self.used()
     }
 
     /// Returns whether a learner with this usage would harm the cluster as a voter. `voter_quotas`
@@ -121,7 +133,13 @@ impl Usage {
     #[must_use]
     pub fn trim(self) -> Option<TrimSessions> {
         let share = SESSION_BYTES_MIN.max(self.limit / SESSIONS_DIVISOR);
-        (share < self.sessions).then_some(TrimSessions { bytes_max: share - share / 16 })
+        if self.sessions <= share {
+            return None;
+        }
+
+        // Without a margin, the next request would need another trim.
+        let margin = share / 16;
+        Some(TrimSessions { bytes_max: share - margin })
     }
 
     /// Returns whether a tenth of `quota` is free. The margin prevents a flapping alarm.
@@ -151,14 +169,15 @@ pub struct MemberHealth {
 #[derive(Debug)]
 pub struct QuotaCheck {
     member: u64,
+    /// The silence after which the leader manages a member's alarm.
     silence_max: Duration,
     /// True if the history gives way to new data.
     compacts_early: bool,
     /// The size of the live data, plus that of deleted data which the history may still have.
     /// The deletions before the first step are unknown, so it begins at the whole usage.
     live_peak: u64,
-    /// The freed revision and the time at which writes began to wait for a later one.
-    waiting: Option<(i64, Duration)>,
+    /// The wait of the writes for a compaction to free memory, while it lasts.
+    waiting: Option<Wait>,
     /// The usage at the last step with this member's alarm, until new data is wanted or fits.
     alarmed: Option<Usage>,
     /// The time of this member's next entry during its alarm.
@@ -169,41 +188,40 @@ pub struct QuotaCheck {
     is_freeing: bool,
 }
 
+/// A period in which the writes wait while nothing is freed.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    /// The freed revision. The wait ends when a later one is freed.
+    freed: i64,
+    since: Duration,
+}
+
+/// An alarm that a member has raised because it exceeded its quota.
+#[derive(Clone, Copy)]
+struct QuotaAlarm {
+    member: u64,
+    quota: u64,
+}
+
 impl Task for QuotaCheck {
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
         if context.is_learner {
             return self.finish_check(context);
         }
 
-        let Context { usage, alarms, .. } = *context;
-        self.live_peak = self.live_peak.clamp(usage.live(), usage.used());
+        self.track_usage(context);
 
         let was_freeing = std::mem::take(&mut self.is_freeing);
-        self.waiting.take_if(|(freed, _)| *freed < usage.freed || !usage.is_exceeded());
-        self.alarmed.take_if(|then| {
-            !usage.is_exceeded() || then.data < usage.data || then.write_waits < usage.write_waits
-        });
-        if alarms.of(self.member).is_some() || self.alarmed.is_some() {
-            self.alarmed = Some(usage);
-        }
         let step = match event {
-            Event::Woken => {
-                let is_due = !alarms.is_empty() || usage.is_exceeded() || usage.trim().is_some();
-                (is_due || self.early_target(context).is_some()).then_some(Step::Linearize)
-            }
-            Event::Linearized => match usage.trim() {
-                Some(trim) => {
-                    self.is_freeing = true;
-                    Some(Step::Propose(Operation::TrimSessions(trim)))
-                }
-                None => self.check_usage(context),
-            },
+            Event::Woken => self.is_check_due(context).then_some(Step::Linearize),
+            Event::Linearized => self.begin_check(context),
             // Sessions may exceed their share at every check, so a trim must not end the check.
             // A compaction may have freed too little.
             Event::Applied if was_freeing => self.check_usage(context),
             Event::Members(members) => self.clear_for_absent(context, &members),
             Event::Applied | Event::RenewalsAnswered | Event::Failed => None,
         };
+
         step.unwrap_or_else(|| self.finish_check(context))
     }
 }
@@ -225,102 +243,210 @@ impl QuotaCheck {
         }
     }
 
+    /// Updates the fields that depend on earlier usages.
+    fn track_usage(&mut self, context: &Context<'_>) {
+        let usage = context.usage;
+        self.live_peak = self.live_peak.clamp(usage.live(), usage.used());
+
+        if let Some(wait) = self.waiting {
+            let has_freed_more = wait.freed < usage.freed;
+            if has_freed_more || !usage.is_exceeded() {
+                self.waiting = None;
+            }
+        }
+
+        // A disarmed alarm may return only after an attempt to add data.
+        if let Some(earlier) = self.alarmed {
+            let wants_new_data =
+                earlier.data < usage.data || earlier.write_waits < usage.write_waits;
+            if wants_new_data || !usage.is_exceeded() {
+                self.alarmed = None;
+            }
+        }
+
+        // The usage may have shrunk, and the next step must notice any growth from here.
+        let has_alarm = context.alarms.of(self.member).is_some();
+        if has_alarm || self.alarmed.is_some() {
+            self.alarmed = Some(usage);
+        }
+    }
+
+    /// Returns whether a check might propose anything, and so justifies a linearizable read.
+    fn is_check_due(&self, context: &Context<'_>) -> bool {
+        let Context { usage, alarms, .. } = *context;
+        let may_change_alarm = !alarms.is_empty() || usage.is_exceeded();
+        may_change_alarm || usage.trim().is_some() || self.early_target(context).is_some()
+    }
+
+    /// Returns the first step after the read. A trim of the sessions precedes all others.
+    fn begin_check(&mut self, context: &Context<'_>) -> Option<Step> {
+        let Some(trim) = context.usage.trim() else { return self.check_usage(context) };
+
+        self.is_freeing = true;
+        Some(Step::Propose(Operation::TrimSessions(trim)))
+    }
+
+    /// Returns the next step that frees memory, or else the next one that manages an alarm.
     fn check_usage(&mut self, context: &Context<'_>) -> Option<Step> {
         let Context { usage, alarms, store, .. } = *context;
+
         if let Some(revision) = self.early_target(context) {
             self.is_freeing = true;
             self.live_peak = usage.live();
             return Some(Step::CompactEarly(revision));
         }
-        if usage.is_exceeded()
-            && usage.freed < store.compacted()
-            && alarms.of(self.member).is_none()
-        {
+
+        // A compaction that has not freed its versions yet may make the alarm unnecessary.
+        let awaits_freeing = usage.is_exceeded() && usage.freed < store.compacted();
+        if awaits_freeing && alarms.of(self.member).is_none() {
             let now = (context.clock)();
-            let (_, since) = *self.waiting.get_or_insert((usage.freed, now));
-            if now < since + WAIT_MAX {
+            let wait = self.waiting.get_or_insert(Wait { freed: usage.freed, since: now });
+            if now < wait.since + WAIT_MAX {
                 // This entry also resumes a compaction that a reader has delayed.
-                return Some(Step::Propose(Operation::PauseWrites(Empty {})));
+                return Some(pause_writes());
             }
         }
-        self.check_alarms(context)
+
+        if let Some(step) = self.check_own_alarm(context) {
+            return Some(step);
+        }
+
+        // Only the leader knows whether the other members can still clear their own alarms.
+        let has_other_alarms = self.alarms_of_others(context).next().is_some();
+        let is_leader = context.leader_term.is_some();
+        (has_other_alarms && is_leader).then_some(Step::ListMembers)
     }
 
     /// Returns the revision to compact at, if the history crowds any quota or sustains an alarm.
-    ///
-    /// A member that is down must be able to load the state when it returns. If even the live data
-    /// exceeds its quota, a shorter history would not help it.
     fn early_target(&self, context: &Context<'_>) -> Option<i64> {
-        let limits = context.alarms.iter().filter_map(|(_, cause)| match cause {
-            Cause::Quota(quota) => Some(clear_below(quota)),
-            Cause::Operator => None,
-        });
-        let live = context.usage.live();
-        let limits = limits.chain(context.quotas.iter().copied().filter(|quota| live < *quota));
-        let usage = Usage { limit: limits.fold(context.usage.limit, u64::min), ..context.usage };
-        early_target(usage, self.live_peak, &context.store.status()).filter(|_| self.compacts_early)
+        if !self.compacts_early {
+            return None;
+        }
+
+        let usage = Usage { limit: tightest_limit(context), ..context.usage };
+        early_target(usage, self.live_peak, &context.store.status())
     }
 
-    fn check_alarms(&mut self, context: &Context<'_>) -> Option<Step> {
-        let (Context { usage, alarms, .. }, member) = (*context, self.member);
+    /// Returns the step that raises, clears or maintains this member's alarm, if one is due.
+    fn check_own_alarm(&mut self, context: &Context<'_>) -> Option<Step> {
+        let usage = context.usage;
         let now = (context.clock)();
-        let must_raise = match alarms.of(member) {
-            None => usage.is_exceeded() && self.alarmed.is_none(),
-            Some(Cause::Operator) => false,
-            Some(Cause::Quota(_)) if usage.can_clear(usage.limit) => return Some(clear(member)),
-            Some(Cause::Quota(_)) if now < self.repeat_at => false,
-            // A repeated alarm could overtake `alarm disarm`, and undo it.
-            Some(Cause::Quota(quota)) if quota == usage.limit => {
+
+        let alarm_quota = match context.alarms.of(self.member) {
+            Some(Cause::Quota(quota)) => quota,
+            Some(Cause::Operator) => return None,
+            None => {
+                let is_disarmed = self.alarmed.is_some();
+                if is_disarmed || !usage.is_exceeded() {
+                    return None;
+                }
+
                 self.repeat_at = now + REPEAT_INTERVAL;
-                return Some(Step::Propose(Operation::PauseWrites(Empty {})));
+                return Some(raise_alarm(self.member, usage.limit));
             }
-            Some(Cause::Quota(_)) => true,
         };
-        if must_raise {
-            self.repeat_at = now + REPEAT_INTERVAL;
-            let raise = RaiseAlarm { member, quota: usage.limit };
-            return Some(Step::Propose(Operation::RaiseAlarm(raise)));
+
+        if usage.can_clear(usage.limit) {
+            return Some(clear_alarm(self.member));
         }
-        let has_others = self.alarms_of_others(context).next().is_some();
-        (has_others && context.leader_term.is_some()).then_some(Step::ListMembers)
+
+        if now < self.repeat_at {
+            return None;
+        }
+        self.repeat_at = now + REPEAT_INTERVAL;
+
+        // A repeated alarm could overtake `alarm disarm` and undo it, so only a new quota is worth
+        // that risk. Otherwise a pause serves as the entry that resumes a compaction.
+        if alarm_quota == usage.limit {
+            Some(pause_writes())
+        } else {
+            Some(raise_alarm(self.member, usage.limit))
+        }
     }
 
     /// Clears the alarm of a removed member, or that of a silent member whose quota the state fits.
-    /// A member with a full disk is treated as silent.
     fn clear_for_absent(&self, context: &Context<'_>, members: &[MemberHealth]) -> Option<Step> {
-        let is_obsolete = |&(id, quota): &(u64, u64)| {
-            members.iter().find(|member| member.id == id).is_none_or(|member| {
-                let is_silent = self.silence_max <= member.silence || !member.has_disk_space;
-                is_silent && context.usage.can_clear(quota)
-            })
-        };
-        self.alarms_of_others(context).find(is_obsolete).map(|(id, _)| clear(id))
+        for alarm in self.alarms_of_others(context) {
+            let health = members.iter().find(|health| health.id == alarm.member);
+            let is_obsolete = match health {
+                Some(health) => self.is_silent(health) && context.usage.can_clear(alarm.quota),
+                None => true,
+            };
+
+            if is_obsolete {
+                return Some(clear_alarm(alarm.member));
+            }
+        }
+        None
     }
 
-    /// Returns the id and the quota of each other member that has raised an alarm.
-    fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = (u64, u64)> {
-        context.alarms.iter().filter_map(|(id, cause)| match cause {
-            Cause::Quota(quota) => (id != self.member).then_some((id, quota)),
-            Cause::Operator => None,
-        })
+    /// Returns whether a member cannot clear its own alarm. With a full disk, it cannot propose.
+    fn is_silent(&self, health: &MemberHealth) -> bool {
+        self.silence_max <= health.silence || !health.has_disk_space
     }
 
+    /// Returns the alarms that the other members have raised.
+    fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = QuotaAlarm> {
+        quota_alarms(context.alarms).filter(|alarm| alarm.member != self.member)
+    }
+
+    /// Returns the last step of a check: a checkpoint if one is due, or else the sleep.
     fn finish_check(&mut self, context: &Context<'_>) -> Step {
-        let (Context { store, usage, .. }, now) = (*context, (context.clock)());
-        // The usage omits tombstones, and only checkpoints release the compacted ones.
-        if self.checkpoint_at <= now
-            && usage.limit / 4 < store.status().usage.tombstones
-            && store.retains_tombstones()
-        {
+        let now = (context.clock)();
+        if self.checkpoint_at <= now && has_many_compacted_tombstones(context) {
             self.checkpoint_at = now + CHECKPOINT_INTERVAL;
             return Step::TakeSnapshot;
         }
+
         Step::Sleep(Some(now + CHECK_INTERVAL))
     }
 }
 
-fn clear(member: u64) -> Step {
+/// Returns the lowest usage that this member's quota, an alarm, or a voter's quota demands.
+fn tightest_limit(context: &Context<'_>) -> u64 {
+    let mut limit = context.usage.limit;
+
+    for alarm in quota_alarms(context.alarms) {
+        limit = limit.min(clear_below(alarm.quota));
+    }
+
+    // A member that is down must be able to load the state when it returns. If even the live data
+    // exceeds its quota, a shorter history would not help it.
+    let live = context.usage.live();
+    for &quota in context.quotas {
+        if live < quota {
+            limit = limit.min(quota);
+        }
+    }
+    limit
+}
+
+/// Returns whether the tombstones need much memory, and some of them are compacted. The usage omits
+/// tombstones, and only checkpoints release the compacted ones.
+fn has_many_compacted_tombstones(context: &Context<'_>) -> bool {
+    let Context { store, usage, .. } = *context;
+    let tombstone_bytes = store.status().usage.tombstones;
+    usage.limit / TOMBSTONES_DIVISOR < tombstone_bytes && store.retains_tombstones()
+}
+
+/// Returns all alarms except those of an operator, in the order of their member ids.
+fn quota_alarms(alarms: &Alarms) -> impl Iterator<Item = QuotaAlarm> {
+    alarms.iter().filter_map(|(member, cause)| match cause {
+        Cause::Quota(quota) => Some(QuotaAlarm { member, quota }),
+        Cause::Operator => None,
+    })
+}
+
+fn raise_alarm(member: u64, quota: u64) -> Step {
+    Step::Propose(Operation::RaiseAlarm(RaiseAlarm { member, quota }))
+}
+
+fn clear_alarm(member: u64) -> Step {
     Step::Propose(Operation::ClearAlarm(ClearAlarm { member }))
+}
+
+fn pause_writes() -> Step {
+    Step::Propose(Operation::PauseWrites(Empty {}))
 }
 
 #[cfg(test)]
@@ -354,6 +480,7 @@ mod tests {
     fn an_alarm_is_raised_above_the_quota_after_a_read() {
         let (member, mut task) = member_using(QUOTA);
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+
         let (member, mut task) = member_using(QUOTA + 1);
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
         assert_eq!(member.step(&mut task, Event::Failed), sleep_until(100));
@@ -372,30 +499,35 @@ mod tests {
     }
 
     /// A follower whose usage is measured, and whose task's proposals are applied.
-    struct Follower(Member, QuotaCheck);
+    struct Follower {
+        member: Member,
+        task: QuotaCheck,
+    }
 
     impl Follower {
         fn new(mode: AutoCompaction) -> Self {
             let member = Member { leader_term: None, ..Member::leader() };
-            Self(member, QuotaCheck::new(1, SECOND, Some(mode)))
+            Self { member, task: QuotaCheck::new(1, SECOND, Some(mode)) }
         }
 
         fn apply(&mut self, operation: Operation) {
-            self.0.apply(operation);
-            while self.0.state.maintain() {}
-            self.0.usage = Usage::of(&self.0.state, QUOTA);
+            self.member.apply(operation);
+            while self.member.state.maintain() {}
+            self.member.usage = Usage::of(&self.member.state, QUOTA);
         }
 
         fn put(&mut self, key: u32) {
-            let (key, value) = (key.to_string().into(), vec![0; 800].into());
+            let key = key.to_string().into();
+            let value = vec![0; 800].into();
             self.apply(Operation::Put(PutRequest { key, value, ..PutRequest::default() }));
         }
 
         /// Runs one check, and returns its proposals.
         fn check(&mut self) -> Vec<Operation> {
-            let (mut event, mut proposals) = (Event::Woken, Vec::new());
+            let mut event = Event::Woken;
+            let mut proposals = Vec::new();
             for _ in 0..50 {
-                let operation = match self.0.step(&mut self.1, event) {
+                let operation = match self.member.step(&mut self.task, event) {
                     Step::Linearize => {
                         event = Event::Linearized;
                         continue;
@@ -410,6 +542,7 @@ mod tests {
                     | Step::ListMembers
                     | Step::TakeSnapshot) => panic!("{step:?}"),
                 };
+
                 proposals.push(operation.clone());
                 self.apply(operation);
                 event = Event::Applied;
@@ -419,7 +552,7 @@ mod tests {
 
         fn fill(&mut self, key: impl Fn(u32) -> u32) {
             for number in 0..1000 {
-                if self.0.usage.is_exceeded() {
+                if self.member.usage.is_exceeded() {
                     return;
                 }
                 self.put(key(number));
@@ -433,16 +566,17 @@ mod tests {
             let mut follower = Follower::new(AutoCompaction::default());
             follower.check();
             (0..keys).for_each(|key| follower.put(key));
-            let space = QUOTA - follower.0.usage.used() + follower.0.usage.history;
+            let space = QUOTA - follower.member.usage.used() + follower.member.usage.history;
+
             let mut compactions = 0;
             for number in 0..500 {
                 follower.put(number % keys);
                 compactions += follower.check().len();
-                let history = follower.0.usage.history;
+                let history = follower.member.usage.history;
                 assert!(history <= space / 4 * 3, "{history} of {space}");
                 assert!(compactions == 0 || space / 2 <= history, "{history} of {space}");
             }
-            assert!(follower.0.state.alarms().is_empty() && 0 < compactions);
+            assert!(follower.member.state.alarms().is_empty() && 0 < compactions);
         }
     }
 
@@ -453,28 +587,31 @@ mod tests {
             for key in 0.. {
                 follower.put(key);
                 assert_eq!(follower.check(), []);
-                if QUOTA / 5 * 4 < follower.0.usage.used() {
+                if QUOTA / 5 * 4 < follower.member.usage.used() {
                     break;
                 }
             }
 
             let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
             follower.apply(Operation::DeleteRange(all));
-            assert!(QUOTA / 4 * 3 < follower.0.usage.history);
+            assert!(QUOTA / 4 * 3 < follower.member.usage.history);
             if restarts {
-                follower.1 = Follower::new(AutoCompaction::default()).1;
+                follower.task = Follower::new(AutoCompaction::default()).task;
             }
 
-            while follower.0.usage.used() < QUOTA / 10 * 9 {
+            while follower.member.usage.used() < QUOTA / 10 * 9 {
                 assert_eq!(follower.check(), []);
                 follower.put(0);
             }
             for _ in 0..50 {
                 follower.put(0);
                 follower.check();
-                assert!(!follower.0.usage.is_exceeded());
+                assert!(!follower.member.usage.is_exceeded());
             }
-            assert!(follower.0.usage.history <= QUOTA / 4 * 3, "the usual limit applies again");
+            assert!(
+                follower.member.usage.history <= QUOTA / 4 * 3,
+                "the usual limit applies again"
+            );
         }
     }
 
@@ -493,14 +630,18 @@ mod tests {
         follower.fill(|number| number);
         // A compaction frees a few bytes for each put, even if that created its key.
         (1000..1010).chain([0]).for_each(|key| follower.put(key));
+
         let proposals = follower.check();
         assert!(matches!(proposals[..], [Operation::Compact(_), Operation::RaiseAlarm(_)]));
+
         assert_eq!(follower.check(), []);
-        let (key, range_end) = ("1".into(), "3".into());
-        let delete = DeleteRangeRequest { key, range_end, ..Default::default() };
+
+        let delete =
+            DeleteRangeRequest { key: "1".into(), range_end: "3".into(), ..Default::default() };
         follower.apply(Operation::DeleteRange(delete));
+
         follower.check();
-        assert!(follower.0.state.alarms().is_empty());
+        assert!(follower.member.state.alarms().is_empty());
     }
 
     #[test]
@@ -508,20 +649,22 @@ mod tests {
         let mut follower = Follower::new(AutoCompaction::default());
         (0..40).for_each(|_| follower.put(0));
         assert_eq!(follower.check(), []);
+
         follower.apply(Operation::RaiseAlarm(RaiseAlarm { member: 2, quota: QUOTA / 4 }));
         follower.check();
-        assert!(follower.0.usage.can_clear(QUOTA / 4));
+        assert!(follower.member.usage.can_clear(QUOTA / 4));
     }
 
     #[test]
     fn the_history_fits_the_smallest_quota_that_holds_the_live_data() {
         let mut follower = Follower::new(AutoCompaction::default());
         (0..40).for_each(|number| follower.put(number % 10));
-        follower.0.quotas = vec![QUOTA / 10, QUOTA];
+        follower.member.quotas = vec![QUOTA / 10, QUOTA];
         assert_eq!(follower.check(), []);
-        follower.0.quotas.push(QUOTA / 4);
+
+        follower.member.quotas.push(QUOTA / 4);
         follower.check();
-        let usage = follower.0.usage;
+        let usage = follower.member.usage;
         assert!(usage.used() < QUOTA / 4 && QUOTA / 20 < usage.history, "{usage:?}");
     }
 
@@ -531,35 +674,41 @@ mod tests {
         for is_released in [true, false] {
             let mut follower = Follower::new(AutoCompaction::default());
             follower.fill(|_| 0);
-            let view = follower.0.state.store().reader().view();
+            let view = follower.member.state.store().reader().view();
             assert!(matches!(
                 follower.check()[..],
                 [Operation::Compact(_), Operation::PauseWrites(_)]
             ));
-            follower.0.now = WAIT_MAX - SECOND;
+
+            follower.member.now = WAIT_MAX - SECOND;
             assert_eq!(follower.check(), [pause()], "no more history is lost meanwhile");
             if is_released {
                 drop(view);
                 assert_eq!(follower.check(), [pause()]);
             }
-            follower.0.now = WAIT_MAX;
-            assert_eq!(follower.check(), Vec::from_iter((!is_released).then(|| raise(1))));
+
+            follower.member.now = WAIT_MAX;
+            let expected = if is_released { Vec::new() } else { vec![raise(1)] };
+            assert_eq!(follower.check(), expected);
         }
     }
 
     #[test]
     fn a_disarmed_alarm_returns_only_for_new_data() {
-        let demands: [fn(&mut Usage); 2] = [|it| it.data += 1, |it| it.write_waits += 1];
+        let demands: [fn(&mut Usage); 2] =
+            [|usage| usage.data += 1, |usage| usage.write_waits += 1];
         for demand in demands {
             let (mut member, mut task) = member_using(QUOTA + 10);
             assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
             member.apply(raise(1));
             assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));
+
             member.apply(Operation::DeactivateAlarm(DeactivateAlarm { member: 1 }));
             for _ in 0..2 {
                 assert_eq!(check(&member, &mut task), sleep_until(100));
                 member.usage.data -= 1;
             }
+
             assert_eq!(check(&member, &mut task), sleep_until(100));
             demand(&mut member.usage);
             assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
@@ -572,13 +721,16 @@ mod tests {
         let (mut member, mut task) = member_using(90_001);
         member.apply(Operation::RaiseAlarm(RaiseAlarm { member: 1, quota: QUOTA / 2 }));
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)), "the quota has changed");
+
         member.apply(raise(1));
         member.now = SECOND;
         assert_eq!(check(&member, &mut task), sleep_until(1100));
+
         member.now = REPEAT_INTERVAL;
         assert_eq!(check(&member, &mut task), pause);
+
         member.usage.data -= 1;
-        assert_eq!(check(&member, &mut task), clear(1));
+        assert_eq!(check(&member, &mut task), clear_alarm(1));
         assert!(Usage { limit: u64::MAX, data: 1 << 60, ..Usage::default() }.can_clear(u64::MAX));
     }
 
@@ -604,9 +756,15 @@ mod tests {
         ] {
             let (mut member, mut task) = member_using(used);
             member.apply(raise(2));
+
             assert_eq!(check(&member, &mut task), Step::ListMembers);
             let step = member.step(&mut task, Event::Members(vec![other]));
-            assert_eq!(step, if is_cleared { clear(2) } else { sleep_until(100) }, "{other:?}");
+            assert_eq!(
+                step,
+                if is_cleared { clear_alarm(2) } else { sleep_until(100) },
+                "{other:?}"
+            );
+
             member.leader_term = None;
             assert_eq!(check(&member, &mut task), sleep_until(100));
         }
@@ -617,12 +775,14 @@ mod tests {
         let (mut member, mut task) = member_using(EMPTY_BYTES);
         member.usage.sessions = SESSION_BYTES_MIN;
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+
         member.usage.sessions += 1;
         let trim = Operation::TrimSessions(TrimSessions { bytes_max: 15 << 20 });
         assert_eq!(check(&member, &mut task), Step::Propose(trim));
+
         // The check continues after the trim.
         member.apply(Operation::RaiseAlarm(RaiseAlarm { member: task.member, quota: 1 }));
-        assert_eq!(member.step(&mut task, Event::Applied), clear(task.member));
+        assert_eq!(member.step(&mut task, Event::Applied), clear_alarm(task.member));
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));
     }
 
@@ -634,6 +794,7 @@ mod tests {
         drop(member.state.checkpoint(0));
         member.apply(Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }));
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+
         member.apply(Operation::Compact(CompactionRequest { revision: 3, physical: false }));
         for stored in [2, 3] {
             assert_eq!(member.step(&mut task, Event::Woken), Step::TakeSnapshot);

@@ -28,20 +28,31 @@ const SWEEP_TIMERS_MIN: usize = 1024;
 /// removes such timers. The limit on messages in flight therefore also bounds the timers.
 #[derive(Debug, Default)]
 pub struct Redelivery {
-    deadlines: BTreeSet<(Duration, u64)>,
+    timers: BTreeSet<Timer>,
     /// The highest delivery number that received a timer.
     last_delivery: u64,
     /// The number of timers after the last sweep.
-    kept: usize,
+    timers_kept: usize,
+    /// The earliest time for a proposal after a failed one.
     paused_until: Duration,
+}
+
+/// The deadline for the acknowledgement of a delivery. Timers are ordered by their deadlines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Timer {
+    deadline: Duration,
+    delivery: u64,
 }
 
 impl Task for Redelivery {
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
+        // A follower keeps timers too, because it may become the leader.
         self.start_timers(context.topics, context.clock);
+        self.maybe_sweep(context.topics);
         if context.leader_term.is_none() {
             return Step::Sleep(None);
         }
+
         let now = (context.clock)();
         if event == Event::Failed {
             self.paused_until = now + RETRY_DELAY;
@@ -49,10 +60,13 @@ impl Task for Redelivery {
         if now < self.paused_until {
             return Step::Sleep(Some(self.paused_until));
         }
-        let deliveries = self.due(context.topics, now);
+
+        let deliveries = self.expired_deliveries(context.topics, now);
         if deliveries.is_empty() {
-            return Step::Sleep(self.deadlines.first().map(|(deadline, _)| *deadline));
+            let next_deadline = self.timers.first().map(|timer| timer.deadline);
+            return Step::Sleep(next_deadline);
         }
+
         Step::Propose(Operation::Redeliver(v1::Redelivery { deliveries }))
     }
 }
@@ -61,28 +75,41 @@ impl Redelivery {
     /// Starts a timer for each new delivery.
     fn start_timers(&mut self, topics: &Reader, clock: impl FnOnce() -> Duration) {
         let deliveries = topics.deliveries_after(self.last_delivery);
+
         // Read the clock afterwards, so that no timer starts before its delivery.
         let now = clock();
         for (delivery, ack_within) in deliveries {
-            self.deadlines.insert((now + ack_within, delivery));
+            self.timers.insert(Timer { deadline: now + ack_within, delivery });
             self.last_delivery = delivery;
         }
-        if self.deadlines.len() > SWEEP_TIMERS_MIN.max(2 * self.kept) {
-            self.deadlines.retain(|(_, delivery)| topics.is_in_flight(*delivery));
-            self.kept = self.deadlines.len();
+    }
+
+    /// Removes the timers of finished deliveries, if the number of timers has doubled.
+    fn maybe_sweep(&mut self, topics: &Reader) {
+        let timers_max = SWEEP_TIMERS_MIN.max(2 * self.timers_kept);
+        if self.timers.len() <= timers_max {
+            return;
         }
+
+        self.timers.retain(|timer| topics.is_in_flight(timer.delivery));
+        self.timers_kept = self.timers.len();
     }
 
     /// Returns a batch of expired deliveries. A timer remains until its delivery is no longer in
     /// flight, so a failed proposal is repeated.
-    fn due(&mut self, topics: &Reader, now: Duration) -> Vec<u64> {
-        let expired = self.deadlines.range(..=(now, u64::MAX)).take(MESSAGES_MAX).copied();
-        let (due, finished): (Vec<_>, _) =
-            expired.partition(|(_, delivery)| topics.is_in_flight(*delivery));
-        for timer in &finished {
-            self.deadlines.remove(timer);
+    fn expired_deliveries(&mut self, topics: &Reader, now: Duration) -> Vec<u64> {
+        let expired = self.timers.iter().take_while(|timer| timer.deadline <= now);
+        let batch: Vec<Timer> = expired.take(MESSAGES_MAX).copied().collect();
+
+        let mut deliveries = Vec::new();
+        for timer in batch {
+            if topics.is_in_flight(timer.delivery) {
+                deliveries.push(timer.delivery);
+            } else {
+                self.timers.remove(&timer);
+            }
         }
-        due.into_iter().map(|(_, delivery)| delivery).collect()
+        deliveries
     }
 }
 
@@ -116,9 +143,11 @@ mod tests {
 
     #[test]
     fn a_delivery_is_due_from_its_deadline_until_it_ends() {
-        let (mut member, mut task) = (Member::leader(), Redelivery::default());
+        let mut member = Member::leader();
+        let mut task = Redelivery::default();
         deliver(&mut member, 100);
         assert_eq!(step_at(&mut member, &mut task, 0, Event::Woken), sleep_until(100));
+
         deliver(&mut member, 20);
         let mut step = |ms, event| step_at(&mut member, &mut task, ms, event);
         assert_eq!(step(10, Event::Woken), sleep_until(30));
@@ -127,8 +156,10 @@ mod tests {
         assert_eq!(step(40, Event::Failed), sleep_until(140));
         assert_eq!(step(139, Event::Woken), sleep_until(140));
         assert_eq!(step(140, Event::Woken), redeliver(&[2, 1]));
+
         ack(&mut member, 2);
         assert_eq!(member.step(&mut task, Event::Applied), redeliver(&[1]));
+
         ack(&mut member, 1);
         assert_eq!(member.step(&mut task, Event::Applied), Step::Sleep(None));
     }
@@ -141,20 +172,24 @@ mod tests {
         for ms in [0, 100] {
             assert_eq!(step_at(&mut member, &mut task, ms, Event::Woken), Step::Sleep(None));
         }
+
         member.leader_term = Some(2);
         assert_eq!(member.step(&mut task, Event::Woken), redeliver(&[1]));
     }
 
     #[test]
     fn timers_of_acknowledged_deliveries_do_not_accumulate() {
-        let (mut member, mut task) = (Member::leader(), Redelivery::default());
+        let mut member = Member::leader();
+        let mut task = Redelivery::default();
         deliver(&mut member, 1000);
+
         for delivery in (2..).take(3 * SWEEP_TIMERS_MIN) {
             deliver(&mut member, 1000);
             member.step(&mut task, Event::Woken);
             ack(&mut member, delivery);
-            assert!(task.deadlines.len() <= SWEEP_TIMERS_MIN);
+            assert!(task.timers.len() <= SWEEP_TIMERS_MIN);
         }
+
         assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), redeliver(&[1]));
     }
 }

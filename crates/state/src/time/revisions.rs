@@ -9,13 +9,19 @@ use quorate_proto::entry::ClockJump;
 use quorate_raft::EntryId;
 
 use super::search::Jump;
-use super::{Candidates, ClockSteps, Scale, Search, Timeline};
+use super::{ClockSteps, Scale, Search, Timeline};
 
 /// The maximum number of marks. Above it, old marks are merged.
 const MARKS_MAX: usize = 1 << 14;
 
 /// The end of a mark whose entries had no time, until a later entry has one.
 const OPEN: u64 = u64::MAX;
+
+/// The revision of an empty store.
+const FIRST_REVISION: i64 = 1;
+
+/// The position of the number of marks in the input of the digest.
+const DIGEST_COUNT_SHIFT: u32 = 48;
 
 /// The times of the retained revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,10 +39,22 @@ pub struct Times {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     revision: i64,
+    /// The earliest time of these revisions, or 0 if it is unknown.
     first: u64,
     /// The latest time of these revisions. It differs from `first` after a merge, and if their
     /// entries had no time.
     last: u64,
+}
+
+impl Mark {
+    /// Returns one mark for the revisions of this mark and of the `next` one.
+    fn merge(self, next: Self) -> Self {
+        Self {
+            revision: self.revision,
+            first: self.first.min(next.first),
+            last: self.last.max(next.last),
+        }
+    }
 }
 
 /// The revision that the store had at a time.
@@ -59,29 +77,37 @@ impl Times {
     /// Returns the time at which a revision was written. For an old one, it may be earlier.
     #[must_use]
     pub fn time_of(&self, revision: i64) -> Option<u64> {
-        let after = self.marks.partition_point(|mark| mark.revision <= revision);
-        Some(self.marks[after.checked_sub(1)?].first).filter(|time| *time != 0)
+        let end = self.marks.partition_point(|mark| mark.revision <= revision);
+        let mark = self.marks[..end].last()?;
+
+        if mark.first == 0 { None } else { Some(mark.first) }
     }
 
     /// Returns the revision at the start of the second `time`. `current` is the store's revision.
     #[must_use]
     pub fn revision_at(&self, time: u64, current: i64) -> Selection {
+        // The search begins at the last revision that has no mark.
         let start = self.marks.first().map_or(current, |mark| mark.revision - 1);
         let mut search = Search::new(time, &self.steps, Scale::Revision, start.cast_unsigned());
 
-        let ends = self.marks.iter().skip(1).map(|next| next.revision - 1).chain([current]);
-        for (mark, end) in self.marks.iter().zip(ends) {
-            search.add(mark.revision.cast_unsigned()..=end.cast_unsigned(), mark.first..=mark.last);
+        for (position, mark) in self.marks.iter().enumerate() {
+            let end = self.marks.get(position + 1).map_or(current, |next| next.revision - 1);
+            let revisions = mark.revision.cast_unsigned()..=end.cast_unsigned();
+            search.add(revisions, mark.first..=mark.last);
         }
 
-        let Candidates { lowest, highest } = search.candidates();
-        let [lowest, highest] = [lowest, highest].map(u64::cast_signed);
+        let candidates = search.candidates();
+        let lowest = candidates.lowest.cast_signed();
+        let highest = candidates.highest.cast_signed();
         if lowest != highest {
             return Selection::Ambiguous { lowest, highest };
         }
 
         // Only the revision of the empty store is known to precede every time.
-        if lowest == start && start != 1 { Selection::Unknown } else { Selection::Exact(lowest) }
+        if lowest == start && start != FIRST_REVISION {
+            return Selection::Unknown;
+        }
+        Selection::Exact(lowest)
     }
 
     /// Returns the time of the last command, if it had one.
@@ -106,47 +132,69 @@ impl Times {
     ) -> bool {
         self.is_current = time.is_some();
         let Some(time) = time else {
+            // Consecutive commands without a time share one open mark.
             return self.marks.last().is_none_or(|mark| mark.last != OPEN);
         };
 
-        let from = self.timeline.latest;
-        let is_new_term = std::mem::replace(&mut self.term, id.term.value()) != id.term.value();
-        if self.timeline.advance(time) {
-            self.steps.last_regression = id.index.value();
-            if is_new_term {
-                let index = id.index.value() - 1;
-                let revision = revision().cast_unsigned();
-                self.steps.push(Jump { index, revision, from, to: time, is_measured: false });
-            }
-        }
-
+        self.advance_timeline(id, time, revision);
         let now = self.timeline.latest;
         self.close_mark(now);
 
+        !self.can_share_last_mark(now)
+    }
+
+    /// Moves the timeline to the time of a command, and records it if that time went back.
+    fn advance_timeline(&mut self, id: EntryId, time: u64, revision: impl FnOnce() -> i64) {
+        let is_new_term = self.term != id.term.value();
+        self.term = id.term.value();
+
+        let previous_time = self.timeline.latest;
+        let is_regression = self.timeline.advance(time);
+        if !is_regression {
+            return;
+        }
+        self.steps.last_regression = id.index.value();
+
+        // Within a term, this is the late proposal of a member that was paused. Between two terms,
+        // a member may have restarted with another clock, and no leader has measured that jump.
+        if is_new_term {
+            self.steps.push(Jump {
+                index: id.index.value() - 1,
+                revision: revision().cast_unsigned(),
+                from: previous_time,
+                to: time,
+                is_measured: false,
+            });
+        }
+    }
+
+    /// Returns whether the last mark also describes a revision that is written at `now`.
+    fn can_share_last_mark(&self, now: u64) -> bool {
+        let Some(mark) = self.marks.last() else { return false };
+        let has_same_time = mark.first == now && mark.last == now;
+
         // The revisions before a jump and after it have different doubts.
-        let follows_jump = |mark: &Mark| self.steps.last_revision() < mark.revision.cast_unsigned();
-        let is_fitting = |mark: &Mark| mark.first == now && mark.last == now && follows_jump(mark);
-        !self.marks.last().is_some_and(is_fitting)
+        has_same_time && self.steps.last_revision() < mark.revision.cast_unsigned()
     }
 
     /// Adds the jump that the command at `index` records. `revision` is the store's revision.
-    pub(crate) fn on_jump(&mut self, index: u64, revision: i64, ClockJump { from, to }: ClockJump) {
+    pub(crate) fn on_jump(&mut self, index: u64, revision: i64, jump: ClockJump) {
+        let ClockJump { from, to } = jump;
         self.close_mark(from);
-        self.steps.push(Jump {
-            index,
-            revision: revision.cast_unsigned(),
-            from,
-            to,
-            is_measured: true,
-        });
+
+        let revision = revision.cast_unsigned();
+        self.steps.push(Jump { index, revision, from, to, is_measured: true });
+
         self.timeline.latest = to;
         self.is_current = true;
     }
 
     /// Adds a mark for the last command, and drops those that no revision from `compacted` needs.
     pub(crate) fn add_mark(&mut self, revision: i64, compacted: i64) {
-        let covered = self.marks.partition_point(|mark| mark.revision <= compacted);
-        self.marks.drain(..covered.saturating_sub(1));
+        // The last mark up to the compacted revision remains, because that revision is readable.
+        let compacted_marks = self.marks.partition_point(|mark| mark.revision <= compacted);
+        self.marks.drain(..compacted_marks.saturating_sub(1));
+
         if self.marks.len() == MARKS_MAX {
             self.merge_older_half();
         }
@@ -158,21 +206,22 @@ impl Times {
 
     /// Ends the mark of entries without a time, because they precede an entry at `now`.
     fn close_mark(&mut self, now: u64) {
-        if let Some(mark) = self.marks.last_mut().filter(|mark| mark.last == OPEN) {
+        if let Some(mark) = self.marks.last_mut()
+            && mark.last == OPEN
+        {
+            // The time may have gone back, so `now` can be either end of the interval.
             mark.last = mark.first.max(now);
             mark.first = mark.first.min(now);
         }
     }
 
+    /// Merges the older half of the marks in pairs, so that only old revisions lose precision.
     fn merge_older_half(&mut self) {
-        let merge = |[one, two]: &[Mark; 2]| Mark {
-            revision: one.revision,
-            first: one.first.min(two.first),
-            last: one.last.max(two.last),
-        };
-        let (pairs, _) = self.marks[..MARKS_MAX / 2].as_chunks();
-        let merged = Vec::from_iter(pairs.iter().map(merge));
-        self.marks.splice(..MARKS_MAX / 2, merged);
+        let half = MARKS_MAX / 2;
+        let (pairs, _) = self.marks[..half].as_chunks::<2>();
+        let merged: Vec<Mark> = pairs.iter().map(|[older, newer]| older.merge(*newer)).collect();
+
+        self.marks.splice(..half, merged);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -183,8 +232,10 @@ impl Times {
     /// so that the digest of an idle cluster stays the same.
     pub(crate) fn digest(&self) -> u64 {
         let Some(mark) = self.marks.last() else { return 0 };
+
         let count = self.marks.len() as u64;
-        fold(mark.revision.cast_unsigned() ^ count << 48, mark.last)
+        let revision_and_count = mark.revision.cast_unsigned() ^ (count << DIGEST_COUNT_SHIFT);
+        fold(revision_and_count, mark.last)
     }
 
     /// Writes the steps, the latest time with its term and its flag, and three varints for each
@@ -197,12 +248,17 @@ impl Times {
         add(self.timeline.latest);
         add(self.term);
         add(self.is_current.into());
-        for Mark { revision, first, last } in &self.marks {
-            [revision.cast_unsigned(), *first, last - first].into_iter().for_each(&mut add);
+
+        for mark in &self.marks {
+            add(mark.revision.cast_unsigned());
+            add(mark.first);
+            add(mark.last - mark.first);
         }
+
         out.write_all(&bytes)
     }
 
+    /// Reads the output of [`Self::write`]. Fails if it is invalid, or if `from` fails.
     pub(crate) fn read(from: &mut dyn Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
@@ -221,14 +277,17 @@ impl Times {
         while !bytes.is_empty() {
             let revision = i64::try_from(take_varint(&mut bytes)?).ok()?;
             let first = take_varint(&mut bytes)?;
-            let last = first.checked_add(take_varint(&mut bytes)?)?;
+            let duration = take_varint(&mut bytes)?;
+            let last = first.checked_add(duration)?;
 
-            let previous = marks.last().map_or(1, |mark| mark.revision);
-            if revision <= previous || marks.len() == MARKS_MAX {
+            // The searches rely on ascending revisions, and `add_mark` relies on the bound.
+            let previous_revision = marks.last().map_or(FIRST_REVISION, |mark| mark.revision);
+            if revision <= previous_revision || marks.len() == MARKS_MAX {
                 return None;
             }
             marks.push(Mark { revision, first, last });
         }
+
         Some(Self { marks, timeline, term, is_current, steps })
     }
 }
@@ -241,38 +300,45 @@ mod tests {
     use super::*;
 
     /// The times of a store, and its revision.
-    struct Store(Times, i64);
+    struct Store {
+        times: Times,
+        revision: i64,
+    }
 
     impl Store {
         /// Returns a store whose revisions from 2 on have these times.
         fn of(times: impl IntoIterator<Item = u64>) -> Self {
-            let mut store = Self(Times::default(), 1);
+            let mut store = Self { times: Times::default(), revision: 1 };
             times.into_iter().for_each(|time| store.write(Some(time)));
             store
         }
 
         fn write(&mut self, time: Option<u64>) {
-            self.write_in(self.0.term, time);
+            self.write_in(self.times.term, time);
         }
 
         fn write_in(&mut self, term: u64, time: Option<u64>) {
             if self.command(term, time) {
-                self.0.add_mark(self.1 + 1, -1);
+                self.times.add_mark(self.revision + 1, -1);
             }
-            self.1 += 1;
+            self.revision += 1;
         }
 
         fn command(&mut self, term: u64, time: Option<u64>) -> bool {
-            let id = EntryId::new(Term::new(term), Index::new(self.1.cast_unsigned() + 1));
-            self.0.on_command(id, time, || self.1)
+            let id = EntryId::new(Term::new(term), Index::new(self.revision.cast_unsigned() + 1));
+            self.times.on_command(id, time, || self.revision)
         }
 
         fn jump(&mut self, from: u64, to: u64) {
-            self.0.on_jump(self.1.cast_unsigned(), self.1, ClockJump { from, to });
+            self.times.on_jump(
+                self.revision.cast_unsigned(),
+                self.revision,
+                ClockJump { from, to },
+            );
         }
 
         fn at(&self, time: u64) -> Selection {
-            self.0.revision_at(time, self.1)
+            self.times.revision_at(time, self.revision)
         }
     }
 
@@ -281,12 +347,14 @@ mod tests {
         let store = Store::of([100, 100, 103, 102, 110]);
         let found = [99, 100, 101, 103, 104, 110, 111].map(|time| store.at(time));
         assert_eq!(found, [1, 1, 3, 3, 5, 5, 6].map(Exact));
-        assert_eq!([1, 3, 5].map(|it| store.0.time_of(it)), [None, Some(100), Some(103)]);
+
+        let times = [1, 3, 5].map(|revision| store.times.time_of(revision));
+        assert_eq!(times, [None, Some(100), Some(103)]);
     }
 
     #[test]
     fn revisions_from_before_the_first_mark_have_no_time() {
-        let mut store = Store(Times::default(), 9);
+        let mut store = Store { times: Times::default(), revision: 9 };
         assert_eq!(store.at(5), Unknown);
 
         store.write(Some(100));
@@ -294,8 +362,8 @@ mod tests {
         assert_eq!([100, 101].map(|time| store.at(time)), [Unknown, Exact(10)]);
 
         store.command(0, Some(300));
-        store.0.add_mark(12, 11);
-        assert_eq!([200, 201].map(|time| store.0.revision_at(time, 12)), [Unknown, Exact(11)]);
+        store.times.add_mark(12, 11);
+        assert_eq!([200, 201].map(|time| store.times.revision_at(time, 12)), [Unknown, Exact(11)]);
     }
 
     #[test]
@@ -369,7 +437,8 @@ mod tests {
     fn merged_marks_are_bounded_and_enclose_the_right_revision() {
         let count = 4 * MARKS_MAX as u64;
         let mut store = Store::of(2..count);
-        assert!(store.0.marks.len() <= MARKS_MAX);
+        assert!(store.times.marks.len() <= MARKS_MAX);
+
         for time in (2..count).rev().step_by(997) {
             let exact = time.cast_signed() - 1;
             match store.at(time) {
@@ -383,8 +452,8 @@ mod tests {
         store.jump(count, 5);
         store.write(None);
         let mut bytes = Vec::new();
-        store.0.write(&mut bytes).unwrap();
-        assert_eq!(Times::read(&mut &bytes[..]).unwrap(), store.0);
+        store.times.write(&mut bytes).unwrap();
+        assert_eq!(Times::read(&mut &bytes[..]).unwrap(), store.times);
         assert!(Times::read(&mut &bytes[..bytes.len() - 1]).is_err());
     }
 }

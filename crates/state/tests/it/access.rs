@@ -36,7 +36,8 @@ fn assert_outcomes(steps: impl IntoIterator<Item = (Bytes, Outcome)>) -> ServerS
         setup.extend([add(user), grant(user, role)]);
     }
     let (bodies, expected): (Vec<_>, Vec<_>) = setup.into_iter().chain(steps).unzip();
-    let (mut first, mut second) = (ServerState::default(), ServerState::default());
+    let mut first = ServerState::default();
+    let mut second = ServerState::default();
     for command in commands(&bodies, ReplyMode::NoReply) {
         second = restored(&second);
         second.apply(&[command], &mut Vec::new());

@@ -89,7 +89,8 @@ proptest! {
         let damaged = entries().into_iter().zip(flips).map(damage);
         let mut bodies: Vec<_> = damaged.chain(noise).map(Bytes::from).collect();
         bodies.retain(|body| Entry::decode(body) != Err(Error::Unknown));
-        let (mut one, mut other) = (ServerState::default(), ServerState::default());
+        let mut one = ServerState::default();
+        let mut other = ServerState::default();
         prop_assert_eq!(apply(&mut one, &bodies).len(), bodies.len());
         let mut replies = Vec::new();
         for command in commands(&bodies, ReplyMode::NoReply) {
@@ -125,7 +126,8 @@ fn keys_and_values_are_not_copied() {
 fn a_short_entry_accesses_only_single_keys() {
     let delete =
         |end: &'static str| DeleteRangeRequest { range_end: end.into(), ..Default::default() };
-    let (short, long) = (txn(RequestPut(put("k", 0))), txn(RequestTxn(TxnRequest::default())));
+    let short = txn(RequestPut(put("k", 0)));
+    let long = txn(RequestTxn(TxnRequest::default()));
     let leased = |txn| LeasedTxn { ttl: 1, txn, random: 1 }.into_operation();
     for (operation, expected) in [
         (put("k", 0).into_operation(), true),
@@ -169,7 +171,8 @@ fn attempts_of_a_request_may_differ_only_in_the_random_bits() {
 #[test]
 fn only_an_empty_reply_to_a_waiting_consumer_is_not_saved() {
     let mut state = with_messages(Vec::new());
-    let (waiting, taking) = (keyed(1, TakeWait(take(1, 0))), keyed(2, take(1, 0)));
+    let waiting = keyed(1, TakeWait(take(1, 0)));
+    let taking = keyed(2, take(1, 0));
     apply(&mut state, &[waiting.clone(), taking.clone()]);
     let append = plain(AppendRequest { topic: "t".into(), messages: vec!["m".into(); 3] });
     let replies = apply(&mut state, &[append, waiting.clone(), waiting, taking]);
@@ -200,7 +203,8 @@ fn only_an_alarm_rejects_and_retries_keep_their_replies() {
     let are_rejected = |state: &mut ServerState, bodies: &[Bytes]| -> Vec<_> {
         apply(state, bodies).into_iter().map(|reply| reply == Err(Error::NoSpace)).collect()
     };
-    let (mut state, write) = (ServerState::default(), || plain(put("k", 0)));
+    let mut state = ServerState::default();
+    let write = || plain(put("k", 0));
     let once = |key| keyed(key, put("k", 0));
     let batch = [once(1), plain(RAISE), once(1), once(2), write()];
     assert_eq!(are_rejected(&mut state, &batch), [false, false, false, true, true]);
@@ -220,7 +224,8 @@ fn a_trim_takes_effect_at_its_position_in_a_batch() {
 
 #[test]
 fn changes_are_reported_once_and_a_login_is_no_change() {
-    let (none, mut state) = (Changes::default(), ServerState::default());
+    let none = Changes::default();
+    let mut state = ServerState::default();
     let password_hash = PasswordHash::from_bcrypt(&b"$2".repeat(30));
     let login =
         Users::Authenticate { user: "root".into(), revision: 9, token_hash: [0; 32], issued_ms: 0 };
@@ -242,7 +247,8 @@ fn changes_are_reported_once_and_a_login_is_no_change() {
 
 #[test]
 fn the_usage_survives_a_restore_and_returns_to_zero() {
-    let (mut state, topic) = (ServerState::default(), || "t".to_owned());
+    let mut state = ServerState::default();
+    let topic = || "t".to_owned();
     let messages = vec![Bytes::from(vec![0; 100_000]); 2];
     for body in [
         plain(LeaseGrantRequest { id: 7, ttl: 9 }),
@@ -290,7 +296,8 @@ fn members_agree_on_a_session_whatever_the_size_of_its_reply() {
     let reads = |count| txn(vec![RequestRange(all.clone()); count]);
     let fill = plain(txn(puts.map(RequestPut).collect()));
     let bodies = [fill, keyed(1, reads(300)), keyed(2, reads(1_100))];
-    let (mut proposer, mut other) = (ServerState::default(), ServerState::default());
+    let mut proposer = ServerState::default();
+    let mut other = ServerState::default();
     let replies = apply(&mut proposer, &bodies);
     other.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
     assert_eq!(proposer.digest(), other.digest());
@@ -330,7 +337,8 @@ fn times_follow_the_cluster_version_and_are_no_part_of_a_request() {
 
 #[test]
 fn the_lineage_follows_the_cluster_version_and_outlives_a_snapshot() {
-    let (mut state, bodies) = (ServerState::default(), [plain(put("k", 0)), Bytes::new()]);
+    let mut state = ServerState::default();
+    let bodies = [plain(put("k", 0)), Bytes::new()];
     apply(&mut state, &bodies);
     assert_eq!(state.lineage(), &quorate_state::Lineage::default());
     let release = quorate_state::RELEASE_WITH_LINEAGE;

@@ -30,7 +30,8 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Returns an entry of each kind, with its encoding.
 pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
-    let (topic, write) = (|| "t".to_owned(), || Entry::new(put("k", 0)));
+    let topic = || "t".to_owned();
+    let write = || Entry::new(put("k", 0));
     let take = || v1::TakeRequest { topic: topic(), max: 7, ack_within_ms: 0 };
     let key = RequestHeader::of_key(ClientId::new(1 << 64 | 2));
     let session = RequestHeader { sequence: 5, acknowledged: 3, since: Some(Index::ZERO), ..key };
@@ -105,7 +106,8 @@ fn the_encoding_of_entries_is_frozen() {
 
 /// Returns the encoding of a reply in a session, and checks that it is loaded unchanged.
 fn saved(reply: Result<Response, Error>) -> String {
-    let (reply, mut bytes) = (Saved(reply), Vec::new());
+    let reply = Saved(reply);
+    let mut bytes = Vec::new();
     reply.save(&mut bytes);
     assert_eq!((reply.saved_len(), Saved::load(&bytes)), (bytes.len(), Some(reply)));
     hex(&bytes)

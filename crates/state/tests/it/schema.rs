@@ -18,9 +18,12 @@ fn describe(message: &MessageDescriptor, lines: &mut BTreeSet<String>) {
         return;
     }
     for field in message.fields() {
-        let (name, number, kind) = (message.full_name(), field.number(), field.kind());
+        let name = message.full_name();
+        let number = field.number();
+        let kind = field.kind();
         let oneof = field.containing_oneof().map(|it| format!(" in {}", it.name()));
-        let (cardinality, oneof) = (field.cardinality(), oneof.unwrap_or_default());
+        let cardinality = field.cardinality();
+        let oneof = oneof.unwrap_or_default();
         lines.insert(format!("{name} {number}: {cardinality:?} {kind:?}{oneof}"));
         if let Kind::Message(inner) = &kind {
             describe(inner, lines);

@@ -37,7 +37,8 @@ fn a_snapshot_restores_the_whole_state_or_nothing() {
 fn a_discarded_state_frees_its_messages_and_refuses_to_show_them() {
     let mut state = with_messages(vec!["a".into(), "b".into()]);
     apply(&mut state, &[keyed(1, put("k", 0))]);
-    let (bytes, reader) = (written(&state), state.topics().reader());
+    let bytes = written(&state);
+    let reader = state.topics().reader();
     let topics = reader.topics();
     assert!(state.discard());
     assert_eq!((reader.topics(), state.sessions().keys()), (topics.clone(), 0));
@@ -60,7 +61,8 @@ fn an_unknown_section_or_version_is_rejected_by_name() {
 
 #[test]
 fn a_store_without_sections_is_rejected() {
-    let (mut state, mut bytes) = (ServerState::default(), Vec::new());
+    let mut state = ServerState::default();
+    let mut bytes = Vec::new();
     let store = state.store().snapshot();
     state.sessions().followed_by(Box::new(move |out| store.write_to(out)))(&mut bytes).unwrap();
     assert!(state.restore(&mut &bytes[..]).unwrap_err().to_string().contains("sections"));
