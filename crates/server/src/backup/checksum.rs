@@ -32,8 +32,11 @@ impl<R: Read> Hashing<R> {
     /// Reads `unread` more bytes, and verifies the checksum that follows them at `offset`.
     pub(super) fn verify(mut self, unread: u64, offset: u64) -> Result<(), Problem> {
         io::copy(&mut self.by_ref().take(unread), &mut io::sink())?;
+
+        // The checksum does not cover itself, so it is read from the inner reader.
         let mut expected = Vec::new();
         self.inner.take(SHA_BYTES).read_to_end(&mut expected)?;
+
         if self.sum.finalize().as_slice() != expected {
             let what = "the SHA-256 checksum does not match".to_owned();
             return Err(Problem::Damaged { offset, what });

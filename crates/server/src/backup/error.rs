@@ -1,7 +1,7 @@
 //! Errors from reading a backup. Each message is one line and suggests a fix.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_log::SnapshotError;
 use quorate_replica::Version;
@@ -11,8 +11,14 @@ use quorate_state::snapshot::ReadError;
 #[derive(Debug, thiserror::Error)]
 #[error("{path} {problem}")]
 pub struct BackupError {
-    pub(super) path: PathBuf,
+    path: PathBuf,
     pub(super) problem: Problem,
+}
+
+impl BackupError {
+    pub(super) fn new(path: &Path, problem: Problem) -> Self {
+        Self { path: path.to_owned(), problem }
+    }
 }
 
 /// The reason why a file cannot be loaded. Its text follows the file's name.
@@ -68,6 +74,7 @@ impl Problem {
     pub(super) fn of_content(error: ReadError) -> Self {
         use quorate_queue::RestoreError as OfTopics;
         use quorate_store::RestoreError as OfStore;
+
         match error {
             ReadError::Io(error)
             | ReadError::Store(OfStore::Read(error))

@@ -19,7 +19,16 @@ use quorate_store::{Estimate, Store};
 
 use super::checksum::Hashing;
 use super::error::{BackupError, Problem};
-use super::{BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, etcd, padding};
+use super::{
+    BUFFER_BYTES, BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, etcd, load_store,
+    padding,
+};
+
+/// The first bytes of a snapshot file.
+const MAGIC: &[u8] = b"quorsn\r\n";
+
+/// The number of bytes needed to recognize either format.
+const HEAD_BYTES: u64 = 20;
 
 /// A fully loaded and verified backup.
 #[derive(Debug, Default)]
@@ -59,9 +68,9 @@ impl Backup {
     /// # Errors
     /// Fails if the file is unreadable, not a backup, truncated, damaged, or from another version.
     pub fn load(path: &Path, check: HashCheck) -> Result<Self, BackupError> {
-        let file = File::open(path).map_err(Problem::Read);
-        let loaded = file.and_then(|file| Self::read_any(file, check));
-        loaded.map_err(|problem| BackupError { path: path.to_owned(), problem })
+        let file =
+            File::open(path).map_err(|error| BackupError::new(path, Problem::Read(error)))?;
+        Self::read(path, file, check)
     }
 
     /// Reads a backup from any source. `path` is used only as its name.
@@ -73,8 +82,7 @@ impl Backup {
         file: impl Read + Seek,
         check: HashCheck,
     ) -> Result<Self, BackupError> {
-        Self::read_any(file, check)
-            .map_err(|problem| BackupError { path: path.to_owned(), problem })
+        Self::read_any(file, check).map_err(|problem| BackupError::new(path, problem))
     }
 
     /// Measures a snapshot of etcd without loading its keys and leases, which the returned backup
@@ -84,19 +92,25 @@ impl Backup {
     /// Fails like [`load`](Self::load), but does not detect a gap in the history of one key.
     pub fn estimate(path: &Path, file: File) -> Result<(Self, Estimate), BackupError> {
         let mut estimate = Estimate::default();
-        let backup = etcd::read_with(file, HashCheck::Verify, Some(&mut estimate));
-        let backup = backup.map_err(|problem| BackupError { path: path.to_owned(), problem })?;
+        let backup = etcd::read_with(file, HashCheck::Verify, Some(&mut estimate))
+            .map_err(|problem| BackupError::new(path, problem))?;
+
+        // So far, the estimate covers only the store. The quota also counts the topics, the users,
+        // and the fixed size of an empty state.
         let data = backup.topics.usage() + backup.auth.usage();
-        let others = Usage { data, ..Usage::default() }.used();
-        estimate.usage += others;
-        estimate.usage_live += others;
+        let other_bytes = Usage { data, ..Usage::default() }.used();
+        estimate.usage += other_bytes;
+        estimate.usage_live += other_bytes;
+
         Ok((backup, estimate))
     }
 
+    /// Recognizes the format by the first bytes of the file, and reads it.
     fn read_any(mut file: impl Read + Seek, check: HashCheck) -> Result<Self, Problem> {
         let mut head = Vec::new();
         file.rewind()?;
         file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+
         if head.starts_with(MAGIC) {
             Self::read_native(file)
         } else if etcd::is_database(&head) {
@@ -107,41 +121,39 @@ impl Backup {
     }
 
     fn read_native(mut file: impl Read + Seek) -> Result<Self, Problem> {
-        let (bytes, file_bytes) = measure(&mut file)?;
-        let from = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, file));
-        let source = SnapshotSource::open(from, "the backup", file_bytes);
-        let mut source = source.map_err(Problem::of_snapshot)?;
+        let Lengths { backup_bytes, snapshot_bytes } = Lengths::read(&mut file)?;
+        let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, file));
+        let mut source = SnapshotSource::open(hashing, "the backup", snapshot_bytes)
+            .map_err(Problem::of_snapshot)?;
+
+        // The version is checked before the body, which a later release may encode differently.
         let meta = Meta::decode(source.meta())
             .map_err(|error| Problem::content(format!("invalid metadata: {error}")))?;
-        let version = Version::from_number(meta.cluster_version.max(Version::FIRST.to_number()));
-        if !SUPPORTED.covers(version) {
-            return Err(Problem::LaterRelease(version));
-        }
+        let version = supported_version(&meta)?;
+
         let mut store = Store::new();
         let mut topics = Topics::new();
-        let loaded = snapshot::read(&mut source, Vec::new(), super::load_store);
-        let loaded = loaded.map_err(Problem::of_content)?;
+        let loaded =
+            snapshot::read(&mut source, Vec::new(), load_store).map_err(Problem::of_content)?;
         store.replace(loaded.store);
         topics.replace(loaded.topics);
-        let other = || Problem::content("the data does not match the metadata");
-        let held = topics.status();
-        if (meta.topics, meta.messages) != (held.topics, held.messages) {
-            return Err(other());
-        }
-        let status = store.status();
-        if (meta.revision, meta.compacted, meta.keys)
-            != (status.revision, status.compacted, status.keys)
-        {
-            return Err(other());
-        }
-        let (cluster, last_included) = (source.cluster(), source.last_included());
-        source.into_inner().verify(padding(file_bytes) + LENGTH_BYTES, bytes - SHA_BYTES)?;
-        let Meta { written_by, member, members, .. } = meta;
-        let source = Some(BackupInfo { cluster, member, members, last_included });
+        check_metadata(&meta, &store, &topics)?;
+
+        let info = BackupInfo {
+            cluster: source.cluster(),
+            member: meta.member,
+            members: meta.members,
+            last_included: source.last_included(),
+        };
+
+        // The SHA-256 also covers the padding and the length field, which are still unread.
+        let unread = padding(snapshot_bytes) + LENGTH_BYTES;
+        source.into_inner().verify(unread, backup_bytes - SHA_BYTES)?;
+
         Ok(Self {
-            bytes,
-            source,
-            written_by,
+            bytes: backup_bytes,
+            source: Some(info),
+            written_by: meta.written_by,
             version,
             warnings: Vec::new(),
             revision_max: None,
@@ -152,27 +164,64 @@ impl Backup {
     }
 }
 
-/// Returns the lengths of the backup and of the snapshot file inside it, and rewinds the file.
-fn measure(file: &mut (impl Read + Seek)) -> Result<(u64, u64), Problem> {
-    let bytes = file.seek(SeekFrom::End(0))?;
-    let trailer = SHA_BYTES + LENGTH_BYTES;
-    let cut = || Problem::Truncated { bytes };
-    if bytes < trailer || bytes % SECTOR_BYTES != SHA_BYTES {
-        return Err(cut());
+/// Returns the cluster version of a backup. Fails if this program is too old for it.
+fn supported_version(meta: &Meta) -> Result<Version, Problem> {
+    // A backup that lacks the field decodes as 0, and counts as the first version.
+    let version = Version::from_number(meta.cluster_version.max(Version::FIRST.to_number()));
+    if !SUPPORTED.covers(version) {
+        return Err(Problem::LaterRelease(version));
     }
-    let mut length = [0; 8];
-    file.seek(SeekFrom::Start(bytes - trailer))?;
-    file.read_exact(&mut length)?;
-    file.rewind()?;
-    let file_bytes = u64::from_le_bytes(length);
-    let fits = file_bytes < bytes && file_bytes + padding(file_bytes) + trailer == bytes;
-    if fits { Ok((bytes, file_bytes)) } else { Err(cut()) }
+    Ok(version)
 }
 
-const BUFFER_BYTES: usize = 1 << 18;
+/// Checks that the loaded state has the revisions and the counts that the metadata announces.
+fn check_metadata(meta: &Meta, store: &Store, topics: &Topics) -> Result<(), Problem> {
+    let topics = topics.status();
+    let topics_match = meta.topics == topics.topics && meta.messages == topics.messages;
 
-/// The first bytes of a snapshot file.
-const MAGIC: &[u8] = b"quorsn\r\n";
+    let store = store.status();
+    let store_matches = meta.revision == store.revision
+        && meta.compacted == store.compacted
+        && meta.keys == store.keys;
 
-/// The number of bytes needed to recognize either format.
-const HEAD_BYTES: u64 = 20;
+    if !topics_match || !store_matches {
+        return Err(Problem::content("the data does not match the metadata"));
+    }
+    Ok(())
+}
+
+/// The lengths of a native backup.
+struct Lengths {
+    /// The length of the whole file.
+    backup_bytes: u64,
+    /// The length of the snapshot file, with which the backup begins.
+    snapshot_bytes: u64,
+}
+
+impl Lengths {
+    /// Reads the trailer, and rewinds the file. Fails if the trailer does not fit the file.
+    fn read(file: &mut (impl Read + Seek)) -> Result<Self, Problem> {
+        /// The size of the fields after the padding.
+        const FIELDS_BYTES: u64 = LENGTH_BYTES + SHA_BYTES;
+
+        let backup_bytes = file.seek(SeekFrom::End(0))?;
+        if backup_bytes < FIELDS_BYTES || backup_bytes % SECTOR_BYTES != SHA_BYTES {
+            return Err(Problem::Truncated { bytes: backup_bytes });
+        }
+
+        let mut length_field = [0; size_of::<u64>()];
+        file.seek(SeekFrom::Start(backup_bytes - FIELDS_BYTES))?;
+        file.read_exact(&mut length_field)?;
+        file.rewind()?;
+        let snapshot_bytes = u64::from_le_bytes(length_field);
+
+        // A damaged field may hold any number. The first comparison prevents an overflow.
+        let fits = snapshot_bytes < backup_bytes
+            && snapshot_bytes + padding(snapshot_bytes) + FIELDS_BYTES == backup_bytes;
+        if !fits {
+            return Err(Problem::Truncated { bytes: backup_bytes });
+        }
+
+        Ok(Self { backup_bytes, snapshot_bytes })
+    }
+}

@@ -50,8 +50,11 @@ const SHA_BYTES: u64 = 32;
 /// The size of the field before the SHA-256: the snapshot file's length as a little-endian `u64`.
 const LENGTH_BYTES: u64 = 8;
 
+/// The size of the buffer through which a whole backup is read.
+const BUFFER_BYTES: usize = 1 << 18;
+
 /// Returns the number of zero bytes between the snapshot file and the length field.
-const fn padding(file_bytes: u64) -> u64 {
-    let over = (file_bytes + LENGTH_BYTES) % SECTOR_BYTES;
-    if over == 0 { 0 } else { SECTOR_BYTES - over }
+const fn padding(snapshot_bytes: u64) -> u64 {
+    let unpadded = snapshot_bytes + LENGTH_BYTES;
+    unpadded.next_multiple_of(SECTOR_BYTES) - unpadded
 }

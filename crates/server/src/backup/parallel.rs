@@ -19,13 +19,22 @@ pub(crate) fn load_store(
     thread::scope(|scope| {
         let mut decoded = Vec::new();
         for delta in deltas {
+            // The merge receives the delta's batches through a channel, instead of decoding them.
             let (sender, receiver) = sync_channel(BATCHES_AHEAD);
-            let (delta, mut decoder) = Delta::open(delta)?.replace(receiver.into_iter());
-            // Sending fails only if the merge has failed.
-            let decode = move || decoder.try_for_each(|batch| sender.send(batch)).is_ok();
+            let (delta, decoder) = Delta::open(delta)?.replace(receiver.into_iter());
+
+            let decode = move || {
+                for batch in decoder {
+                    // Sending fails only if the merge has failed.
+                    if sender.send(batch).is_err() {
+                        break;
+                    }
+                }
+            };
             thread::Builder::new().name("quorate-load".into()).spawn_scoped(scope, decode)?;
             decoded.push(delta);
         }
+
         Ok(quorate_store::load(decoded, last)?)
     })
 }

@@ -7,6 +7,7 @@
 //! The files are written to a staging directory, which is renamed once they are durable. The data
 //! directory itself is never renamed, so it may be a mount point, and its parent may be read-only.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,14 +17,17 @@ use quorate_log::{Identity, Options, RealDisk};
 use quorate_node::{Peer, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::{Members, RawStateMachine, WriteSnapshot};
+use quorate_replica::{Members, RawStateMachine, Version, WriteSnapshot};
 use quorate_state::{Attributes, RELEASE_WITH_BUMP, REVISION_BUMP, ServerState};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
 use super::restored::Restored;
 use crate::common::data_dir::{self, PARTIAL, files};
-use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
+use crate::common::initial_cluster::{Cluster, ClusterError};
+
+/// The log position of the restored snapshot. The new cluster's log starts after it.
+const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
 /// The settings of a restore.
 #[derive(Clone, Debug)]
@@ -79,6 +83,17 @@ impl RestoreOptions {
     pub fn defers_bump(&self, backup: &Backup) -> bool {
         self.revision_bump.is_none() && RELEASE_WITH_BUMP <= backup.version.release
     }
+
+    /// Returns the amount that the restore itself adds to the revision of `backup`.
+    fn immediate_bump(&self, backup: &Backup) -> i64 {
+        match self.revision_bump {
+            Some(bump) => bump,
+            // Any bump compacts the history, so even a read before the cluster's own bump reuses
+            // nothing.
+            None if self.defers_bump(backup) => 1,
+            None => REVISION_BUMP,
+        }
+    }
 }
 
 /// Restores a backup into the data directory of a member of a new cluster. Returns the status of
@@ -97,9 +112,11 @@ pub(super) fn lock_database(data_dir: &Path) -> Result<Option<File>, RestoreErro
     if !path.is_file() {
         return Ok(None);
     }
-    let failed = |error| RestoreError::Write { path: files(data_dir), error };
+
     // On NFS, an exclusive lock needs write access.
+    let failed = |error| RestoreError::Write { path: files(data_dir), error };
     let file = File::options().read(true).write(true).open(&path).map_err(failed)?;
+
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(RestoreError::InUse(path)),
@@ -111,82 +128,129 @@ pub(super) fn lock_database(data_dir: &Path) -> Result<Option<File>, RestoreErro
 /// restored members. `bootstrap` writes the replica's identity, membership and state into an empty
 /// directory.
 pub(super) fn write_member(
-    backup: Backup,
+    mut backup: Backup,
     options: &RestoreOptions,
     checks_settings: bool,
     bootstrap: impl FnOnce(&RealDisk, Identity, Members, WriteSnapshot) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
-    let RestoreOptions { name, cluster, data_dir, revision_bump } = options;
+    let RestoreOptions { name, cluster, data_dir, .. } = options;
     let member = cluster.require(name)?;
-    let failed = |error| RestoreError::Write { path: data_dir.clone(), error };
-    data_dir::resume(data_dir).map_err(failed)?;
-    if fs::read_dir(files(data_dir)).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(RestoreError::NotEmpty { path: data_dir.clone() });
+    ensure_empty(data_dir)?;
+
+    let bump = options.immediate_bump(&backup);
+    if bump != 0 {
+        backup.store.advance(bump)?;
     }
+    let status = backup.store.status();
+
+    // Only a cluster that chooses its own revision needs to know the revisions of other archives.
     let awaits_bump = options.defers_bump(&backup);
     let restored = Restored {
         name: member.name.clone(),
         id: member.id,
         cluster: cluster.clone(),
-        revision_max: backup.revision_max.filter(|_| awaits_bump),
+        revision_max: if awaits_bump { backup.revision_max } else { None },
     };
-    let mut store = backup.store;
 
-    // Any bump compacts the history, so even a read before the cluster's own bump reuses nothing.
-    let bump = revision_bump.unwrap_or(if awaits_bump { 1 } else { REVISION_BUMP });
-    if bump != 0 {
-        store.advance(bump)?;
+    // Founders that have restored different states refuse each other.
+    let version = backup.version;
+    let machine = state_machine(backup, cluster, awaits_bump);
+    let fingerprint = [machine.digest(), status.revision.cast_unsigned()];
+    let members = founders(cluster, version).restored(fingerprint);
+
+    let body = machine.snapshot();
+    let identity =
+        Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
+    let write_files = |staging: &Path| {
+        bootstrap(&RealDisk::at(staging)?, identity, members, body)?;
+        if checks_settings {
+            restored.write(staging)?;
+        }
+        Ok(())
+    };
+    install_or_clean_up(data_dir, write_files)
+        .map_err(|error| RestoreError::Write { path: data_dir.clone(), error })?;
+
+    Ok(status)
+}
+
+/// Fails if the data directory already holds a member's files.
+fn ensure_empty(data_dir: &Path) -> Result<(), RestoreError> {
+    // An earlier restore may be complete but not yet installed. Its files count as well.
+    data_dir::resume(data_dir)
+        .map_err(|error| RestoreError::Write { path: data_dir.to_owned(), error })?;
+
+    let has_files = fs::read_dir(files(data_dir)).is_ok_and(|mut entries| entries.next().is_some());
+    if has_files {
+        return Err(RestoreError::NotEmpty { path: data_dir.to_owned() });
     }
-    let status = store.status();
+    Ok(())
+}
+
+/// Builds the state machine with which the members of `cluster` begin.
+fn state_machine(backup: Backup, cluster: &Cluster, awaits_bump: bool) -> ServerState {
     let mut auth = quorate_auth::Auth::new();
     auth.replace(backup.auth);
+
     // A member's snapshot includes the session table, which starts empty.
-    let mut machine = ServerState::new(store, backup.topics, auth, names(cluster));
+    let mut machine = ServerState::new(backup.store, backup.topics, auth, attributes(cluster));
+
     // A newer program restores like the backup's release, so that a restore finalizes no upgrade.
     machine.set_version(backup.version);
     if awaits_bump {
         machine.await_bump();
     }
-    let state = [machine.digest(), status.revision.cast_unsigned()];
-    let body = machine.snapshot();
-    let identity =
-        Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
-    let peer = |it: &InitialMember| Peer { id: NodeId::new(it.id), urls: it.peer_urls.clone() };
-    let members = Peer::voters(cluster.members.iter().map(peer));
-    let members = Members { version: backup.version, ..members }.restored(state);
-    let new: Vec<_> =
+    machine
+}
+
+/// Returns the attributes of members that have not published any yet. They hold only the names.
+fn attributes(cluster: &Cluster) -> Attributes {
+    let mut attributes = BTreeMap::new();
+    for member in &cluster.members {
+        let publish = Publish { id: member.id, name: member.name.clone(), ..Publish::default() };
+        attributes.insert(member.id, publish);
+    }
+    Arc::new(RwLock::new(attributes))
+}
+
+/// Returns the first membership of `cluster`, in which every member votes.
+fn founders(cluster: &Cluster, version: Version) -> Members {
+    let peers = cluster
+        .members
+        .iter()
+        .map(|member| Peer { id: NodeId::new(member.id), urls: member.peer_urls.clone() });
+    Members { version, ..Peer::voters(peers) }
+}
+
+/// Runs [`install`]. If that fails, removes the files and the directories that it has created.
+fn install_or_clean_up(
+    data_dir: &Path,
+    write_files: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let new_directories: Vec<_> =
         data_dir::directories(data_dir).into_iter().filter(|path| !path.exists()).collect();
-    let write = || {
-        let staging = data_dir.join(PARTIAL);
-        data_dir::create(data_dir)?;
-        data_dir::discard_restore(data_dir)?;
-        bootstrap(&RealDisk::at(&staging)?, identity, members, body)?;
-        if checks_settings {
-            restored.write(&staging)?;
-        }
-        data_dir::install(data_dir)
-    };
-    if let Err(error) = write() {
+
+    let result = install(data_dir, write_files);
+    if result.is_err() {
         // Report the original error. If the cleanup fails, the next attempt repeats it.
         data_dir::discard_restore(data_dir).ok();
-        for directory in new.iter().rev() {
+        for directory in new_directories.iter().rev() {
             fs::remove_dir(directory).ok();
         }
-        return Err(failed(error));
     }
-    Ok(status)
+    result
 }
 
-/// Returns the attributes of members that have not published any yet.
-fn names(cluster: &Cluster) -> Attributes {
-    let record = |InitialMember { id, name, .. }: &InitialMember| {
-        (*id, Publish { id: *id, name: name.clone(), ..Publish::default() })
-    };
-    Arc::new(RwLock::new(cluster.members.iter().map(record).collect()))
-}
+/// Lets `write_files` fill the staging directory, and then makes its files the member's data.
+fn install(data_dir: &Path, write_files: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    data_dir::create(data_dir)?;
 
-/// The log position of the restored snapshot. The new cluster's log starts after it.
-const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
+    // An interrupted attempt may have left its files in the staging directory.
+    data_dir::discard_restore(data_dir)?;
+    write_files(&data_dir.join(PARTIAL))?;
+
+    data_dir::install(data_dir)
+}
 
 /// Writes the log and the first checkpoint of a replica.
 pub(super) fn bootstrap(

@@ -11,7 +11,9 @@ use crate::common::initial_cluster::Cluster;
 pub(crate) struct Restored {
     /// The member's name.
     pub(crate) name: String,
+    /// The member's id.
     pub(crate) id: u64,
+    /// The new cluster. The file keeps only its list of members.
     pub(crate) cluster: Cluster,
     /// The revision that the cluster must exceed. The line exists only from cluster version 0.3 on.
     pub(crate) revision_max: Option<i64>,
@@ -32,6 +34,7 @@ impl Restored {
         file.sync_all()
     }
 
+    /// Reads the file at `path`. Fails if it is unreadable or damaged.
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let text = fs::read_to_string(path)?;
         Self::parse(&text).ok_or_else(|| io::Error::other("it is damaged"))
@@ -42,7 +45,11 @@ impl Restored {
         let name = lines.next()?.to_owned();
         let id = u64::from_str_radix(lines.next()?, 16).ok()?;
         let cluster = Cluster::parse(lines.next()?, "").ok()?;
-        let revision_max = lines.next().map(str::parse).transpose().ok()?;
+        let revision_max = match lines.next() {
+            Some(line) => Some(line.parse().ok()?),
+            None => None,
+        };
+
         Some(Self { name, id, cluster, revision_max })
     }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_log::RealDisk;
 use quorate_proto::etcdserverpb::Member;
+use quorate_raft::NodeId;
 use quorate_replica::{OpenError, Salvaged};
 use quorate_state::ServerState;
 use quorate_store::Status;
@@ -52,15 +53,18 @@ impl Salvage {
         if !path.is_dir() {
             return Err(SalvageError::NoData(data_dir.to_owned()));
         }
+
         let disk =
             RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
 
         let mut state = ServerState::default().with_loader(load_store);
-        let salvaged = quorate_replica::salvage(&disk, &mut state, quorate_state::RELEASE);
-        if let Err(OpenError::Log(quorate_log::OpenError::Locked { .. })) = salvaged {
-            return Err(SalvageError::Running(data_dir.to_owned()));
+        match quorate_replica::salvage(&disk, &mut state, quorate_state::RELEASE) {
+            Ok(salvaged) => Ok(Self { state, salvaged }),
+            Err(OpenError::Log(quorate_log::OpenError::Locked { .. })) => {
+                Err(SalvageError::Running(data_dir.to_owned()))
+            }
+            Err(error) => Err(error.into()),
         }
-        Ok(Self { state, salvaged: salvaged? })
     }
 
     /// Returns the revision and the size of the store.
@@ -73,7 +77,9 @@ impl Salvage {
     #[must_use]
     pub fn missing(&self) -> Option<String> {
         let Salvaged { last, last_index_seen, loss, .. } = &self.salvaged;
-        let (loss, revision) = (loss.as_ref()?, self.status().revision);
+        let loss = loss.as_ref()?;
+        let revision = self.status().revision;
+
         let amount = match last_index_seen.since(last.index) {
             0 => "Their number is unknown, and may be zero".to_owned(),
             1 => "At least 1 log entry is affected".to_owned(),
@@ -85,21 +91,25 @@ impl Salvage {
     /// Returns the further findings that an operator must know before a restore.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let skipped = self.salvaged.skipped.iter();
+        let Salvaged { skipped, loss, members, .. } = &self.salvaged;
         let mut warnings: Vec<_> =
-            skipped.map(|it| format!("skipped a checkpoint: {it}")).collect();
-        if self.salvaged.loss.is_some() {
+            skipped.iter().map(|reason| format!("skipped a checkpoint: {reason}")).collect();
+
+        if loss.is_some() {
             let state = if self.state.auth().view().is_enabled() { "enabled" } else { "DISABLED" };
             warnings.push(format!(
                 "later changes of users, roles and passwords are lost too; access control is \
                  {state} in this backup"
             ));
         }
-        if 1 < self.salvaged.members.membership.incoming.len() {
+
+        let has_other_voters = 1 < members.membership.incoming.len();
+        if has_other_voters {
             let text = "other voters may have later writes, and the last entries may be \
                         uncommitted; salvage each directory, and compare the terms and indexes";
             warnings.push(text.to_owned());
         }
+
         warnings
     }
 
@@ -108,11 +118,12 @@ impl Salvage {
     pub fn info(&self) -> BackupInfo {
         let Salvaged { identity, last, members, .. } = &self.salvaged;
         let membership = &members.membership;
-        let describe = |id: quorate_raft::NodeId| Member {
+        let describe = |id: NodeId| Member {
             id: id.value(),
             is_learner: !membership.is_voter(id),
             ..Member::default()
         };
+
         BackupInfo {
             cluster: members.cluster(identity.cluster),
             member: identity.member,

@@ -29,6 +29,7 @@ const LEASE: i64 = 9;
 pub(super) fn store(puts: usize) -> Store {
     let mut store = Store::new();
     store.grant_lease(LeaseGrantRequest { id: LEASE, ttl: 60 }).unwrap();
+
     for number in 0..puts {
         let key = format!("{:05}", number % 1_000).into();
         let put =
@@ -68,6 +69,7 @@ pub(super) fn topics() -> Topics {
     for topic in ["b", "a"] {
         topics.create(&CreateTopicRequest { topic: topic.into() }).unwrap();
     }
+
     let messages = vec!["one".into(), "two".into()];
     topics.append(&AppendRequest { topic: "b".into(), messages }).unwrap();
     topics
@@ -88,6 +90,7 @@ fn load_valid(path: &Path) -> Backup {
 fn load(bytes: &[u8]) -> Result<Backup, BackupError> {
     let (_directory, path) = file(bytes);
     let loaded = Backup::load(&path, HashCheck::Verify);
+
     if let Err(error) = &loaded {
         let text = error.to_string();
         assert!(text.starts_with(path.to_str().unwrap()) && text.contains("; "), "{text}");
@@ -103,6 +106,7 @@ fn a_backup_round_trips_with_its_metadata() {
         let bytes = bytes(&store);
         assert_eq!(bytes.len() % 512, 32, "etcd's clients detect the checksum by the length");
         let backup = load(&bytes).unwrap();
+
         assert_eq!(backup.store.state_hash(), store.state_hash());
         assert_eq!(backup.store.status(), store.status());
         assert_eq!(backup.store.reader().lease_keys(LEASE).unwrap().len(), puts.min(1_000));
@@ -114,13 +118,16 @@ fn a_backup_round_trips_with_its_metadata() {
 
 #[test]
 fn topics_round_trip_and_are_omitted_if_unused() {
-    let (store, topics) = (store(3), topics());
-    let (with, without) = (load(&bytes_with(&store, &topics)), load(&bytes(&store)));
-    let (with, without) = (with.unwrap(), without.unwrap());
+    let store = store(3);
+    let topics = topics();
+
+    let with = load(&bytes_with(&store, &topics)).unwrap();
     assert_eq!(with.topics.state_hash(), topics.state_hash());
     assert_eq!(with.topics.reader().topics(), topics.reader().topics());
     assert_eq!(with.topics.reader().peek("b", 9), topics.reader().peek("b", 9));
     assert_eq!(with.store.state_hash(), store.state_hash());
+
+    let without = load(&bytes(&store)).unwrap();
     assert!(without.topics.snapshot().is_untouched());
     assert_eq!(without.store.state_hash(), store.state_hash());
 }
@@ -128,9 +135,12 @@ fn topics_round_trip_and_are_omitted_if_unused() {
 /// To save a new release, run this test with `QUORATE_SAVE_RELEASE=1`.
 #[test]
 fn the_backup_of_each_release_is_read_and_reproduced() {
-    let (store, topics, mut auth) = (store(20), topics(), quorate_auth::Auth::new());
+    let store = store(20);
+    let topics = topics();
+    let mut auth = quorate_auth::Auth::new();
     let password_hash = quorate_auth::PasswordHash::from_bcrypt(b"hash");
     auth.apply(quorate_auth::Command::Bootstrap { password_hash }).unwrap();
+
     let content = Content { auth: auth.view(), ..content(&store, &topics) };
     let written = write(&content, info(), Vec::new()).unwrap();
 
@@ -142,21 +152,26 @@ fn the_backup_of_each_release_is_read_and_reproduced() {
         fs::create_dir_all(&root).unwrap();
         fs::write(&current, &written).unwrap();
     }
+
     for file in fs::read_dir(root).unwrap() {
-        let (file, backup) = file.map(|it| (it.file_name(), load_valid(&it.path()))).unwrap();
-        assert_eq!(file.to_str(), Some(&*backup.version.to_string()));
+        let file = file.unwrap();
+        let backup = load_valid(&file.path());
+        assert_eq!(file.file_name().to_str(), Some(&*backup.version.to_string()));
         assert_eq!(backup.store.state_hash(), store.state_hash());
         assert_eq!(backup.topics.state_hash(), topics.state_hash());
         assert_eq!(backup.auth.state_hash(), auth.view().state_hash());
         assert_eq!(backup.source, Some(info()));
     }
+
     // The metadata names the program, so only the state must be equal.
     let state = |backup: &[u8]| {
         let length = backup[backup.len() - 40..][..8].try_into().map(u64::from_le_bytes).unwrap();
-        let (mut source, mut state) = (SnapshotSource::open(backup, "", length).unwrap(), vec![]);
+        let mut source = SnapshotSource::open(backup, "", length).unwrap();
+        let mut state = Vec::new();
         io::copy(&mut source, &mut state).unwrap();
         state
     };
+
     let advice = "see 'Change a format' in CONTRIBUTING.md";
     assert_eq!(state(&written), state(&fs::read(current).unwrap()), "{advice}");
 }
@@ -168,6 +183,7 @@ fn every_damaged_byte_is_noticed() {
         let mut bytes = valid.clone();
         bytes[at] ^= 0x10;
         let error = load(&bytes).unwrap_err();
+
         let is_right = match &error.problem {
             Problem::NotABackup => at < 8,
             Problem::Truncated { .. } => (valid.len() - 40..valid.len() - 32).contains(&at),
@@ -194,11 +210,13 @@ fn a_truncated_or_extended_file_is_rejected() {
         let error = load(&valid[..length]).unwrap_err();
         assert!(matches!(error.problem, Problem::Truncated { .. }), "{length} bytes: {error}");
     }
+
     for more in [1, 480, 512, 1024] {
         let bytes = [&valid[..], &vec![0; more]].concat();
         let error = load(&bytes).unwrap_err();
         assert!(matches!(error.problem, Problem::Truncated { .. }), "{more} more: {error}");
     }
+
     // Remove a whole sector from the middle, so that the file length is still plausible.
     let large = bytes(&store(2_000));
     let holed = [&large[..1024], &large[1024 + 512..]].concat();
@@ -210,8 +228,10 @@ fn other_files_are_rejected() {
     for bytes in [&b""[..], b"quorsn", b"a text\n"] {
         assert!(matches!(load(bytes).unwrap_err().problem, Problem::NotABackup));
     }
+
     let missing = Backup::load(Path::new("/nowhere/backup"), HashCheck::Verify).unwrap_err();
     assert!(matches!(missing.problem, Problem::Read(_)), "{missing}");
+
     let directory = tempfile::tempdir().unwrap();
     let error = Backup::load(directory.path(), HashCheck::Verify).unwrap_err();
     assert!(matches!(error.problem, Problem::Read(_)), "{error}");
@@ -223,6 +243,7 @@ fn a_newer_format_is_not_reported_as_damage() {
     bytes[12] = 9;
     let crc = crc32c::crc32c(&bytes[12..128]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+
     let error = load(&bytes).unwrap_err();
     assert!(matches!(error.problem, Problem::Incompatible { version: 9, .. }), "{error}");
 }
@@ -239,8 +260,10 @@ fn a_backup_of_an_unsupported_version_names_the_release_that_it_needs() {
 fn a_restored_cluster_begins_with_the_version_of_its_backup() {
     let founders = [Release::FIRST, Release::CURRENT.next()].map(|release| {
         let (directory, path) = file(&bytes(&store(3)));
-        let (version, mut founders) = (Version { release, machine: 0 }, None);
+        let version = Version { release, machine: 0 };
         let backup = Backup { version, ..load_valid(&path) };
+
+        let mut founders = None;
         write_member(backup, &options(&directory, "new"), true, |_, _, members, _| {
             assert_eq!(members.version, version);
             founders = members.backup;
@@ -249,6 +272,7 @@ fn a_restored_cluster_begins_with_the_version_of_its_backup() {
         .unwrap();
         founders
     });
+
     assert_ne!(founders[0], founders[1], "founders with different versions refuse each other");
 }
 
@@ -273,6 +297,7 @@ fn bootstrap(path: PathBuf) -> impl FnOnce(WriteSnapshot) -> io::Result<()> {
 #[test]
 fn a_restore_bumps_the_revision_and_stores_the_members() {
     let (directory, path) = file(&bytes_with(&store(1_500), &topics()));
+
     let mut digests = Vec::new();
     for name in ["n1", "n2"] {
         let mut options = options(&directory, "new");
@@ -280,6 +305,7 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         options.data_dir = directory.path().join("missing/parent").join(name);
         let member = options.cluster.member(name).unwrap().id;
         let staging = options.data_dir.join(PARTIAL);
+
         let status =
             write_member(load_valid(&path), &options, true, |_, identity, members, body| {
                 assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
@@ -289,10 +315,12 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
                 assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
                 bootstrap(staging.join("state"))(body)
             });
+
         let status = status.unwrap();
         assert_eq!((status.revision, status.keys), (1_000_001_501, 1_000));
         assert_eq!(status.compacted, status.revision);
         assert!(!staging.exists());
+
         // A member's state machine must be able to read the restored state.
         let mut machine = ServerState::default();
         let body = fs::read(files(&options.data_dir).join("state")).unwrap();
@@ -300,6 +328,7 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         assert_eq!(machine.topics().state_hash(), topics().state_hash());
         digests.push(machine.digest());
     }
+
     assert_eq!(digests[0], digests[1], "all members restore the same state");
 }
 
@@ -311,9 +340,11 @@ fn a_directory_that_exists_stays_the_same_one() {
     let options = options(&directory, "new");
     fs::create_dir_all(options.data_dir.join("lost+found")).unwrap();
     let inode = fs::metadata(&options.data_dir).unwrap().ino();
+
     let data_dir = options.data_dir.clone();
     let write = |_: &_, _, _, body| bootstrap(data_dir.join(PARTIAL).join("state"))(body);
     write_member(load_valid(&path), &options, true, write).unwrap();
+
     assert_eq!(fs::metadata(&options.data_dir).unwrap().ino(), inode);
     assert!(files(&options.data_dir).join("state").exists());
 }
@@ -337,8 +368,10 @@ fn a_rejected_restore_changes_nothing() {
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), before);
         error
     };
+
     let unknown_name = RestoreOptions { name: "n3".into(), ..options(&directory, "new") };
     assert!(matches!(rejected(&unknown_name), RestoreError::Cluster(_)));
+
     for revision_bump in [Some(-1), Some(i64::MAX)] {
         let error = rejected(&RestoreOptions { revision_bump, ..options(&directory, "new") });
         assert!(
@@ -346,6 +379,7 @@ fn a_rejected_restore_changes_nothing() {
             "{error}"
         );
     }
+
     let taken = options(&directory, "new");
     fs::create_dir_all(files(&taken.data_dir)).unwrap();
     fs::write(files(&taken.data_dir).join("log-1.seg"), "precious").unwrap();
@@ -357,15 +391,18 @@ fn a_rejected_restore_changes_nothing() {
 fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     let (directory, path) = file(&bytes(&store(3)));
     let options = options(&directory, "new");
+
     // These are the leftovers of an interrupted attempt.
     fs::create_dir_all(options.data_dir.join(PARTIAL).join("part")).unwrap();
     let full = |_: &_, _, _, _| Err(io::ErrorKind::StorageFull.into());
     let error = write_member(load_valid(&path), &options, true, full).unwrap_err();
     assert!(matches!(error, RestoreError::Write { .. }), "{error}");
     assert_eq!(fs::read_dir(options.data_dir.join(SNAP)).unwrap().count(), 0, "something is left");
+
     fs::remove_dir_all(&options.data_dir).unwrap();
     write_member(load_valid(&path), &options, true, full).unwrap_err();
     assert!(!options.data_dir.exists(), "a directory is left");
+
     // An existing empty directory is accepted.
     fs::create_dir(&options.data_dir).unwrap();
     write_member(load_valid(&path), &options, true, |_, _, _, _| Ok(())).unwrap();
@@ -381,11 +418,19 @@ fn a_backup_with_the_earlier_section_of_keys_is_refused() {
 
 #[test]
 fn a_backup_has_no_alarms() {
-    let (mut state, mut bytes) = (ServerState::default(), Vec::new());
-    let body = Entry::new(RaiseAlarm { member: 1, quota: 1 }).encode();
-    let (index, term, reply_mode) = (Index::new(1), Term::new(1), ReplyMode::NoReply);
-    state.apply(&[Command { index, term, incarnation: 1, body, reply_mode }], &mut Vec::new());
+    let mut state = ServerState::default();
+    let command = Command {
+        index: Index::new(1),
+        term: Term::new(1),
+        incarnation: 1,
+        body: Entry::new(RaiseAlarm { member: 1, quota: 1 }).encode(),
+        reply_mode: ReplyMode::NoReply,
+    };
+    state.apply(&[command], &mut Vec::new());
+    assert!(!state.alarms().is_empty());
+
+    let mut bytes = Vec::new();
     Content::of(&state).write_to(&mut bytes).unwrap();
     let loaded = snapshot::read(&mut &bytes[..], Vec::new(), super::load_store).unwrap();
-    assert!(loaded.alarms.is_empty() && !state.alarms().is_empty());
+    assert!(loaded.alarms.is_empty());
 }

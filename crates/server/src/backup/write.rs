@@ -1,6 +1,6 @@
 //! Writing a backup.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 
 use prost::Message;
 use quorate_log::SnapshotSink;
@@ -8,9 +8,8 @@ use quorate_proto::backup::Backup as Meta;
 use quorate_proto::etcdserverpb::Member;
 use quorate_raft::EntryId;
 
-use super::Content;
 use super::checksum::Hashing;
-use super::{WRITTEN_BY, padding};
+use super::{Content, WRITTEN_BY, padding};
 
 /// The metadata of a backup.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,12 +42,16 @@ pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Resul
         messages: topics.messages,
         cluster_version: content.version.to_number(),
     };
+
     let out = Hashing::new(out);
     let mut sink =
         SnapshotSink::create(out, info.cluster, info.last_included, &meta.encode_to_vec())?;
     content.write_to(&mut sink)?;
-    let (mut out, file_bytes) = sink.finish()?;
-    io::copy(&mut io::Read::take(io::repeat(0), padding(file_bytes)), &mut out)?;
-    out.write_all(&file_bytes.to_le_bytes())?;
+    let (mut out, snapshot_bytes) = sink.finish()?;
+
+    // The trailer consists of the padding, the length of the snapshot file, and the SHA-256.
+    let mut zeros = io::repeat(0).take(padding(snapshot_bytes));
+    io::copy(&mut zeros, &mut out)?;
+    out.write_all(&snapshot_bytes.to_le_bytes())?;
     out.finish()
 }

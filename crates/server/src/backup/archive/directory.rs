@@ -19,19 +19,19 @@ use rustix::fs::{
 use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 
+/// The directory that holds the archives. The methods take paths relative to it.
 #[derive(Clone, Debug)]
-pub(super) struct Directory(Arc<Path>);
-
-/// An open folder.
-struct Folder(File);
+pub(super) struct Directory {
+    path: Arc<Path>,
+}
 
 impl Directory {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self(path.into())
+        Self { path: path.into() }
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     /// Runs one of the other methods on a thread, because a share can block for any time.
@@ -44,44 +44,39 @@ impl Directory {
         let relative = path.to_owned();
         let result = spawn_blocking(move || work(&directory, &relative)).await;
 
-        let shown = PathBuf::from_iter(&self.0.join(path));
+        // Collecting the components drops the final slash that an empty `path` leaves.
+        let shown: PathBuf = self.path.join(path).iter().collect();
         let failed = |error| Error::new(format!("{}: {error}", shown.display()));
         result.map_err(io::Error::from).flatten().map_err(failed)
     }
 
     /// Creates an archive. Of the URL, it creates at most the last folder.
     pub(super) fn create(&self, archive: &str) -> io::Result<()> {
-        if let Some(parent) = self.0.parent().filter(|parent| is_unused_mount_point(parent)) {
+        if let Some(parent) = self.path.parent()
+            && is_unused_mount_point(parent)
+        {
             return Err(io::Error::other(format!(
                 "{} is empty, and nothing is mounted there; mount the share, or create {}",
                 parent.display(),
-                self.0.display()
+                self.path.display()
             )));
         }
 
-        for path in [self.0.to_path_buf(), self.0.join(archive)] {
-            let parent = path.parent().unwrap_or(&path);
-            match DirBuilder::new().mode(0o700).create(&path) {
-                Ok(()) => File::open(parent)?.sync_all()?,
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    let text = "is missing; mount the share, or create that directory";
-                    return Err(io::Error::other(format!("{} {text}", parent.display())));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        create_durably(&self.path)?;
+        create_durably(&self.path.join(archive))
     }
 
+    /// Lists a folder. Fails if it has more than [`LISTING_MAX`] entries.
     pub(super) fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
-        let Some(Folder(folder)) = self.open(folder)? else { return Ok(Vec::new()) };
+        let Some(folder) = self.open_folder(folder)? else { return Ok(Vec::new()) };
 
         let mut entries = Vec::new();
         for (count, entry) in Dir::read_from(&folder)?.enumerate() {
             if LISTING_MAX < count {
-                let text = "entries; remove the files that are no part of the backup";
-                return Err(io::Error::other(format!("it has over {LISTING_MAX} {text}")));
+                return Err(io::Error::other(format!(
+                    "it has over {LISTING_MAX} entries; remove the files that are no part of the \
+                     backup"
+                )));
             }
 
             let entry = entry?;
@@ -95,58 +90,65 @@ impl Directory {
                 continue;
             };
             let is_folder = FileType::from_raw_mode(status.st_mode).is_dir();
-            let bytes = (!is_folder).then_some(status.st_size.unsigned_abs());
+            let bytes = if is_folder { None } else { Some(status.st_size.unsigned_abs()) };
             entries.push(Entry { name: name.to_owned(), bytes });
         }
         Ok(entries)
     }
 
+    /// Returns an object, or `None` if it is missing, damaged, or larger than `bytes_max`.
     pub(super) fn get(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
         let (parent, name) = split(path);
-        let Some(Folder(folder)) = self.open(parent)? else { return Ok(None) };
+        let Some(folder) = self.open_folder(parent)? else { return Ok(None) };
 
         // Without `NONBLOCK`, opening a named pipe would wait for its writer.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let Some(file) = found(openat(&folder, name, flags, Mode::empty()))? else {
             return Ok(None);
         };
+
         let file = File::from(file);
         let metadata = file.metadata()?;
         if !metadata.is_file() || bytes_max < metadata.len() {
             return Ok(None);
         }
 
+        // The file may grow meanwhile, so the read ends at the size that was checked.
         let mut content = Vec::with_capacity(usize::try_from(metadata.len()).unwrap_or(0));
         match file.take(metadata.len()).read_to_end(&mut content) {
+            Ok(_) => Ok(Some(content)),
             // A bad sector is damage, which another object can replace.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
-            result => result.map(|_| Some(content)),
+            Err(error) => Err(error),
         }
     }
 
+    /// Stores an object atomically and durably.
     pub(super) fn put(&self, path: &str, content: &[u8]) -> io::Result<()> {
         let (parent, name) = split(path);
-        let Folder(folder) = match self.open(parent)? {
+        let folder = match self.open_folder(parent)? {
             Some(folder) => folder,
             None => self.create_folder(parent)?,
         };
 
+        // The object receives its name only once it is complete, so no reader sees a part of it.
         let temporary = format!(".{:016x}.partial", quorate_node::new_directory_id());
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mut file = File::from(openat(&folder, &temporary, flags, Mode::RUSR | Mode::WUSR)?);
 
-        let mut write = || {
-            file.write_all(content)?;
-            file.sync_all()?;
-            renameat(&folder, &temporary, &folder, name)?;
-            folder.sync_all()
-        };
-        write().inspect_err(|_| _ = unlinkat(&folder, &temporary, AtFlags::empty()))
+        let result = write_durably(&mut file, content)
+            .and_then(|()| rename_durably(&folder, &temporary, name));
+        if result.is_err() {
+            // Report the original error, even if the cleanup fails too.
+            unlinkat(&folder, &temporary, AtFlags::empty()).ok();
+        }
+        result
     }
 
+    /// Deletes an object or an empty folder, if it exists.
     pub(super) fn delete(&self, path: &str) -> io::Result<()> {
         let (parent, name) = split(path);
-        let Some(Folder(folder)) = self.open(parent)? else { return Ok(()) };
+        let Some(folder) = self.open_folder(parent)? else { return Ok(()) };
         let Some(status) = found(statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW))? else {
             return Ok(());
         };
@@ -160,34 +162,42 @@ impl Directory {
     }
 
     /// Opens the target, an archive, or a folder in it. Only the last kind may be missing.
-    fn open(&self, path: &str) -> io::Result<Option<Folder>> {
+    fn open_folder(&self, path: &str) -> io::Result<Option<File>> {
         let (archive, inner) = path.split_once('/').unwrap_or((path, ""));
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-
-        let outer = match rustix::fs::open(self.0.join(archive), flags, Mode::empty()) {
-            Err(Errno::NOENT) if archive.is_empty() => {
-                return Err(io::Error::other("it does not exist; check the path, and the mount"));
-            }
-            Err(Errno::NOENT) => {
-                return Err(io::Error::other(format!(
-                    "the archive is missing. Mount the share that has it. If it is lost, the \
-                     leader fills it again after 'mkdir -p {}'",
-                    self.0.join(archive).display()
-                )));
-            }
-            result => result?,
-        };
+        let archive = self.open_archive(archive)?;
         if inner.is_empty() {
-            return Ok(Some(Folder(outer.into())));
+            return Ok(Some(archive));
         }
 
-        let folder = found(openat(&outer, inner, flags | OFlags::NOFOLLOW, Mode::empty()))?;
-        Ok(folder.map(|folder| Folder(folder.into())))
+        // Within an archive, no link is followed.
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let folder = found(openat(&archive, inner, flags, Mode::empty()))?;
+        Ok(folder.map(File::from))
     }
 
-    fn create_folder(&self, path: &str) -> io::Result<Folder> {
+    /// Opens an archive, or the target itself if `name` is empty.
+    fn open_archive(&self, name: &str) -> io::Result<File> {
+        let path = self.path.join(name);
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+
+        match rustix::fs::open(&path, flags, Mode::empty()) {
+            Ok(folder) => Ok(folder.into()),
+            Err(Errno::NOENT) if name.is_empty() => {
+                Err(io::Error::other("it does not exist; check the path, and the mount"))
+            }
+            Err(Errno::NOENT) => Err(io::Error::other(format!(
+                "the archive is missing. Mount the share that has it. If it is lost, the leader \
+                 fills it again after 'mkdir -p {}'",
+                path.display()
+            ))),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Durably creates a folder in an archive, and opens it.
+    fn create_folder(&self, path: &str) -> io::Result<File> {
         let (archive, name) = split(path);
-        if let Some(Folder(archive)) = self.open(archive)? {
+        if let Some(archive) = self.open_folder(archive)? {
             match mkdirat(&archive, name, Mode::RWXU) {
                 Ok(()) | Err(Errno::EXIST) => archive.sync_all()?,
                 Err(error) => return Err(error.into()),
@@ -195,8 +205,33 @@ impl Directory {
         }
 
         let replaced = || io::Error::other("a file or a link has replaced its folder; remove that");
-        self.open(path)?.ok_or_else(replaced)
+        self.open_folder(path)?.ok_or_else(replaced)
     }
+}
+
+/// Creates a directory unless it exists. A missing parent is an error, because it may be a share.
+fn create_durably(path: &Path) -> io::Result<()> {
+    let parent = path.parent().unwrap_or(path);
+
+    match DirBuilder::new().mode(0o700).create(path) {
+        Ok(()) => File::open(parent)?.sync_all(),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(format!(
+            "{} is missing; mount the share, or create that directory",
+            parent.display()
+        ))),
+        Err(error) => Err(error),
+    }
+}
+
+fn write_durably(file: &mut File, content: &[u8]) -> io::Result<()> {
+    file.write_all(content)?;
+    file.sync_all()
+}
+
+fn rename_durably(folder: &File, from: &str, to: &str) -> io::Result<()> {
+    renameat(folder, from, folder, to)?;
+    folder.sync_all()
 }
 
 /// Returns true if a directory is empty, and on the same file system as its parent.
@@ -206,6 +241,7 @@ fn is_unused_mount_point(directory: &Path) -> bool {
     is_empty && device(directory) == device(&directory.join(".."))
 }
 
+/// Splits a path into its folder and its last name.
 fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
@@ -213,8 +249,9 @@ fn split(path: &str) -> (&str, &str) {
 /// Turns a missing file, a link, a socket, or a file instead of a folder into `None`.
 fn found<T>(result: rustix::io::Result<T>) -> io::Result<Option<T>> {
     match result {
+        Ok(value) => Ok(Some(value)),
         Err(Errno::NOENT | Errno::LOOP | Errno::NXIO | Errno::NOTDIR) => Ok(None),
-        result => Ok(Some(result?)),
+        Err(error) => Err(error.into()),
     }
 }
 

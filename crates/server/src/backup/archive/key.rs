@@ -26,7 +26,9 @@ const KEY_BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone)]
 pub struct Key {
     secret: Arc<[u8]>,
+    /// The key that authenticates names.
     tags: hmac::Key,
+    /// A short name of the key that reveals nothing about the secret.
     id: String,
     /// The file of the secret, unless that is a pipe, which can be read only once.
     file: Option<PathBuf>,
@@ -48,7 +50,11 @@ impl Key {
             return Err(failed(format!("the key is too short; {advice}")));
         }
 
-        Ok(Self { file: file.is_file().then(|| file.to_owned()), ..Self::of(secret) })
+        let mut key = Self::of(secret);
+        if file.is_file() {
+            key.file = Some(file.to_owned());
+        }
+        Ok(key)
     }
 
     fn of(secret: &[u8]) -> Self {
@@ -66,16 +72,23 @@ impl Key {
 
     /// Reads the file again. Returns true if it could no longer restore what this key seals.
     pub(crate) fn is_replaced(&self) -> bool {
-        let has_secret =
-            |file: &PathBuf| read(file).is_ok_and(|it| *it.trim_ascii() == *self.secret);
-        !self.file.as_ref().is_none_or(has_secret)
+        let Some(file) = &self.file else { return false };
+
+        match read(file) {
+            Ok(bytes) => *bytes.trim_ascii() != *self.secret,
+            Err(_) => true,
+        }
     }
 
+    /// Derives the key of one object.
     fn cipher(&self, salt: &[u8], path: &str) -> Option<LessSafeKey> {
         let material = [MAGIC, &*self.secret].concat();
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&material);
+
+        // The path is a part of the key, so an object cannot be opened under another name.
         let info = [path.as_bytes()];
-        Some(LessSafeKey::new(secret.expand(&info, &AES_256_GCM).ok()?.into()))
+        let key = secret.expand(&info, &AES_256_GCM).ok()?;
+        Some(LessSafeKey::new(key.into()))
     }
 }
 
@@ -128,8 +141,8 @@ impl quorate_backup::Key for Key {
         }
 
         let cipher = self.cipher(salt, path)?;
-        let bytes = cipher.open_in_place(nonce(), Aad::empty(), encrypted).ok()?.len();
-        sealed.truncate(bytes);
+        let content_bytes = cipher.open_in_place(nonce(), Aad::empty(), encrypted).ok()?.len();
+        sealed.truncate(content_bytes);
         Some(sealed.into())
     }
 }
@@ -144,6 +157,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Returns the nonce of every object. It may repeat, because each object has its own key.
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }

@@ -13,12 +13,11 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use serde::Deserialize;
 
 use super::bolt::Reader;
 use super::wal::Wal;
-use super::{bucket, field};
+use super::{bucket, decode_number, field};
 use crate::backup::error::Problem;
 use crate::backup::restore::{bootstrap, lock_database, write_member};
 use crate::backup::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions};
@@ -28,8 +27,10 @@ use crate::common::initial_cluster::{Cluster, InitialMember};
 /// The cluster that `etcdutl` restores without `--initial-cluster`.
 const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 
+/// The advice if the database may lack writes of the log.
 const RECOVER: &str = "Start etcd once more, write any key, and stop it with SIGTERM";
 
+/// The advice if the directory cannot be imported at all.
 const MIGRATE: &str = "Run 'etcdctl snapshot save FILE' against etcd, then 'quorate snapshot \
                        restore FILE' for each member (docs/deploying/migration.md)";
 
@@ -73,56 +74,40 @@ pub enum ImportError {
     Restore(#[from] RestoreError),
 }
 
-/// etcd's description of a member.
-#[derive(Deserialize)]
-struct Description {
-    #[serde(default)]
-    name: String,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
-}
-
 /// If `data_dir` holds etcd's database, replaces it with a member's files, and returns the members.
 pub(crate) fn import_directory(
     data_dir: &Path,
     wal_dir: &Path,
 ) -> Result<Option<Cluster>, ImportError> {
+    // The open file holds the lock, which keeps etcd out until the import has ended.
     let Some(file) = lock_database(data_dir)? else { return Ok(None) };
     let database = files(data_dir);
-    let unreadable = |error| ImportError::Log(wal_dir.to_owned(), error);
-    let wal_files = wal_files(wal_dir).map_err(unreadable)?;
-    if wal_files.is_empty() {
-        return Err(ImportError::NoLog { database, wal_dir: wal_dir.to_owned() });
-    }
-    let wal = Wal::read(&wal_files, &data_dir.join(SNAP)).map_err(unreadable)?;
-    // Every member needs an entry, so a log of this length has no other entries.
-    let has_run = wal.last_index != wal.members.len() as u64;
-    let damaged = |problem| BackupError { path: database.clone(), problem };
-    let (applied, members) = read_members(&file, &wal, has_run).map_err(damaged)?;
-    let own = members.iter().find(|member| member.id == wal.member);
-    if has_run && wal.members.keys().any(|id| *id != wal.member) {
-        return Err(ImportError::OtherMembers(data_dir.to_owned()));
-    }
-    if wal.has_v2_keys {
-        return Err(ImportError::V2Keys(data_dir.to_owned()));
-    }
-    let is_complete = wal.last_write <= applied && !wal.is_changing;
-    let Some(own) = own.filter(|_| is_complete && members.len() == wal.members.len()) else {
-        return Err(ImportError::Behind(database));
-    };
+
+    let wal = read_wal(data_dir, wal_dir)?;
+    let metadata =
+        Metadata::read(&file, &wal).map_err(|problem| BackupError::new(&database, problem))?;
+    let name = check_importable(data_dir, &wal, &metadata)?.name.clone();
+
+    // The database in a data directory has no checksum.
     let backup = Backup::read(&database, &file, HashCheck::Skip)?;
     for warning in &backup.warnings {
         tracing::warn!("{warning}");
     }
-    let name = own.name.clone();
-    let cluster = Cluster { id: wal.cluster, token: 0, members };
+
     // If the restore had a list, the operator has chosen the members, so the settings may differ.
-    let checks_settings = !has_run && cluster.list() == DEFAULT_CLUSTER;
+    let cluster = Cluster { id: wal.cluster, token: 0, members: metadata.members };
+    let checks_settings = !wal.has_run() && cluster.list() == DEFAULT_CLUSTER;
+
+    // An import keeps the revision and the history.
     let options =
         RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: Some(0) };
-    let status = write_member(backup, &options, checks_settings, |disk, id, members, body| {
-        bootstrap(disk, id, if has_run { members.continued() } else { members }, body)
-    })?;
+    let status =
+        write_member(backup, &options, checks_settings, |disk, identity, members, body| {
+            // The cluster of a member that has run may have grown since, and then takes precedence.
+            let members = if wal.has_run() { members.continued() } else { members };
+            bootstrap(disk, identity, members, body)
+        })?;
+
     tracing::info!(
         keys = status.keys,
         revision = status.revision,
@@ -133,23 +118,79 @@ pub(crate) fn import_directory(
     Ok(Some(options.cluster))
 }
 
-/// Returns the index of the last entry that the database holds, and those members of the log that
-/// have a description. After a restore by etcd 3.4, only the log has descriptions.
-fn read_members(
-    file: &File,
+/// Reads etcd's log. Fails if it is missing or damaged.
+fn read_wal(data_dir: &Path, wal_dir: &Path) -> Result<Wal, ImportError> {
+    let unreadable = |error| ImportError::Log(wal_dir.to_owned(), error);
+
+    let paths = wal_files(wal_dir).map_err(unreadable)?;
+    if paths.is_empty() {
+        return Err(ImportError::NoLog { database: files(data_dir), wal_dir: wal_dir.to_owned() });
+    }
+
+    Wal::read(&paths, &data_dir.join(SNAP)).map_err(unreadable)
+}
+
+/// Checks that an import loses no data, and returns the member that owns the directory.
+fn check_importable<'a>(
+    data_dir: &Path,
     wal: &Wal,
-    has_run: bool,
-) -> Result<(u64, Vec<InitialMember>), Problem> {
-    let mut reader = Reader::open(file, file.metadata()?.len())?;
-    let applied = reader.pairs(bucket::META)?.remove(field::CONSISTENT_INDEX);
-    let applied = applied.and_then(|it| it[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-    let stored = reader.pairs(bucket::MEMBERS)?;
-    let describe = |(&id, logged): (&u64, &Bytes)| {
-        let json = stored.get(format!("{id:x}").as_bytes()).filter(|_| has_run).unwrap_or(logged);
-        let Description { name, peer_urls } = serde_json::from_slice(json).ok()?;
-        Some(InitialMember { id, name, peer_urls })
-    };
-    let mut members: Vec<_> = wal.members.iter().filter_map(describe).collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok((applied, members))
+    metadata: &'a Metadata,
+) -> Result<&'a InitialMember, ImportError> {
+    let has_other_members = wal.members.keys().any(|id| *id != wal.member);
+    if wal.has_run() && has_other_members {
+        return Err(ImportError::OtherMembers(data_dir.to_owned()));
+    }
+    if wal.has_v2_keys {
+        return Err(ImportError::V2Keys(data_dir.to_owned()));
+    }
+
+    let has_all_writes = wal.last_write <= metadata.applied_index;
+    let has_all_members = !wal.is_changing && metadata.members.len() == wal.members.len();
+    match metadata.members.iter().find(|member| member.id == wal.member) {
+        Some(owner) if has_all_writes && has_all_members => Ok(owner),
+        Some(_) | None => Err(ImportError::Behind(files(data_dir))),
+    }
+}
+
+/// The part of the database that is compared with the log.
+struct Metadata {
+    /// The index of the last entry that the database holds.
+    applied_index: u64,
+    /// Those members of the log that have a description, sorted by name.
+    members: Vec<InitialMember>,
+}
+
+impl Metadata {
+    fn read(file: &File, wal: &Wal) -> Result<Self, Problem> {
+        let mut reader = Reader::open(file, file.metadata()?.len())?;
+        let meta = reader.pairs(bucket::META)?;
+        let applied_index =
+            meta.get(field::CONSISTENT_INDEX).and_then(|value| decode_number(value)).unwrap_or(0);
+
+        let descriptions = reader.pairs(bucket::MEMBERS)?;
+        let mut members = Vec::new();
+        for (&id, logged) in &wal.members {
+            // Once etcd has run, the database has the current description. After a restore by
+            // etcd 3.4, only the log has one.
+            let json = match descriptions.get(format!("{id:x}").as_bytes()) {
+                Some(stored) if wal.has_run() => stored,
+                Some(_) | None => logged,
+            };
+            if let Ok(Description { name, peer_urls }) = serde_json::from_slice(json) {
+                members.push(InitialMember { id, name, peer_urls });
+            }
+        }
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+
+        Ok(Self { applied_index, members })
+    }
+}
+
+/// etcd's description of a member.
+#[derive(Deserialize)]
+struct Description {
+    #[serde(default)]
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
 }

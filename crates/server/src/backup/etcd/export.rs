@@ -3,12 +3,10 @@
 use std::io::{self, Write};
 
 use prost::Message;
+use quorate_store::Snapshot;
 
 use super::bolt::{Layout, Writer};
-use super::bucket::{
-    ALARM, AUTH, CLUSTER, KEY, LEASE, MEMBERS, META, QUORATE, REMOVED, ROLES, TOPICS, USERS,
-};
-use super::{Lease, Source, encode_record, encode_revision, field};
+use super::{Lease, RecordKey, Source, bucket, field};
 use crate::backup::checksum::Hashing;
 use crate::backup::{BackupInfo, Content, WRITTEN_BY};
 
@@ -19,7 +17,8 @@ const PART_BYTES_MAX: usize = 1 << 18;
 pub(crate) struct Export<'a> {
     content: &'a Content,
     source: Source,
-    version: &'a str,
+    storage_version: &'a str,
+    /// The result of the dry run, which the first pages of the database announce.
     layout: Layout,
 }
 
@@ -28,14 +27,20 @@ impl<'a> Export<'a> {
     pub(crate) fn new(
         content: &'a Content,
         info: BackupInfo,
-        version: &'a str,
+        storage_version: &'a str,
     ) -> io::Result<Self> {
-        let BackupInfo { cluster, member, members, last_included } = info;
-        let (term, index) = (last_included.term.value(), last_included.index.value());
-        let source =
-            Source { written_by: WRITTEN_BY.into(), cluster, member, members, term, index };
-        let export = Self { content, source, version, layout: Layout::default() };
-        Ok(Self { layout: export.write_database(&mut io::sink())?, ..export })
+        let source = Source {
+            written_by: WRITTEN_BY.into(),
+            cluster: info.cluster,
+            member: info.member,
+            members: info.members,
+            term: info.last_included.term.value(),
+            index: info.last_included.index.value(),
+        };
+
+        let mut export = Self { content, source, storage_version, layout: Layout::default() };
+        export.layout = export.write_database(&mut io::sink())?;
+        Ok(export)
     }
 
     /// Returns the size without the SHA-256.
@@ -46,64 +51,95 @@ impl<'a> Export<'a> {
     /// Writes the database, flushes `out`, and writes the SHA-256.
     pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut hashing = Hashing::new(out);
-        assert_eq!(self.write_database(&mut hashing)?, self.layout, "the content is immutable");
+        let layout = self.write_database(&mut hashing)?;
+        assert_eq!(layout, self.layout, "the content is immutable");
+
         hashing.flush()?;
-        hashing.finish().map(drop)
+        hashing.finish()?;
+        Ok(())
     }
 
+    /// Writes all buckets, and returns the layout that they have produced.
     fn write_database(&self, out: &mut dyn Write) -> io::Result<Layout> {
         let Content { store, topics, auth, .. } = self.content;
         let mut writer = Writer::new(out, self.layout)?;
+
         // etcd expects all of its buckets to exist. Its restore adds the members.
-        writer.end_bucket(ALARM)?;
+        writer.end_bucket(bucket::ALARM)?;
         write_auth(&mut writer, auth)?;
-        for name in [CLUSTER, MEMBERS, REMOVED] {
+        for name in [bucket::CLUSTER, bucket::MEMBERS, bucket::REMOVED] {
             writer.end_bucket(name)?;
         }
+        write_meta(&mut writer, store, self.storage_version)?;
+        write_keys(&mut writer, store)?;
+        write_leases(&mut writer, store)?;
 
-        let compacted = store.view().status().compacted;
-        if 0 <= compacted {
-            for key in field::COMPACTIONS {
-                writer.put(key, &encode_revision(compacted, 0, false))?;
-            }
-        }
-        writer.put(field::STORAGE_VERSION, self.version.as_bytes())?;
-        writer.end_bucket(META)?;
-
-        for [key, value] in store.view().records().map(encode_record) {
-            writer.put(&key, &value)?;
-        }
-        writer.end_bucket(KEY)?;
-
-        // As bytes, negative ids follow the positive ones.
-        let negative = store.leases().filter(|(id, _)| *id < 0);
-        for (id, ttl) in store.leases().filter(|(id, _)| 0 < *id).chain(negative) {
-            writer.put(&id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec())?;
-        }
-        writer.end_bucket(LEASE)?;
-
+        // etcd ignores the remaining buckets.
         writer.put(field::SOURCE, &self.source.encode_to_vec())?;
-        writer.end_bucket(QUORATE)?;
-
+        writer.end_bucket(bucket::QUORATE)?;
         if !topics.is_untouched() {
             topics.write_to(&mut Parts { writer: &mut writer, count: 0 })?;
-            writer.end_bucket(TOPICS)?;
+            writer.end_bucket(bucket::TOPICS)?;
         }
+
         writer.finish()
     }
 }
 
+/// Writes the three buckets of the access control.
 fn write_auth(writer: &mut Writer<impl Write>, auth: &quorate_auth::View) -> io::Result<()> {
     let quorate_auth::Records { is_enabled, revision, users, roles } = auth.export();
+
     if !auth.is_untouched() {
         writer.put(field::AUTH_ENABLED, &[is_enabled.into()])?;
         writer.put(field::AUTH_REVISION, &revision.to_be_bytes())?;
     }
-    writer.end_bucket(AUTH)?;
-    roles.iter().try_for_each(|role| writer.put(&role.name, &role.encode_to_vec()))?;
-    writer.end_bucket(ROLES)?;
-    users.iter().try_for_each(|user| writer.put(&user.name, &user.encode_to_vec()))?;
-    writer.end_bucket(USERS)
+    writer.end_bucket(bucket::AUTH)?;
+
+    for role in &roles {
+        writer.put(&role.name, &role.encode_to_vec())?;
+    }
+    writer.end_bucket(bucket::ROLES)?;
+
+    for user in &users {
+        writer.put(&user.name, &user.encode_to_vec())?;
+    }
+    writer.end_bucket(bucket::USERS)
+}
+
+fn write_meta(
+    writer: &mut Writer<impl Write>,
+    store: &Snapshot,
+    storage_version: &str,
+) -> io::Result<()> {
+    // The revision is negative if the history was never compacted.
+    let compacted = store.view().status().compacted;
+    if 0 <= compacted {
+        for key in field::COMPACTIONS {
+            writer.put(key, &RecordKey::first_of(compacted).encode())?;
+        }
+    }
+
+    writer.put(field::STORAGE_VERSION, storage_version.as_bytes())?;
+    writer.end_bucket(bucket::META)
+}
+
+fn write_keys(writer: &mut Writer<impl Write>, store: &Snapshot) -> io::Result<()> {
+    for record in store.view().records() {
+        writer.put(&RecordKey::of(&record).encode(), &record.pair.encode_to_vec())?;
+    }
+    writer.end_bucket(bucket::KEY)
+}
+
+fn write_leases(writer: &mut Writer<impl Write>, store: &Snapshot) -> io::Result<()> {
+    // The keys must ascend. As bytes, negative ids follow the positive ones.
+    let positive = store.leases().filter(|(id, _)| 0 < *id);
+    let negative = store.leases().filter(|(id, _)| *id < 0);
+
+    for (id, ttl) in positive.chain(negative) {
+        writer.put(&id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec())?;
+    }
+    writer.end_bucket(bucket::LEASE)
 }
 
 /// A writer that stores its input as numbered values in the current bucket.

@@ -89,28 +89,64 @@ struct Source {
 /// # Errors
 /// Fails if the revision is compacted or in the future.
 pub fn hash_kv(view: &View, revision: i64) -> Result<u32, quorate_store::Error> {
-    let empty = crc32c::crc32c(bucket::KEY.as_bytes());
+    // etcd hashes the name of the bucket, and then each key and value in their stored form.
+    let mut hash = crc32c::crc32c(bucket::KEY.as_bytes());
     if revision < 0 {
-        return Ok(empty);
+        return Ok(hash);
     }
-    let parts = view.hashed_records(revision)?.flat_map(encode_record);
-    Ok(parts.fold(empty, |hash, part| crc32c::crc32c_append(hash, &part)))
+
+    for record in view.hashed_records(revision)? {
+        hash = crc32c::crc32c_append(hash, &RecordKey::of(&record).encode());
+        hash = crc32c::crc32c_append(hash, &record.pair.encode_to_vec());
+    }
+    Ok(hash)
 }
 
-/// Returns the key and the value of a record in the bucket of the keys.
-fn encode_record(record: Record) -> [Vec<u8>; 2] {
-    [encode_revision(record.revision, record.sub, record.is_tombstone), record.pair.encode_to_vec()]
+/// A key in the bucket of the keys, whose value is a [`Record`]'s pair. The revision of a
+/// compaction is stored in the same form.
+#[derive(Clone, Copy)]
+struct RecordKey {
+    revision: i64,
+    /// The position of the change within its revision.
+    sub: i64,
+    is_tombstone: bool,
 }
 
-fn encode_revision(revision: i64, sub: i64, is_tombstone: bool) -> Vec<u8> {
-    let suffix: &[u8] = if is_tombstone { b"t" } else { b"" };
-    [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes(), suffix].concat()
+impl RecordKey {
+    fn of(record: &Record) -> Self {
+        Self { revision: record.revision, sub: record.sub, is_tombstone: record.is_tombstone }
+    }
+
+    /// Returns the first key of a revision.
+    fn first_of(revision: i64) -> Self {
+        Self { revision, sub: 0, is_tombstone: false }
+    }
+
+    /// Encodes the key. Its numbers are big-endian, so that the records sort by revision.
+    fn encode(self) -> Vec<u8> {
+        let suffix: &[u8] = if self.is_tombstone { b"t" } else { b"" };
+        [&self.revision.to_be_bytes()[..], b"_", &self.sub.to_be_bytes(), suffix].concat()
+    }
+
+    /// Reverses [`Self::encode`].
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (revision, rest) = bytes.split_first_chunk()?;
+        let (sub, suffix) = rest.strip_prefix(b"_")?.split_first_chunk()?;
+        let is_tombstone = match suffix {
+            b"" => false,
+            b"t" => true,
+            _ => return None,
+        };
+
+        Some(Self {
+            revision: i64::from_be_bytes(*revision),
+            sub: i64::from_be_bytes(*sub),
+            is_tombstone,
+        })
+    }
 }
 
-/// Reverses [`encode_revision`].
-fn decode_revision(bytes: &[u8]) -> Option<(i64, i64, bool)> {
-    let (revision, rest) = bytes.split_first_chunk()?;
-    let (sub, suffix) = rest.strip_prefix(b"_")?.split_first_chunk()?;
-    let decoded = (i64::from_be_bytes(*revision), i64::from_be_bytes(*sub), suffix == b"t");
-    matches!(suffix, b"" | b"t").then_some(decoded)
+/// Decodes a value that consists of one big-endian number.
+fn decode_number(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
 }

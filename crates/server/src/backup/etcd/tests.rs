@@ -5,19 +5,25 @@ use std::io::Cursor;
 
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Record, Store};
+use quorate_store::Store;
 
 use super::bolt::{Layout, Writer};
-use super::{Export, Lease, bucket, encode_record, encode_revision, field, read};
+use super::{Export, Lease, RecordKey, bucket, field, read};
 use crate::backup::tests::{content, info, store, topics};
 use crate::backup::{Backup, HashCheck};
 
-/// A bucket's name, with a key and its value.
-type Row = (&'static str, [Vec<u8>; 2]);
+/// A key and its value in a bucket.
+struct Row {
+    bucket: &'static str,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
 
 fn export(store: &Store) -> Vec<u8> {
-    let (content, mut bytes) = (content(store, &topics()), Vec::new());
+    let content = content(store, &topics());
     let export = Export::new(&content, info(), super::STORAGE_VERSION).unwrap();
+
+    let mut bytes = Vec::new();
     export.write_to(&mut bytes).unwrap();
     assert_eq!(export.database_bytes() + 32, bytes.len() as u64);
     bytes
@@ -30,30 +36,43 @@ fn load(bytes: &[u8]) -> Result<Backup, String> {
 fn load_rows(rows: &[Row]) -> Result<Backup, String> {
     let required = [bucket::KEY, bucket::LEASE, bucket::META];
     let mut buckets = BTreeMap::from(required.map(|name| (name, Vec::new())));
-    rows.iter().for_each(|(name, pair)| buckets.entry(name).or_default().push(pair));
-    let (mut layout, mut bytes) = (Layout::default(), Vec::new());
+    for row in rows {
+        buckets.entry(row.bucket).or_default().push(row);
+    }
+
+    // The first pass only finds the layout.
+    let mut layout = Layout::default();
+    let mut bytes = Vec::new();
     for _ in 0..2 {
         bytes.clear();
         let mut writer = Writer::new(&mut bytes, layout).unwrap();
-        for (name, pairs) in &buckets {
-            pairs.iter().for_each(|[key, value]| writer.put(key, value).unwrap());
+        for (name, rows) in &buckets {
+            for row in rows {
+                writer.put(&row.key, &row.value).unwrap();
+            }
             writer.end_bucket(name).unwrap();
         }
         layout = writer.finish().unwrap();
     }
+
     load(&bytes)
 }
 
-fn row(name: &'static str, key: &[u8], value: &[u8]) -> Row {
-    (name, [key.to_vec(), value.to_vec()])
+fn row(bucket: &'static str, key: &[u8], value: &[u8]) -> Row {
+    Row { bucket, key: key.to_vec(), value: value.to_vec() }
 }
 
 /// Returns a version of a key that was created at revision 2, with the lease 7.
 fn put(revision: i64, version: i64) -> Row {
-    let (key, value) = ("k".into(), "v".into());
-    let pair =
-        KeyValue { key, value, create_revision: 2, mod_revision: revision, version, lease: 7 };
-    (bucket::KEY, encode_record(Record { revision, sub: 0, is_tombstone: false, pair }))
+    let pair = KeyValue {
+        key: "k".into(),
+        value: "v".into(),
+        create_revision: 2,
+        mod_revision: revision,
+        version,
+        lease: 7,
+    };
+    row(bucket::KEY, &RecordKey::first_of(revision).encode(), &pair.encode_to_vec())
 }
 
 fn lease(id: i64, ttl: i64) -> Row {
@@ -61,7 +80,7 @@ fn lease(id: i64, ttl: i64) -> Row {
 }
 
 fn compaction(revision: i64) -> Row {
-    row(bucket::META, field::COMPACTIONS[1], &encode_revision(revision, 0, false))
+    row(bucket::META, field::COMPACTIONS[1], &RecordKey::first_of(revision).encode())
 }
 
 /// The largest store needs several passes, and two levels of branches.
@@ -73,20 +92,25 @@ fn keys_leases_topics_and_the_source_round_trip() {
             store.advance(bump).unwrap();
             while store.free_compacted() {}
         }
+
         let bytes = export(&store);
         let backup = read(Cursor::new(&bytes), HashCheck::Verify).unwrap();
-        let [ours, loaded] = [&store, &backup.store].map(Store::snapshot);
+
+        let ours = store.snapshot();
+        let loaded = backup.store.snapshot();
         assert_eq!(loaded.view().status(), ours.view().status());
         assert_eq!(loaded.view().content_hash(0), ours.view().content_hash(0));
         assert!(loaded.leases().eq(ours.leases()));
         assert_eq!(backup.topics.state_hash(), topics().state_hash());
-        assert_eq!((backup.source, backup.warnings), (Some(info()), Vec::new()));
+        assert_eq!(backup.source, Some(info()));
+        assert!(backup.warnings.is_empty(), "{:?}", backup.warnings);
     }
 }
 
 #[test]
 fn impossible_or_unsupported_content_is_rejected() {
     load_rows(&[put(2, 1), put(3, 2), lease(7, 1)]).unwrap();
+
     let cases = [
         (vec![put(2, 1), put(4, 2)], "revision 4 is missing"),
         (vec![put(2, 1), put(3, 3)], "revision 3 has a gap"),
@@ -107,6 +131,7 @@ fn impossible_or_unsupported_content_is_rejected() {
         (vec![row(bucket::META, field::STORAGE_VERSION, b"3.8.0")], "version 3.8.0"),
         (vec![row("quorateFuture", b"k", b"")], "upgrade quorate"),
     ];
+
     for (rows, text) in cases {
         let error = load_rows(&rows).unwrap_err();
         assert!(error.contains(text), "{text}: {error}");
@@ -116,7 +141,8 @@ fn impossible_or_unsupported_content_is_rejected() {
 #[test]
 fn a_key_whose_lease_is_missing_is_kept_with_a_warning() {
     let backup = load_rows(&[put(2, 1), lease(8, 60)]).unwrap();
-    let leases: Vec<_> = backup.store.reader().view().records().map(|one| one.pair.lease).collect();
+    let leases: Vec<_> =
+        backup.store.reader().view().records().map(|record| record.pair.lease).collect();
     assert_eq!(leases, [0]);
     assert!(backup.warnings[0].contains("'k'"), "{:?}", backup.warnings);
 }
@@ -136,12 +162,14 @@ fn forged_pages_are_rejected() {
         (32, &[3], "meta page"),
         (4096 + 32, &[3], "meta page"),
     ];
+
     for (at, forged, text) in cases {
         let mut bytes = valid.clone();
         bytes[at..at + forged.len()].copy_from_slice(forged);
         let error = load(&bytes).unwrap_err();
         assert!(error.contains(text), "{text}: {error}");
     }
+
     for length in (0..valid.len() - 32).step_by(61) {
         assert!(load(&valid[..length]).unwrap_err().contains("is truncated"), "{length}");
     }
@@ -152,7 +180,9 @@ fn forged_pages_are_rejected() {
 fn no_damaged_byte_causes_a_panic_or_an_invalid_store() {
     let mut bytes = export(&store(3));
     let is_used = |at: &usize| bytes[at.saturating_sub(8)..=*at].iter().any(|byte| *byte != 0);
-    for at in (0..bytes.len()).filter(is_used).collect::<Vec<_>>() {
+    let positions: Vec<_> = (0..bytes.len()).filter(is_used).collect();
+
+    for at in positions {
         for mask in [0x01, 0x80, 0xff] {
             bytes[at] ^= mask;
             if let Ok(backup) = load(&bytes) {

@@ -1,5 +1,6 @@
 //! The credentials file of the AWS tools. Each request reads it, so a rotation needs no restart.
 
+use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use object_store::aws::AwsCredential;
 
 use super::settings::is_token;
 
+/// One profile in a credentials file.
 #[derive(Debug)]
 pub(super) struct CredentialsFile {
     path: PathBuf,
@@ -22,30 +24,42 @@ impl CredentialsFile {
 
     /// Returns the profile's credentials. An error quotes nothing from the file.
     pub(super) fn read(&self) -> Result<AwsCredential, String> {
-        let Self { path, profile } = self;
-        let failed = |problem: &str| format!("the credentials file {} {problem}", path.display());
-
-        let text = std::fs::read_to_string(path);
-        let text = text.map_err(|error| failed(&format!("cannot be read: {error}")))?;
+        let text = fs::read_to_string(&self.path)
+            .map_err(|error| self.failed(&format!("cannot be read: {error}")))?;
 
         // A secret may contain `#` or `;`.
         let mut file = Ini::new_cs();
         file.set_inline_comment_symbols(Some(&[]));
-        file.read(text).map_err(|_| failed("is no INI file"))?;
-
-        let value = |name: &str| match file.get(profile, name).filter(|it| !it.is_empty()) {
-            Some(value) if !is_token(&value) => Err(failed(&format!("has an invalid {name}"))),
-            value => Ok(value),
-        };
-        let required = |name| {
-            value(name)?.ok_or_else(|| failed(&format!("has no {name} in its section [{profile}]")))
-        };
+        file.read(text).map_err(|_| self.failed("is no INI file"))?;
 
         Ok(AwsCredential {
-            key_id: required("aws_access_key_id")?,
-            secret_key: required("aws_secret_access_key")?,
-            token: value("aws_session_token")?,
+            key_id: self.required(&file, "aws_access_key_id")?,
+            secret_key: self.required(&file, "aws_secret_access_key")?,
+            token: self.optional(&file, "aws_session_token")?,
         })
+    }
+
+    /// Returns a value of the profile. Fails if it is missing or invalid.
+    fn required(&self, file: &Ini, name: &str) -> Result<String, String> {
+        let missing = || self.failed(&format!("has no {name} in its section [{}]", self.profile));
+        self.optional(file, name)?.ok_or_else(missing)
+    }
+
+    /// Returns a value of the profile, unless it is missing or empty. Fails if it is invalid.
+    fn optional(&self, file: &Ini, name: &str) -> Result<Option<String>, String> {
+        let Some(value) = file.get(&self.profile, name).filter(|value| !value.is_empty()) else {
+            return Ok(None);
+        };
+
+        // The library panics at a value that fits into no header.
+        if !is_token(&value) {
+            return Err(self.failed(&format!("has an invalid {name}")));
+        }
+        Ok(Some(value))
+    }
+
+    fn failed(&self, problem: &str) -> String {
+        format!("the credentials file {} {problem}", self.path.display())
     }
 }
 
@@ -54,8 +68,9 @@ impl CredentialProvider for CredentialsFile {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let failed =
-            |text: String| object_store::Error::Generic { store: "S3", source: text.into() };
-        self.read().map(Arc::new).map_err(failed)
+        match self.read() {
+            Ok(credential) => Ok(Arc::new(credential)),
+            Err(text) => Err(object_store::Error::Generic { store: "S3", source: text.into() }),
+        }
     }
 }

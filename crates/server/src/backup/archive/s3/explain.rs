@@ -4,6 +4,7 @@
 //! from the outcome of the last attempt instead.
 
 use http::StatusCode;
+use rustls::{CertificateError, InvalidMessage};
 
 use super::transport::{Attempt, innermost_cause};
 
@@ -13,7 +14,8 @@ const CHARS_MAX: usize = 300;
 /// Returns the cause of an error, and what to do. `attempt` is `None` if it is unknown.
 pub(super) fn explain(error: &object_store::Error, attempt: Option<Attempt>) -> String {
     match attempt {
-        Some(Attempt::Unanswered(cause)) => unanswered(&printable(&cause)),
+        Some(Attempt::TlsFailed(error)) => tls_failure(&error),
+        Some(Attempt::Unanswered(cause)) => unanswered(&cause),
         Some(Attempt::Answered { status, .. }) if status.is_success() => invalid(error).to_owned(),
         Some(Attempt::Answered { status, code }) => {
             let answer = format!("{status} {code}");
@@ -23,21 +25,39 @@ pub(super) fn explain(error: &object_store::Error, attempt: Option<Attempt>) -> 
     }
 }
 
-fn unanswered(cause: &str) -> String {
-    // rustls prints its errors as Rust values, in which the quoted part is the explanation.
-    if cause.contains("certificate") {
-        let reason = cause.split('"').nth(1).map_or(cause.to_owned(), |it| format!("it {it}"));
-        return format!(
-            "the server's certificate is refused ({reason}); for a private CA or a self-signed \
-             certificate, set AWS_CA_BUNDLE"
-        );
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors keep the text of rustls")]
+fn tls_failure(error: &rustls::Error) -> String {
+    match error {
+        // rustls would print the explanation of our own verifier as a Rust value.
+        rustls::Error::InvalidCertificate(CertificateError::Other(defect))
+            if defect.0.is::<quorate_tls::Error>() =>
+        {
+            refused_certificate(&format!("it {defect}"))
+        }
+        rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented => {
+            refused_certificate(&error.to_string())
+        }
+        // The first byte of an answer in clear text is no type of a TLS record.
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the server does not speak TLS; use http:// in AWS_ENDPOINT_URL".to_owned()
+        }
+        _ => unanswered(&error.to_string()),
     }
-    if cause.contains("InvalidContentType") {
-        return "the server does not speak TLS; use http:// in AWS_ENDPOINT_URL".to_owned();
-    }
-    format!("the server does not answer ({cause}); check it, and AWS_ENDPOINT_URL")
 }
 
+fn refused_certificate(reason: &str) -> String {
+    format!(
+        "the server's certificate is refused ({}); for a private CA or a self-signed certificate, \
+         set AWS_CA_BUNDLE",
+        printable(reason)
+    )
+}
+
+fn unanswered(cause: &str) -> String {
+    format!("the server does not answer ({}); check it, and AWS_ENDPOINT_URL", printable(cause))
+}
+
+/// Explains why the library has rejected a successful answer.
 fn invalid(error: &object_store::Error) -> &'static str {
     if matches!(error, object_store::Error::InvalidPath { .. }) {
         return "an object there has a control character or an empty part in its name; delete it";
@@ -45,6 +65,7 @@ fn invalid(error: &object_store::Error) -> &'static str {
     "the answer is incomplete, too large or not that of S3; check the server and the link"
 }
 
+/// Returns the remedy for an error of the server. `code` is S3's name for it, and may be empty.
 fn remedy(status: StatusCode, code: &str) -> &'static str {
     match (status.as_u16(), code) {
         (_, "NoSuchBucket") => "create the bucket",
@@ -56,8 +77,12 @@ fn remedy(status: StatusCode, code: &str) -> &'static str {
     }
 }
 
+/// Returns the beginning of a foreign text as one line.
 fn printable(text: &str) -> String {
-    let visible = |it: char| if it.is_control() { ' ' } else { it };
-    let text = String::from_iter(text.chars().take(CHARS_MAX).map(visible));
-    text.trim_end_matches([' ', ':']).to_owned()
+    let line: String = text
+        .chars()
+        .take(CHARS_MAX)
+        .map(|character| if character.is_control() { ' ' } else { character })
+        .collect();
+    line.trim_end_matches([' ', ':']).to_owned()
 }

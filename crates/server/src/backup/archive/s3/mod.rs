@@ -10,15 +10,16 @@ mod settings;
 mod tests;
 mod transport;
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::StatusCode;
 use object_store::aws::{AmazonS3, Checksum};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutOptions};
+use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutOptions};
 use quorate_backup::{Entry, Error, LISTING_MAX};
 
 use self::explain::explain;
@@ -34,11 +35,14 @@ const ENTRIES_PER_PAGE_MIN: usize = 50;
 /// The longest name in a listing. A leader writes none that is half as long.
 const NAME_BYTES_MAX: usize = 255;
 
+/// A path in an S3 bucket. The methods take paths relative to it.
 pub(super) struct Bucket {
+    /// The client that sends no checksums.
     plain: AmazonS3,
     /// The client that sends a checksum with each object. Object Lock demands one, but some
     /// providers refuse it.
     checked: AmazonS3,
+    /// True if the next upload tries the client with checksums first.
     sends_checksums: AtomicBool,
     root: Path,
     /// The advice for a failure, if no variable or file has credentials.
@@ -46,8 +50,8 @@ pub(super) struct Bucket {
 }
 
 /// The clients of the library print their credentials.
-impl std::fmt::Debug for Bucket {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Bucket").field(&self.root).finish()
     }
 }
@@ -56,8 +60,7 @@ impl Bucket {
     /// Prepares the clients for `BUCKET/PATH`, without a request.
     pub(super) fn new(url: &str, variables: Variables) -> Result<Self, Error> {
         let (bucket, path) = url.split_once('/').unwrap_or((url, ""));
-        let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '.' | '_');
-        if bucket.is_empty() || !bucket.chars().all(is_allowed) || path.contains(['?', '#']) {
+        if !is_bucket_name(bucket) || path.contains(['?', '#']) {
             return Err(Error::new(
                 "an S3 URL has only a bucket and a path, as in s3://BUCKET/PATH; set the server \
                  and the credentials with the AWS_… variables",
@@ -72,6 +75,7 @@ impl Bucket {
             "; unless this host has an instance role, set AWS_ACCESS_KEY_ID and \
              AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE"
         };
+
         Ok(Self {
             plain: settings.client(None)?,
             checked: settings.client(Some(Checksum::SHA256))?,
@@ -81,29 +85,23 @@ impl Bucket {
         })
     }
 
+    /// Lists a folder. Fails if it has too many entries or pages.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<Entry>, Error> {
         let folder = self.path(folder)?;
         let prefix = if folder.is_root() { String::new() } else { format!("{folder}/") };
-        let entry = |path: &Path, bytes| {
-            let name = path.as_ref().strip_prefix(&prefix)?;
-            let is_valid = name.len() <= NAME_BYTES_MAX && !name.contains('/');
-            is_valid.then(|| Entry { name: name.to_owned(), bytes })
-        };
 
         let mut entries = Vec::new();
         let mut page_token = None;
         for pages in 1.. {
-            let last = LastAttempt::default();
-            let delimiter = Some("/".into());
-            let mut options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
-            options.extensions.insert(last.clone());
-            let page = self.plain.list_paginated(Some(&prefix), options).await;
-            let page = page.map_err(|error| self.failed("list", &folder, &error, &last))?;
+            let page = self.list_page(&folder, &prefix, page_token).await?;
+            for subfolder in &page.result.common_prefixes {
+                entries.extend(entry_below(&prefix, subfolder, None));
+            }
+            for object in &page.result.objects {
+                entries.extend(entry_below(&prefix, &object.location, Some(object.size)));
+            }
 
-            let found = page.result;
-            entries.extend(found.common_prefixes.iter().filter_map(|it| entry(it, None)));
-            entries
-                .extend(found.objects.iter().filter_map(|it| entry(&it.location, Some(it.size))));
+            // The server is untrusted, and may offer further pages for ever.
             let pages_max = SPARE_PAGES + entries.len() / ENTRIES_PER_PAGE_MIN;
             if LISTING_MAX < entries.len() || pages_max < pages {
                 break;
@@ -114,63 +112,88 @@ impl Bucket {
                 return Ok(entries);
             }
         }
+
         Err(Error::new(format!(
             "the listing of '{prefix}' does not end; remove the objects that are no part of the \
              backup"
         )))
     }
 
+    /// Requests one page of the listing of `folder`, whose entries begin with `prefix`.
+    async fn list_page(
+        &self,
+        folder: &Path,
+        prefix: &str,
+        page_token: Option<String>,
+    ) -> Result<PaginatedListResult, Error> {
+        let last = LastAttempt::default();
+        let delimiter = Some("/".into());
+        let mut options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+        options.extensions.insert(last.clone());
+
+        let page = self.plain.list_paginated(Some(prefix), options).await;
+        page.map_err(|error| self.failed("list", folder, &error, &last))
+    }
+
+    /// Returns an object, or `None` if it is missing, in cold storage, or larger than `bytes_max`.
     pub(super) async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
         let path = self.path(path)?;
         let last = LastAttempt::default();
-        let failed = |error| self.failed("get", &path, &error, &last);
-
         let mut options = GetOptions::default();
         options.extensions.insert(BytesMax(bytes_max));
         options.extensions.insert(last.clone());
+
         let object = match self.plain.get_opts(&path, options).await {
+            Ok(object) => object,
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             Err(_) if is_in_cold_storage(&last) => return Ok(None),
-            result => result.map_err(failed)?,
+            Err(error) => return Err(self.failed("get", &path, &error, &last)),
         };
-
-        let bytes = object.meta.size;
-        if bytes_max < bytes {
+        if bytes_max < object.meta.size {
             return Ok(None);
         }
 
-        let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or(0));
-        let mut chunks = object.into_stream();
-        while let Some(chunk) = chunks.try_next().await.map_err(failed)? {
-            if bytes < (content.len() + chunk.len()) as u64 {
-                return Ok(None);
-            }
-            content.extend_from_slice(&chunk);
-        }
-        Ok(Some(content))
+        download(object).await.map_err(|error| self.failed("get", &path, &error, &last))
     }
 
+    /// Stores an object, and remembers whether the server wants a checksum.
     pub(super) async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
         let path = self.path(path)?;
         let last = LastAttempt::default();
-        let put = async |has_checksum| {
-            let mut options = PutOptions::default();
-            options.extensions.insert(last.clone());
-            let client = if has_checksum { &self.checked } else { &self.plain };
-            client.put_opts(&path, content.clone().into(), options).await
-        };
 
         let has_checksum = self.sends_checksums.load(Ordering::Relaxed);
-        let Err(error) = put(has_checksum).await else { return Ok(()) };
+        let Err(error) = self.upload(&path, content.clone(), has_checksum, &last).await else {
+            return Ok(());
+        };
 
         // Providers name a missing or an unwanted checksum in many ways, so try the other form.
-        if may_dislike_checksum(&last) && put(!has_checksum).await.is_ok() {
-            self.sends_checksums.store(!has_checksum, Ordering::Relaxed);
-            return Ok(());
+        if may_dislike_checksum(&last) {
+            let retry = self.upload(&path, content, !has_checksum, &last).await;
+            if retry.is_ok() {
+                self.sends_checksums.store(!has_checksum, Ordering::Relaxed);
+                return Ok(());
+            }
         }
+
         Err(self.failed("put", &path, &error, &last))
     }
 
+    async fn upload(
+        &self,
+        path: &Path,
+        content: Bytes,
+        has_checksum: bool,
+        last: &LastAttempt,
+    ) -> object_store::Result<()> {
+        let mut options = PutOptions::default();
+        options.extensions.insert(last.clone());
+
+        let client = if has_checksum { &self.checked } else { &self.plain };
+        client.put_opts(path, content.into(), options).await?;
+        Ok(())
+    }
+
+    /// Deletes an object, if it exists.
     pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
         let path = self.path(path)?;
         match self.plain.delete(&path).await {
@@ -184,6 +207,7 @@ impl Bucket {
         Path::parse(format!("{}/{relative}", self.root)).map_err(Error::new)
     }
 
+    /// Returns the error of a failed request, with its remedy.
     fn failed(
         &self,
         action: &str,
@@ -191,10 +215,41 @@ impl Bucket {
         error: &object_store::Error,
         last: &LastAttempt,
     ) -> Error {
+        // A request that was never sent may have lacked credentials.
         let attempt = last.get();
         let advice = if attempt.is_none() { self.advice } else { "" };
+
         Error::new(format!("cannot {action} '{path}' in S3: {}{advice}", explain(error, attempt)))
     }
+}
+
+fn is_bucket_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    !name.is_empty() && name.bytes().all(is_allowed)
+}
+
+/// Returns the entry for a listed path, unless it is too long or not directly below `prefix`.
+fn entry_below(prefix: &str, path: &Path, bytes: Option<u64>) -> Option<Entry> {
+    let name = path.as_ref().strip_prefix(prefix)?;
+    if NAME_BYTES_MAX < name.len() || name.contains('/') {
+        return None;
+    }
+    Some(Entry { name: name.to_owned(), bytes })
+}
+
+/// Reads the content of an object. Returns `None` if the server sends more than it has announced.
+async fn download(object: GetResult) -> object_store::Result<Option<Vec<u8>>> {
+    let announced_bytes = object.meta.size;
+    let mut content = Vec::with_capacity(usize::try_from(announced_bytes).unwrap_or(0));
+
+    let mut chunks = object.into_stream();
+    while let Some(chunk) = chunks.try_next().await? {
+        if announced_bytes < (content.len() + chunk.len()) as u64 {
+            return Ok(None);
+        }
+        content.extend_from_slice(&chunk);
+    }
+    Ok(Some(content))
 }
 
 /// Returns true if a rule of the bucket has moved an object to a class that cannot be read.
@@ -202,6 +257,7 @@ fn is_in_cold_storage(last: &LastAttempt) -> bool {
     matches!(last.get(), Some(Attempt::Answered { code, .. }) if code == "InvalidObjectState")
 }
 
+/// Returns true if the server may have refused an upload because it had or lacked a checksum.
 fn may_dislike_checksum(last: &LastAttempt) -> bool {
     let statuses = [StatusCode::BAD_REQUEST, StatusCode::NOT_IMPLEMENTED];
     matches!(last.get(), Some(Attempt::Answered { status, .. }) if statuses.contains(&status))

@@ -28,23 +28,40 @@ const OTHER_URLS: [&str; 3] =
 /// The variables that select credentials, and take precedence over the file.
 const CREDENTIALS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"];
 
+/// The longest pause between two attempts of a request.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// The number of times that a request is repeated.
+const RETRIES_MAX: usize = 5;
+
+/// The time after which a request is no longer repeated.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Returns the variables of this process that concern S3.
 pub(in crate::backup::archive) fn variables() -> Variables {
-    let all = std::env::vars_os().map(|(name, value)| {
-        (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
-    });
-    all.filter(|(name, _)| name.starts_with("AWS_") || name == "HOME").collect()
+    let mut variables = Variables::new();
+    for (name, value) in std::env::vars_os() {
+        // The default credentials file is in the home directory.
+        let name = name.to_string_lossy().into_owned();
+        if name.starts_with("AWS_") || name == "HOME" {
+            variables.insert(name, value.to_string_lossy().into_owned());
+        }
+    }
+    variables
 }
 
+/// The checked settings from which the clients of a bucket are built.
 pub(super) struct Settings {
     bucket: String,
     variables: Variables,
+    /// The server's URL, or `None` for Amazon.
     endpoint: Option<String>,
     file: Option<Arc<CredentialsFile>>,
     connector: Connector,
 }
 
 impl Settings {
+    /// Checks the variables. An error names the invalid one.
     pub(super) fn new(bucket: &str, mut variables: Variables) -> Result<Self, Error> {
         // With an empty endpoint, the backup would go to Amazon instead of the intended server.
         variables.retain(|name, value| !value.is_empty() || ENDPOINTS.contains(&name.as_str()));
@@ -52,9 +69,12 @@ impl Settings {
             check(name, value).map_err(|problem| Error::new(format!("{name} {problem}")))?;
         }
 
-        let pair = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-        if variables.contains_key(pair[0]) != variables.contains_key(pair[1]) {
-            return Err(Error::new(format!("set both {} and {}, or neither", pair[0], pair[1])));
+        let has_key_id = variables.contains_key("AWS_ACCESS_KEY_ID");
+        let has_secret_key = variables.contains_key("AWS_SECRET_ACCESS_KEY");
+        if has_key_id != has_secret_key {
+            return Err(Error::new(
+                "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither",
+            ));
         }
 
         Ok(Self {
@@ -68,7 +88,7 @@ impl Settings {
 
     /// Returns false if the client has to ask the host or the container for its role.
     pub(super) fn has_credentials(&self) -> bool {
-        self.file.is_some() || CREDENTIALS.iter().any(|name| self.variables.contains_key(*name))
+        self.file.is_some() || selects_credentials(&self.variables)
     }
 
     /// Returns a client that resumes within a second once its server is back.
@@ -85,29 +105,43 @@ impl Settings {
         }
 
         builder.build().map_err(|error| {
-            // The library does not name the variable, so each one is left out in turn.
-            let is_culprit = |name: &&String| {
-                let others = self.variables.iter().filter(|(other, _)| other != name);
-                self.builder(others).build().is_ok()
-            };
-            let name = self.variables.keys().find(is_culprit).map_or("a variable AWS_…", |it| it);
+            let name = self.find_invalid_variable().unwrap_or("a variable AWS_…");
             Error::new(format!("{name} is invalid ({error}); correct it, or remove it"))
         })
     }
 
+    /// Returns the variable because of which no client can be built.
+    fn find_invalid_variable(&self) -> Option<&str> {
+        // The library does not name the variable, so each one is left out in turn.
+        for name in self.variables.keys() {
+            let others = self.variables.iter().filter(|(other, _)| *other != name);
+            if self.builder(others).build().is_ok() {
+                return Some(name.as_str());
+            }
+        }
+        None
+    }
+
+    /// Returns a builder with these variables, and with the settings that all clients share.
     fn builder<'v>(
         &self,
         variables: impl Iterator<Item = (&'v String, &'v String)>,
     ) -> AmazonS3Builder {
         let mut builder = AmazonS3Builder::new();
         for (name, value) in variables {
-            if let Some(name) = parse_name(name).filter(|name| !matches!(name, Name::Client(_))) {
+            // Our connector replaces the library's HTTP client, and thus its options.
+            if let Some(name) = parse_name(name)
+                && !matches!(name, Name::Client(_))
+            {
                 builder = builder.with_config(name, value);
             }
         }
 
-        let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..Default::default() };
-        let retry = RetryConfig { backoff, max_retries: 5, retry_timeout: Duration::from_secs(30) };
+        let retry = RetryConfig {
+            backoff: BackoffConfig { max_backoff: BACKOFF_MAX, ..Default::default() },
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY_TIMEOUT,
+        };
         builder
             .with_bucket_name(&self.bucket)
             .with_retry(retry)
@@ -117,38 +151,53 @@ impl Settings {
     }
 }
 
+/// Returns the library's setting for a variable, if it has one.
 fn parse_name(name: &str) -> Option<Name> {
-    name.strip_prefix("AWS_").and_then(|_| name.to_ascii_lowercase().parse().ok())
+    if !name.starts_with("AWS_") {
+        return None;
+    }
+    name.to_ascii_lowercase().parse().ok()
 }
 
 /// Checks one variable. The error continues its name, and never shows its value.
 fn check(name: &str, value: &str) -> Result<(), &'static str> {
     let Some(known) = parse_name(name) else { return Ok(()) };
+
+    // Our connector replaces the library's HTTP client. It always allows HTTP, and can skip the
+    // verification of certificates, but has none of the other options.
     if let Name::Client(option) = known {
-        if !matches!(option, ClientConfigKey::AllowHttp | ClientConfigKey::AllowInvalidCertificates)
-        {
+        let is_supported = matches!(
+            option,
+            ClientConfigKey::AllowHttp | ClientConfigKey::AllowInvalidCertificates
+        );
+        if !is_supported {
             tracing::warn!(
                 "{name} is ignored; the timeouts follow the sizes, and HTTPS_PROXY works"
             );
         }
         return Ok(());
     }
+
+    // A path may have any character, because it becomes no part of a URL or a header.
     if name.ends_with("_FILE") {
         return Ok(());
     }
-
     if !is_token(value) {
         return Err("has a space, a quote or a character outside of ASCII; remove that");
     }
-    if (ENDPOINTS.contains(&name) || OTHER_URLS.contains(&name)) && parse_url(value).is_none() {
+
+    let needs_url = ENDPOINTS.contains(&name) || OTHER_URLS.contains(&name);
+    if needs_url && parse_url(value).is_none() {
         return Err("is no URL; use a form such as https://s3.example.com:9000");
     }
-
-    let is_region = value.chars().all(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '_'));
-    if name.ends_with("_REGION") && !is_region {
+    if name.ends_with("_REGION") && !is_region(value) {
         return Err("is no region; use a name such as eu-west-1");
     }
     Ok(())
+}
+
+fn is_region(value: &str) -> bool {
+    value.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
 /// Returns true if a value fits into a header. Quotes remain from a wrongly written settings file.
@@ -156,58 +205,84 @@ pub(super) fn is_token(value: &str) -> bool {
     value.bytes().all(|byte| byte.is_ascii_graphic()) && !value.starts_with(['"', '\''])
 }
 
+/// Parses an HTTP or HTTPS URL to which the library can append a path.
 fn parse_url(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok()?;
+
+    // The parser also accepts `http:host`, without the slashes.
     let has_scheme = text.contains("://") && matches!(url.scheme(), "http" | "https");
     let is_plain = url.has_host() && url.query().is_none() && url.fragment().is_none();
-    (has_scheme && is_plain && url.as_str().parse::<http::Uri>().is_ok()).then_some(url)
+    if !has_scheme || !is_plain {
+        return None;
+    }
+
+    // A request needs a `Uri`, whose parser has other rules.
+    let is_uri = url.as_str().parse::<http::Uri>().is_ok();
+    is_uri.then_some(url)
 }
 
 /// Returns the server's URL in the form that the library needs.
 fn endpoint(bucket: &str, variables: &Variables) -> Result<Option<String>, Error> {
-    let set = ENDPOINTS.iter().find_map(|name| Some((name, parse_url(variables.get(*name)?)?)));
-    let Some((name, mut url)) = set else { return Ok(None) };
+    let first_set = ENDPOINTS.iter().find_map(|name| {
+        let url = parse_url(variables.get(*name)?)?;
+        Some((name, url))
+    });
+    let Some((name, mut url)) = first_set else { return Ok(None) };
 
-    // S3 has no use for them, and each error would show them.
+    // S3 has no use for a user and a password, and each error would show them.
     if !url.username().is_empty() || url.password().is_some() {
         tracing::warn!(
             "the user and the password in {name} are ignored; S3 uses AWS_ACCESS_KEY_ID"
         );
-        url.set_username("").and(url.set_password(None)).ok();
+        // Both calls fail only for a URL without a host.
+        url.set_username("").ok();
+        url.set_password(None).ok();
     }
 
+    // In the virtual-hosted style, the library expects the bucket to be a part of the host.
     let host = url.host_str().unwrap_or_default().to_owned();
-    if is_true(variables, "AWS_VIRTUAL_HOSTED_STYLE_REQUEST")
-        && !host.starts_with(&format!("{bucket}."))
-        && url.set_host(Some(&format!("{bucket}.{host}"))).is_err()
-    {
-        let text = "needs a host name, because AWS_VIRTUAL_HOSTED_STYLE_REQUEST is set";
-        return Err(Error::new(format!("{name} {text}")));
+    let has_bucket = host.starts_with(&format!("{bucket}."));
+    if is_true(variables, "AWS_VIRTUAL_HOSTED_STYLE_REQUEST") && !has_bucket {
+        url.set_host(Some(&format!("{bucket}.{host}"))).map_err(|_| {
+            Error::new(format!(
+                "{name} needs a host name, because AWS_VIRTUAL_HOSTED_STYLE_REQUEST is set"
+            ))
+        })?;
     }
+
     Ok(Some(url.as_str().trim_end_matches('/').to_owned()))
+}
+
+/// Returns true if a variable has credentials, or names their source.
+fn selects_credentials(variables: &Variables) -> bool {
+    CREDENTIALS.iter().any(|name| variables.contains_key(*name))
 }
 
 /// Returns the credentials file, if no variable has credentials. The AWS tools do the same.
 fn credentials_file(variables: &Variables) -> Result<Option<CredentialsFile>, Error> {
-    if CREDENTIALS.iter().any(|name| variables.contains_key(*name)) {
+    if selects_credentials(variables) {
         return Ok(None);
     }
 
-    let profile = variables.get("AWS_PROFILE");
-    let file = |path| CredentialsFile::new(path, profile.map_or("default", |it| it));
+    let named_profile = variables.get("AWS_PROFILE");
+    let profile = named_profile.map_or("default", String::as_str);
 
     // A named file may be written later, by the agent that also rotates it.
     if let Some(path) = variables.get("AWS_SHARED_CREDENTIALS_FILE") {
-        return Ok(Some(file(path.into())));
+        return Ok(Some(CredentialsFile::new(path.into(), profile)));
     }
 
-    let usual = variables.get("HOME").map(|home| PathBuf::from(home).join(".aws/credentials"));
-    match (usual.map(file), profile) {
-        (Some(file), Some(_)) => Ok(Some(file)),
-        (Some(file), None) => Ok(file.read().is_ok().then_some(file)),
-        (None, Some(_)) => Err(Error::new("AWS_PROFILE needs HOME or AWS_SHARED_CREDENTIALS_FILE")),
-        (None, None) => Ok(None),
-    }
+    let Some(home) = variables.get("HOME") else {
+        return match named_profile {
+            Some(_) => Err(Error::new("AWS_PROFILE needs HOME or AWS_SHARED_CREDENTIALS_FILE")),
+            None => Ok(None),
+        };
+    };
+
+    // Unless a profile is named, an unusable default file must not hide the host's instance role.
+    let file = CredentialsFile::new(PathBuf::from(home).join(".aws/credentials"), profile);
+    let is_selected = named_profile.is_some() || file.read().is_ok();
+    Ok(is_selected.then_some(file))
 }
 
 /// Loads the trusted CAs. Without `AWS_CA_BUNDLE`, they are those of the system.

@@ -2,8 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
-use std::{fs, thread};
+use std::sync::Arc;
+use std::{fs, io, thread};
+
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -25,7 +27,7 @@ impl Server {
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let head = read_request(&stream);
-                recorded.lock().unwrap().push(head.clone());
+                recorded.lock().push(head.clone());
                 answer(&head, &mut stream);
             }
         });
@@ -38,7 +40,7 @@ impl Server {
     }
 
     fn take_requests(&self) -> Vec<Head> {
-        std::mem::take(&mut self.requests.lock().unwrap())
+        std::mem::take(&mut self.requests.lock())
     }
 }
 
@@ -82,9 +84,9 @@ fn a_malformed_variable_is_refused_by_its_name() {
         ("AWS_SECRET_ACCESS_KEY", ""),
     ];
 
-    for variable in endpoints.map(|url| ("AWS_ENDPOINT_URL", url)).into_iter().chain(others) {
-        let error = bucket(&[&KEYS[..], &[variable]].concat()).unwrap_err().to_string();
-        assert!(error.contains(variable.0) && !error.contains(" SECRET"), "{variable:?}: {error}");
+    for (name, value) in endpoints.map(|url| ("AWS_ENDPOINT_URL", url)).into_iter().chain(others) {
+        let error = bucket(&[&KEYS[..], &[(name, value)]].concat()).unwrap_err().to_string();
+        assert!(error.contains(name) && !error.contains(" SECRET"), "{name}={value:?}: {error}");
     }
 }
 
@@ -106,6 +108,26 @@ async fn an_error_has_the_code_of_the_answer_but_no_secret() {
     for secret in ["KEY-ID", "SECRET-KEY", "SESSION-TOKEN", "URL-PASSWORD"] {
         assert!(!shown.contains(secret), "{shown}");
     }
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_speak_tls_is_recognized() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("https://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            stream.read_exact(&mut [0]).ok();
+            respond(&mut stream, 400, "");
+
+            // Closing a socket with unread bytes resets it, which could discard the answer.
+            io::copy(&mut stream, &mut io::sink()).ok();
+        }
+    });
+    let variables = [&KEYS[..], &[("AWS_ENDPOINT_URL", endpoint.as_str())]].concat();
+
+    let error = bucket(&variables).unwrap().list("archive").await.unwrap_err().to_string();
+    let expected = "the server does not speak TLS; use http:// in AWS_ENDPOINT_URL";
+    assert!(error.ends_with(expected), "{error}");
 }
 
 #[tokio::test]

@@ -6,7 +6,9 @@
 //! - Certificates are verified like those of members, so a self-signed one can be trusted.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
@@ -16,6 +18,7 @@ use object_store::client::{
     HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
+use parking_lot::Mutex;
 use quorate_tls::Tls;
 use reqwest::redirect::Policy;
 use reqwest::{Body, Client, Request};
@@ -32,6 +35,9 @@ const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 /// The size that sets the deadline of such a response.
 const RESPONSE_BYTES_USUAL: u64 = 256 << 10;
 
+/// The length of the longest text that is accepted as the code of an error.
+const CODE_BYTES_MAX: usize = 39;
+
 /// The extension of a request for an object, with the largest size that it may have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BytesMax(pub(super) u64);
@@ -40,22 +46,35 @@ pub(super) struct BytesMax(pub(super) u64);
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastAttempt(Arc<Mutex<Option<Attempt>>>);
 
+/// The outcome of sending a request once.
 #[derive(Clone, Debug)]
 pub(super) enum Attempt {
-    /// No response has arrived. The text is the innermost cause.
+    /// No response has arrived, because TLS has failed.
+    TlsFailed(rustls::Error),
+    /// No response has arrived, for another reason. The text is the innermost cause.
     Unanswered(String),
     /// The server has answered. `code` names its error, or is empty.
     Answered { status: StatusCode, code: String },
 }
 
+impl Attempt {
+    /// Classifies the error of a request that has received no response.
+    fn of_failure(error: &HttpError) -> Self {
+        match find_tls_error(error) {
+            Some(tls_error) => Self::TlsFailed(tls_error.clone()),
+            None => Self::Unanswered(innermost_cause(error)),
+        }
+    }
+}
+
 impl LastAttempt {
     /// Returns `None` if the request was never sent, because it got no credentials.
     pub(super) fn get(&self) -> Option<Attempt> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn set(&self, attempt: Attempt) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(attempt);
+        *self.0.lock() = Some(attempt);
     }
 }
 
@@ -72,12 +91,14 @@ impl Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // The library waits only briefly for the service of instance roles, which most hosts lack.
-        let timeout = options.get_config_value(&ClientConfigKey::ConnectTimeout);
-        let timeout = timeout.and_then(|text| humantime::parse_duration(&text).ok());
+        let connect_timeout = options
+            .get_config_value(&ClientConfigKey::ConnectTimeout)
+            .and_then(|text| humantime::parse_duration(&text).ok())
+            .unwrap_or(TIMEOUT);
 
         Ok(HttpClient::new(Transport {
             tls: self.0.clone(),
-            connect_timeout: timeout.unwrap_or(TIMEOUT),
+            connect_timeout,
             clients: Mutex::default(),
         }))
     }
@@ -87,26 +108,39 @@ impl HttpConnector for Connector {
 struct Transport {
     tls: Tls,
     connect_timeout: Duration,
-    /// The client of each host, and the number of reloads of the CAs that preceded it.
-    clients: Mutex<BTreeMap<String, (u64, Client)>>,
+    /// The client of each host. A TLS configuration verifies the name of only one host.
+    clients: Mutex<BTreeMap<String, CachedClient>>,
+}
+
+#[derive(Debug)]
+struct CachedClient {
+    client: Client,
+    /// The number of reloads of the CAs that preceded the client.
+    reloads: u64,
 }
 
 impl Transport {
+    /// Returns the client for `host`. After a reload of the CAs, it creates a new one.
     fn client(&self, host: &str) -> reqwest::Result<Client> {
         let reloads = self.tls.reloads();
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, client)) = clients.get(host).filter(|(known, _)| *known == reloads) {
-            return Ok(client.clone());
+        let mut clients = self.clients.lock();
+        if let Some(cached) = clients.get(host)
+            && cached.reloads == reloads
+        {
+            return Ok(cached.client.clone());
         }
 
+        // A URL has brackets around an IPv6 address, but a certificate does not.
+        let tls_config = self.tls.client_config(host.trim_matches(['[', ']']));
         let client = Client::builder()
-            .tls_backend_preconfigured(self.tls.client_config(host.trim_matches(['[', ']'])))
+            .tls_backend_preconfigured(tls_config)
             .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")))
             .redirect(Policy::none())
             .connect_timeout(self.connect_timeout)
             .http1_only()
             .build()?;
-        clients.insert(host.to_owned(), (reloads, client.clone()));
+
+        clients.insert(host.to_owned(), CachedClient { client: client.clone(), reloads });
         Ok(client)
     }
 }
@@ -118,35 +152,45 @@ impl HttpService for Transport {
         let last = request.extensions().get::<LastAttempt>().cloned().unwrap_or_default();
         let client = self.client(request.uri().host().unwrap_or_default()).map_err(http_error)?;
 
-        let sent = request.body().content_length() as u64;
-        let transferred = sent + object_bytes.unwrap_or(RESPONSE_BYTES_USUAL);
+        // The deadline covers the transfers in both directions.
+        let request_bytes = request.body().content_length() as u64;
+        let response_bytes = object_bytes.unwrap_or(RESPONSE_BYTES_USUAL);
         let mut request = Request::try_from(request.map(Body::wrap)).map_err(http_error)?;
-        *request.timeout_mut() = Some(timeout(transferred));
+        *request.timeout_mut() = Some(timeout(request_bytes + response_bytes));
 
-        let response = client.execute(request).await.map_err(|error| {
-            let error = http_error(error);
-            last.set(Attempt::Unanswered(innermost_cause(&error)));
-            error
-        });
-        let response = Response::from(response?);
-        let status = response.status();
+        let response = match client.execute(request).await {
+            Ok(response) => response,
+            Err(error) => {
+                let error = http_error(error);
+                last.set(Attempt::of_failure(&error));
+                return Err(error);
+            }
+        };
 
         let bytes_max = object_bytes.unwrap_or(0).max(RESPONSE_BYTES_MAX);
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, usize::try_from(bytes_max).unwrap_or(usize::MAX));
-        if status.is_success() {
-            last.set(Attempt::Answered { status, code: String::new() });
-            let body = body.map_err(|error| {
-                HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error))
-            });
-            return Ok(Response::from_parts(head, HttpResponseBody::new(body)));
-        }
-
-        let body = body.collect().await.map(|it| it.to_bytes()).unwrap_or_default();
-        let code = error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().to_owned();
-        last.set(Attempt::Answered { status, code: code.clone() });
-        Ok(Response::from_parts(head, code.into()))
+        Ok(restrict(response.into(), bytes_max, &last).await)
     }
+}
+
+/// Limits the body of a response to `bytes_max` bytes, and reduces that of an error to its code.
+/// Records the outcome in `last`.
+async fn restrict(response: Response<Body>, bytes_max: u64, last: &LastAttempt) -> HttpResponse {
+    let status = response.status();
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, usize::try_from(bytes_max).unwrap_or(usize::MAX));
+
+    if status.is_success() {
+        last.set(Attempt::Answered { status, code: String::new() });
+        let body = body
+            .map_err(|error| HttpError::new(HttpErrorKind::Interrupted, io::Error::other(error)));
+        return Response::from_parts(head, HttpResponseBody::new(body));
+    }
+
+    // The library would quote the body, in which servers echo credentials.
+    let body = body.collect().await.map(|collected| collected.to_bytes()).unwrap_or_default();
+    let code = error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().to_owned();
+    last.set(Attempt::Answered { status, code: code.clone() });
+    Response::from_parts(head, code.into())
 }
 
 /// Returns the time for a request that transfers `bytes`.
@@ -155,9 +199,29 @@ pub(super) fn timeout(bytes: u64) -> Duration {
 }
 
 /// Returns the only cause that names a refused connection or an unknown certificate.
-pub(super) fn innermost_cause(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.last().unwrap_or(error).to_string()
+pub(super) fn innermost_cause(mut error: &dyn Error) -> String {
+    while let Some(cause) = error.source() {
+        error = cause;
+    }
+    error.to_string()
+}
+
+/// Returns the error of rustls among the causes of `error`.
+fn find_tls_error(error: &HttpError) -> Option<&rustls::Error> {
+    let mut cause = error.source()?;
+
+    loop {
+        if let Some(tls_error) = cause.downcast_ref::<rustls::Error>() {
+            return Some(tls_error);
+        }
+
+        // The `source` of an `io::Error` skips the error that it wraps.
+        if let Some(io_error) = cause.downcast_ref::<io::Error>() {
+            cause = io_error.get_ref()?;
+        } else {
+            cause = cause.source()?;
+        }
+    }
 }
 
 /// Returns the code in the body of an error, such as `AccessDenied`.
@@ -166,8 +230,10 @@ fn error_code(body: &str) -> Option<&str> {
     let (code, _) = rest.split_once("</Code>")?;
 
     // Keys and tokens have no such form: they are longer, or lack lower case, or have other signs.
-    let is_word = code.len() < 40 && code.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    (is_word && code.bytes().any(|byte| byte.is_ascii_lowercase())).then_some(code)
+    let is_word = code.len() <= CODE_BYTES_MAX
+        && code.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && code.bytes().any(|byte| byte.is_ascii_lowercase());
+    is_word.then_some(code)
 }
 
 /// Classifies an error, so that the library repeats the request if that can help.
@@ -181,5 +247,6 @@ fn http_error(error: reqwest::Error) -> HttpError {
     } else {
         HttpErrorKind::Unknown
     };
+
     HttpError::new(kind, error.without_url())
 }

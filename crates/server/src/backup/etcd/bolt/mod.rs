@@ -30,13 +30,13 @@ const BUCKET_BYTES: usize = 16;
 /// The size of the fields that the checksum of a meta page covers.
 const META_BYTES: usize = 56;
 
-/// The kinds of pages.
+// The kinds of pages.
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREE_LIST: u16 = 0x10;
 
-/// The flags of a leaf element, which depend on the type of its value.
+// The flags of a leaf element, which depend on the type of its value.
 const PLAIN: u32 = 0;
 const BUCKET: u32 = 1;
 
