@@ -5,6 +5,7 @@
 //! it cannot delay commits. Clients never see that stage: the member is listed as a voter that has
 //! not started, and it serves only once it votes.
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -33,14 +34,18 @@ const NOT_A_LEARNER: &str = "can only promote a learner member";
 /// The pause before a change is checked or tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// Adds a member with a new id, and returns it together with all members.
 pub(crate) async fn add(
     member: &LocalMember,
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Error> {
     let urls = peer_urls(request.peer_ur_ls)?;
-    let (id, promote) = (NodeId::new(random_id(&urls)), !request.is_learner);
+    let id = NodeId::new(random_id(&urls));
+    let promote = !request.is_learner;
+
     let members = change(member, id, Change::Add { id, urls, promote }).await?;
-    let added = members.iter().find(|added| added.id == id.value()).cloned();
+
+    let added = members.iter().find(|listed| listed.id == id.value()).cloned();
     Ok(MemberAddResponse { header: Some(member.header(0)), member: added, members })
 }
 
@@ -53,15 +58,19 @@ pub(crate) async fn remove(
     Ok(MemberRemoveResponse { header: Some(member.header(0)), members })
 }
 
+/// Replaces the peer URLs of a member.
 pub(crate) async fn update(
     member: &LocalMember,
     request: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Error> {
-    let (id, urls) = (NodeId::new(request.id), peer_urls(request.peer_ur_ls)?);
+    let id = NodeId::new(request.id);
+    let urls = peer_urls(request.peer_ur_ls)?;
+
     let members = change(member, id, Change::Update { id, urls }).await?;
     Ok(MemberUpdateResponse { header: Some(member.header(0)), members })
 }
 
+/// Makes a learner a voter.
 pub(crate) async fn promote(
     member: &LocalMember,
     request: MemberPromoteRequest,
@@ -78,8 +87,10 @@ pub(crate) async fn list(
     if request.linearizable {
         member.linearize().await?;
     }
+
     let members = member.members().await?;
     member.authorize_read(Access::AnyUser).await?;
+
     Ok(MemberListResponse { header: Some(member.header(0)), members })
 }
 
@@ -88,33 +99,42 @@ pub(crate) async fn finalize_upgrade(
     member: &LocalMember,
     _: FinalizeRequest,
 ) -> Result<FinalizeResponse, Error> {
-    let version = async || {
-        member.linearize().await?;
-        Ok::<_, Error>(member.node.status().cluster_version.to_string())
-    };
-    let previous_version = version().await?;
+    let previous_version = cluster_version(member).await?;
     commit(member, Change::FinalizeUpgrade).await?;
-    Ok(FinalizeResponse { cluster_version: version().await?, previous_version })
+    let cluster_version = cluster_version(member).await?;
+
+    Ok(FinalizeResponse { cluster_version, previous_version })
+}
+
+/// Returns the cluster version after a linearizable read.
+async fn cluster_version(member: &LocalMember) -> Result<String, Error> {
+    member.linearize().await?;
+    Ok(member.node.status().cluster_version.to_string())
 }
 
 /// Describes a pending upgrade, with the operator's next step.
 pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
-    let (target, state) = match member.node.upgrade() {
+    let progress = match member.node.upgrade() {
         Upgrade::None => return None,
         Upgrade::Waiting { target, members } => {
-            let names = members.iter().map(|id| member.names.of(NodeId::new(*id)));
-            (target, format!("waits for {}", names.collect::<Vec<_>>().join(", ")))
+            let names: Vec<_> =
+                members.iter().map(|id| member.names.of(NodeId::new(*id))).collect();
+            format!("The upgrade to {target} waits for {}", names.join(", "))
         }
         Upgrade::Ready { target, delay: None } => {
-            (target, "waits for 'quorate upgrade finalize'".to_owned())
+            format!("The upgrade to {target} waits for 'quorate upgrade finalize'")
         }
         Upgrade::Ready { target, delay: Some(delay) } => {
             let minutes = delay.as_secs().div_ceil(60);
             let time = format!("{}h{}m", minutes / 60, minutes % 60);
-            (target, format!("will be finalized in {time}, or by 'quorate upgrade finalize'"))
+            format!(
+                "The upgrade to {target} will be finalized in {time}, or by 'quorate upgrade \
+                 finalize'"
+            )
         }
     };
-    Some(format!("The upgrade to {target} {state}. A rollback is still possible."))
+
+    Some(format!("{progress}. A rollback is still possible."))
 }
 
 /// Changes the membership, and returns the members once the change is complete.
@@ -129,65 +149,101 @@ async fn commit(member: &LocalMember, change: Change) -> Result<(), Error> {
     // The change does not pass the state machine, so this check needs the current state.
     member.await_permissions().await?;
     member.authorize_read(Access::Admin).await?;
-    let is_removal = matches!(change, Change::Remove { .. });
+
     let span = Span::of(Part::Log);
-    // A further voter would wait for its promotion forever.
-    if matches!(change, Change::Add { promote: true, .. })
-        && VOTERS_MAX <= member.members().await?.iter().filter(|it| !it.is_learner).count()
-    {
-        let text = format!("quorate: the cluster already has {VOTERS_MAX} voters; add a learner");
-        return Err(Error::Conflict(text));
-    }
-    match &change {
-        Change::Add { .. } if member.strict_reconfig_check => check_larger_quorum(member).await?,
-        Change::Promote { id } if member.awaits_promotion(id.value()).await => {
-            return Err(conflict(NOT_A_LEARNER));
+    check_change(member, &change).await?;
+    let result = member.in_time(change_in_turn(member, &change)).await?;
+    drop(span);
+
+    let is_removal = matches!(change, Change::Remove { .. });
+    result.map_err(|error| of_change(&error, is_removal))
+}
+
+/// Applies the server's own rules for a change. The node checks all others.
+async fn check_change(member: &LocalMember, change: &Change) -> Result<(), Error> {
+    match change {
+        Change::Add { promote, .. } => {
+            if *promote {
+                check_voter_limit(member).await?;
+            }
+            if member.strict_reconfig_check {
+                check_larger_quorum(member).await?;
+            }
         }
-        Change::Add { .. }
-        | Change::Promote { .. }
-        | Change::Remove { .. }
+        Change::Promote { id } => {
+            // Clients already see a member that awaits its automatic promotion as a voter.
+            if member.awaits_promotion(id.value()).await {
+                return Err(conflict(NOT_A_LEARNER));
+            }
+        }
+        Change::Remove { .. }
         | Change::Update { .. }
         | Change::Set { .. }
         | Change::FinalizeUpgrade => {}
     }
-    // The client cannot know of an automatic promotion, so its change waits for any other.
-    let changed = member.in_time(async {
-        loop {
-            match member.node.change(change.clone()).await {
-                Err(error) if error.kind == ChangeErrorKind::InProgress => sleep(RETRY_PAUSE).await,
-                changed => return changed,
-            }
+
+    Ok(())
+}
+
+/// Passes a change to the node, and repeats it for as long as another change is in progress.
+///
+/// The other change may be an automatic promotion, of which the client cannot know.
+async fn change_in_turn(member: &LocalMember, change: &Change) -> Result<(), ChangeError> {
+    loop {
+        match member.node.change(change.clone()).await {
+            Err(error) if error.kind == ChangeErrorKind::InProgress => sleep(RETRY_PAUSE).await,
+            result => return result,
         }
-    });
-    let changed = changed.await?;
-    drop(span);
-    changed.map_err(|error| of_change(&error, is_removal))
+    }
+}
+
+/// Fails if the cluster has [`VOTERS_MAX`] voters. Another would wait for its promotion forever.
+async fn check_voter_limit(member: &LocalMember) -> Result<(), Error> {
+    let members = member.members().await?;
+    let voters = members.iter().filter(|listed| !listed.is_learner).count();
+
+    if voters >= VOTERS_MAX {
+        let text = format!("quorate: the cluster already has {VOTERS_MAX} voters; add a learner");
+        return Err(Error::Conflict(text));
+    }
+    Ok(())
 }
 
 /// Checks, as etcd does, that the connected voters would be a quorum with one more voter. A single
-/// voter may always grow. Voters that have just started get an election timeout to connect.
+/// voter may always grow.
 async fn check_larger_quorum(member: &LocalMember) -> Result<(), Error> {
+    // Voters that have just started get an election timeout to connect.
     let deadline = Instant::now() + member.election_timeout;
+
     loop {
-        let (voters, peers) =
-            (member.node.membership().await?.incoming, member.node.peer_metrics());
-        let is_connected = |id: &&NodeId| {
-            id.value() == member.id
-                || peers.iter().any(|peer| peer.is_connected && peer.id.value() == id.value())
-        };
-        let (connected, voters) = (voters.iter().filter(is_connected).count(), voters.len());
-        if voters == 1 || voters + 1 < 2 * connected {
+        let voter_ids = member.node.membership().await?.incoming;
+        let voters = voter_ids.len();
+        let connected = count_connected(member, &voter_ids);
+
+        let is_larger_quorum = 2 * connected > voters + 1;
+        if voters == 1 || is_larger_quorum {
             return Ok(());
         }
-        if deadline <= Instant::now() {
+
+        if Instant::now() >= deadline {
             tracing::warn!(
                 "refused to add a member: only {connected} of {voters} voters are connected; \
                  remove the failed member first, or set --strict-reconfig-check=false"
             );
             return Err(Error::Unavailable(UNHEALTHY.into()));
         }
+
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Counts the members among `ids` to which this member is connected, including itself.
+fn count_connected(member: &LocalMember, ids: &BTreeSet<NodeId>) -> usize {
+    let peers = member.node.peer_metrics();
+    let is_connected =
+        |id: u64| peers.iter().any(|peer| peer.is_connected && peer.id.value() == id);
+
+    ids.iter().filter(|id| id.value() == member.id || is_connected(id.value())).count()
 }
 
 fn conflict(text: &str) -> Error {
@@ -229,6 +285,7 @@ fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Error> {
     let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
     urls.sort();
     urls.dedup();
+
     if urls.is_empty() || urls.iter().any(|url| check_url(url).is_err()) {
         return Err(Error::Invalid(BAD_URLS.into()));
     }
@@ -249,8 +306,10 @@ mod tests {
     #[test]
     fn urls_are_sorted_deduplicated_and_validated() {
         let urls = |urls: &[&str]| peer_urls(urls.iter().map(|&url| url.to_owned()).collect());
+
         let kept = urls(&["http://h:2/", "http://h:1", "http://h:2"]).unwrap();
         assert_eq!(kept, ["http://h:1", "http://h:2"]);
+
         for bad in [&[][..], &["h:1"], &["http://h:1", "http://h"]] {
             let error = urls(bad).unwrap_err();
             assert_eq!(error.to_string(), "etcdserver: given member URLs are invalid");

@@ -14,11 +14,11 @@ use quorate_proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use quorate_state::locks::{change_if, deletion, is_claimed};
+use quorate_state::locks::{Claim, change_if, deletion, is_claimed};
 use quorate_store::check::{self, Limits};
 use tokio::time::timeout;
 
-use super::locks::{self, Observer};
+use super::locks::{self, Held, Observation, Observer};
 use super::{Responses, interruptible, leases};
 use crate::common::Error;
 use crate::member::LocalMember;
@@ -33,8 +33,12 @@ pub(crate) async fn lock(
 ) -> Result<LockResponse, Error> {
     let name = detached(name);
     let lease = lease_or_default(&member, lease).await?;
+
     let held = locks::acquire(member.clone(), name, lease, Bytes::new()).await?;
-    let (claim, revision) = held.ok_or_else(|| Error::Other("mutex: session is expired".into()))?;
+    let Some(Held { claim, revision }) = held else {
+        return Err(Error::Other("mutex: session is expired".into()));
+    };
+
     Ok(LockResponse { header: Some(member.header(revision)), key: claim.key })
 }
 
@@ -48,34 +52,51 @@ pub(crate) async fn try_lock(
     wait: Duration,
 ) -> Result<Option<(i64, KeyValue)>, Error> {
     let has_wait = wait > Duration::ZERO;
-    let _charge = has_wait.then(|| member.charge_waiter(locks::waiter_bytes(name))).transpose()?;
+    let _charge =
+        if has_wait { Some(member.charge_waiter(locks::waiter_bytes(name))?) } else { None };
+
     let claim = match locks::find(member, name, lease).await? {
         Some(claim) => claim,
         None => locks::enqueue(member, name, lease, value, None).await?,
     };
-    let held = async {
+
+    if has_wait {
+        await_turn(member, &claim, wait).await?;
+    }
+
+    // This read is linearizable, so a partitioned member fails instead of reporting a busy lock.
+    let (revision, holder) = locks::holder(member, name).await?;
+    match holder {
+        Some(holder) if holder.key == claim.key => Ok(Some((revision, holder))),
+        Some(_) | None => Ok(None),
+    }
+}
+
+/// Waits until the claim holds the lock, or until `wait` has passed. Fails if the claim ends, or if
+/// the member drains.
+async fn await_turn(member: &Arc<LocalMember>, claim: &Claim, wait: Duration) -> Result<(), Error> {
+    let turn = async {
         tokio::select! {
-            held = locks::wait(member, &claim) => held,
+            held_at = locks::wait(member, claim) => held_at,
             error = member.drained() => Err(error),
         }
     };
-    if has_wait
-        && let Ok(held) = timeout(wait, held).await
-        && held?.is_none()
-    {
+    let Ok(held_at) = timeout(wait, turn).await else { return Ok(()) };
+
+    if held_at?.is_none() {
         let text = "the lease ended or left the queue during the wait; retry with a new lease";
         return Err(Error::NotFound(text.into()));
     }
-    // This read is linearizable, so a partitioned member fails instead of reporting a busy lock.
-    let (revision, holder) = locks::holder(member, name).await?;
-    Ok(holder.filter(|pair| pair.key == claim.key).map(|pair| (revision, pair)))
+    Ok(())
 }
 
+/// Releases a lock, or leaves its queue, by deleting the claim's key.
 pub(crate) async fn unlock(
     member: &LocalMember,
     request: UnlockRequest,
 ) -> Result<UnlockResponse, Error> {
-    let deleted = change(member, change_if(Vec::new(), deletion(request.key))).await?;
+    let txn = change_if(Vec::new(), deletion(request.key));
+    let deleted = change(member, txn).await?;
     Ok(UnlockResponse { header: deleted.header })
 }
 
@@ -86,8 +107,10 @@ pub(crate) async fn campaign(
 ) -> Result<CampaignResponse, Error> {
     let name = detached(name);
     let lease = lease_or_default(&member, lease).await?;
+
     let held = locks::acquire(member.clone(), name.clone(), lease, value).await?;
-    let (claim, _) = held.ok_or_else(not_leader)?;
+    let Held { claim, .. } = held.ok_or_else(not_leader)?;
+
     let leader = Some(LeaderKey { name, key: claim.key, rev: claim.token, lease });
     Ok(CampaignResponse { header: Some(member.header(claim.revision)), leader })
 }
@@ -99,28 +122,40 @@ pub(crate) async fn proclaim(
 ) -> Result<ProclaimResponse, Error> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
     let lease = lease_or_default(member, lease).await?;
+
     let put = RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() });
-    let txn = change(member, change_if(vec![is_claimed(key, rev)], put)).await?;
-    if txn.succeeded { Ok(ProclaimResponse { header: txn.header }) } else { Err(not_leader()) }
+    let txn = change_if(vec![is_claimed(key, rev)], put);
+    let response = change(member, txn).await?;
+
+    if !response.succeeded {
+        return Err(not_leader());
+    }
+    Ok(ProclaimResponse { header: response.header })
 }
 
+/// Deletes the leader's claim. The call also succeeds if that claim has already ended.
 pub(crate) async fn resign(
     member: &LocalMember,
     request: ResignRequest,
 ) -> Result<ResignResponse, Error> {
     let LeaderKey { key, rev, .. } = request.leader.ok_or_else(no_leader_key)?;
+
     let txn = change_if(vec![is_claimed(key.clone(), rev)], deletion(key));
-    Ok(ResignResponse { header: change(member, txn).await?.header })
+    let response = change(member, txn).await?;
+    Ok(ResignResponse { header: response.header })
 }
 
+/// Returns the key and the value of the current leader. Fails if the election has none.
 pub(crate) async fn leader(
     member: &LocalMember,
     request: LeaderRequest,
 ) -> Result<LeaderResponse, Error> {
-    match locks::holder(member, &request.name).await? {
-        (_, None) => Err(Error::Other("election: no leader".into())),
-        (revision, kv) => Ok(LeaderResponse { header: Some(member.header(revision)), kv }),
+    let (revision, holder) = locks::holder(member, &request.name).await?;
+    if holder.is_none() {
+        return Err(Error::Other("election: no leader".into()));
     }
+
+    Ok(LeaderResponse { header: Some(member.header(revision)), kv: holder })
 }
 
 /// Streams each leader and each of its values, until `interruption` completes.
@@ -131,13 +166,16 @@ pub(crate) async fn observe(
 ) -> Result<Responses<LeaderResponse>, Error> {
     let name = detached(request.name);
     locks::authorize_queue(&member, &name).await?;
+
     let observer = Observer::new(member.clone(), name)?;
-    let leaders = stream::try_unfold(observer, |mut observer| async move {
-        Ok(Some((observer.next().await?, observer)))
+    let observations = stream::try_unfold(observer, |mut observer| async move {
+        let observation = observer.next().await?;
+        Ok(Some((observation, observer)))
     });
-    let responses = leaders.map_ok(move |(revision, pair)| LeaderResponse {
+
+    let responses = observations.map_ok(move |Observation { revision, holder }| LeaderResponse {
         header: Some(member.header(revision)),
-        kv: Some(pair),
+        kv: Some(holder),
     });
     Ok(interruptible(responses, interruption))
 }
@@ -145,14 +183,21 @@ pub(crate) async fn observe(
 /// Applies a transaction that the service has built, to which `--max-txn-ops` does not apply.
 async fn change(member: &LocalMember, txn: TxnRequest) -> Result<TxnResponse, Error> {
     check::txn(&txn, Limits::default())?;
+
     let mut response = member.propose(None, txn).await?;
     member.complete(&mut response.header);
     Ok(response)
 }
 
+/// Returns `lease`. If the request names none, grants a lease of [`DEFAULT_TTL`] instead.
 async fn lease_or_default(member: &LocalMember, lease: i64) -> Result<i64, Error> {
+    if lease != 0 {
+        return Ok(lease);
+    }
+
     let request = LeaseGrantRequest { id: 0, ttl: DEFAULT_TTL };
-    Ok(if lease == 0 { leases::grant(member, None, request).await?.id } else { lease })
+    let granted = leases::grant(member, None, request).await?;
+    Ok(granted.id)
 }
 
 /// Copies a name, so that a waiting call does not keep its whole request in memory.

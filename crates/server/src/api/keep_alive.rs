@@ -11,7 +11,8 @@ use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::time::sleep;
 
-use super::{Responses, interruptible, leases};
+use super::leases::{self, Renewals};
+use super::{Responses, interruptible};
 use crate::common::Error;
 use crate::limits::account::Cover;
 use crate::member::LocalMember;
@@ -27,58 +28,83 @@ pub(crate) fn stream<E: From<Error> + Send + Unpin + 'static>(
     cover: Cover,
     interruption: BoxFuture<'static, Error>,
 ) -> Responses<LeaseKeepAliveResponse, E> {
-    let (requests, failure) = (Some(requests.boxed()), None);
-    let (queued, batch, responses) = Default::default();
-    let stream =
-        KeepAlives { member: member.clone(), requests, failure, cover, queued, batch, responses };
+    let keep_alives = KeepAlives {
+        member: member.clone(),
+        requests: Some(requests.boxed()),
+        failure: None,
+        cover,
+        queued: Vec::new(),
+        batch: None,
+        responses: vec::IntoIter::default(),
+    };
+
     let interruption = Box::pin(async move {
         tokio::select! {
             error = interruption => error,
             error = member.revocation(Access::AnyUser) => error,
         }
     });
-    interruptible(stream, interruption)
+    interruptible(keep_alives, interruption)
 }
 
-/// The responses to a batch of keep-alives, and the leases to retry.
-type Batch = BoxFuture<'static, Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), Error>>;
+/// The pending renewal of several leases.
+type Batch = BoxFuture<'static, Result<Renewals, Error>>;
 
+/// A stream that reads a batch of requests, renews their leases, yields the responses, and repeats.
 struct KeepAlives<E> {
     member: Arc<LocalMember>,
+    /// The client's requests, until they end or fail.
     requests: Option<BoxStream<'static, Result<LeaseKeepAliveRequest, E>>>,
     /// The error that ended the requests. It follows the responses to the earlier ones.
     failure: Option<E>,
     /// The charge for the current batch.
     cover: Cover,
+    /// The ids of the leases for the next batch.
     queued: Vec<i64>,
     batch: Option<Batch>,
+    /// The unsent responses of the last batch.
     responses: vec::IntoIter<LeaseKeepAliveResponse>,
 }
 
 impl<E> KeepAlives<E> {
     /// Reads the requests of the next batch. If memory is short, the batches are small.
     fn poll_requests(&mut self, context: &mut Context<'_>) {
-        while self.queued.len() < BATCH_QUERIES
-            && self.cover.try_resize((self.queued.len() + 1).next_power_of_two() * KEEP_ALIVE_BYTES)
-            && let Some(requests) = &mut self.requests
-            && let Poll::Ready(request) = requests.poll_next_unpin(context)
-        {
-            match request.transpose() {
-                Ok(Some(request)) => self.queued.push(request.id),
-                ended => (self.requests, self.failure) = (None, ended.err()),
+        while self.queued.len() < BATCH_QUERIES {
+            // A request cannot be put back, so its memory is charged before it is read.
+            let capacity = (self.queued.len() + 1).next_power_of_two();
+            if !self.cover.try_resize(capacity * KEEP_ALIVE_BYTES) {
+                return;
+            }
+
+            let Some(requests) = &mut self.requests else { return };
+            match requests.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(request))) => self.queued.push(request.id),
+                Poll::Ready(Some(Err(error))) => {
+                    self.requests = None;
+                    self.failure = Some(error);
+                }
+                Poll::Ready(None) => self.requests = None,
+                Poll::Pending => return,
             }
         }
     }
 
+    /// Returns the renewal of the queued leases, if there are any.
     fn begin_batch(&mut self) -> Option<Batch> {
-        let ids = Some(mem::take(&mut self.queued)).filter(|ids| !ids.is_empty())?;
+        let ids = mem::take(&mut self.queued);
+        if ids.is_empty() {
+            return None;
+        }
+
         let member = self.member.clone();
         Some(Box::pin(async move {
-            let (responses, expiring) = leases::try_keep_alive(&member, &ids).await?;
-            if responses.is_empty() {
+            let renewals = leases::try_keep_alive(&member, &ids).await?;
+
+            // If all leases are expiring, the next batch retries them, and must not spin.
+            if renewals.responses.is_empty() {
                 sleep(RETRY_PAUSE).await;
             }
-            Ok((responses, expiring))
+            Ok(renewals)
         }))
     }
 }
@@ -91,22 +117,26 @@ impl<E: From<Error> + Unpin> Stream for KeepAlives<E> {
             if let Some(response) = self.responses.next() {
                 return Poll::Ready(Some(Ok(response)));
             }
+
             if self.batch.is_none() {
+                // The charge is about to shrink, so the buffer of the sent responses is freed.
                 self.responses = vec::IntoIter::default();
                 self.poll_requests(context);
                 self.batch = self.begin_batch();
             }
+
+            // Without a batch, every request so far has been answered.
             let Some(batch) = &mut self.batch else {
-                let is_open = self.requests.is_some();
-                return if is_open {
-                    Poll::Pending
-                } else {
-                    Poll::Ready(self.failure.take().map(Err))
-                };
+                if self.requests.is_some() {
+                    return Poll::Pending;
+                }
+                return Poll::Ready(self.failure.take().map(Err));
             };
+
             let result = ready!(batch.as_mut().poll(context));
             self.batch = None;
-            let (responses, expiring) = result?;
+
+            let Renewals { responses, expiring } = result?;
             self.responses = responses.into_iter();
             self.queued.extend(expiring);
         }

@@ -17,13 +17,16 @@ use quorate_store::{RangeCursor, Reader, check};
 use super::Responses;
 use crate::common::Error;
 use crate::limits::budget::Owner;
-use crate::limits::delivery::{FLIGHT_BYTES, PAIR_BYTES, bytes_of_pairs};
+use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PAIR_BYTES, bytes_of_pairs};
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 use crate::metrics::slow;
 
 /// The size at which a chunk of a streamed range ends.
 const CHUNK_BYTES: usize = 512 * 1024;
+
+/// The factor by which [`page`] lowers its limit after a response that was too large.
+const PAGE_LIMIT_DIVISOR: i64 = 4;
 
 /// Sets a key.
 pub(crate) async fn put(
@@ -32,6 +35,7 @@ pub(crate) async fn put(
     request: PutRequest,
 ) -> Result<PutResponse, Error> {
     check::put(&request)?;
+
     let mut response = member.propose(session, request).await?;
     member.complete(&mut response.header);
     Ok(response)
@@ -44,6 +48,7 @@ pub(crate) async fn delete_range(
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Error> {
     check::delete_range(&request)?;
+
     let mut response = member.propose(session, request).await?;
     member.complete(&mut response.header);
     Ok(response)
@@ -59,11 +64,14 @@ pub(crate) async fn txn(
     if !quorate_store::is_read_only(&request) {
         return write_txn(member, session, request).await;
     }
+
     check::txn(&request, member.limits)?;
     slow::record_txn(&request);
+
     member.await_read(staleness, is_serializable(&request)).await?;
     let read = member.read_txn(request).await?;
     let mut response = read.map_err(|error| Error::Store(error).saved_in(session))?;
+
     member.complete(&mut response.header);
     Ok(response)
 }
@@ -75,6 +83,7 @@ pub(crate) async fn write_txn(
     request: TxnRequest,
 ) -> Result<TxnResponse, Error> {
     check::txn(&request, member.limits)?;
+
     let mut response = member.propose(session, request).await?;
     member.complete(&mut response.header);
     Ok(response)
@@ -87,11 +96,13 @@ pub(crate) async fn compact(
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Error> {
     check::compact(&request)?;
+
     let mut response = member.propose(session, request).await?;
     if request.physical {
         // Waiting fails only if the member has stopped, which also frees the memory.
         member.is_freeing.clone().wait_for(|is_freeing| !is_freeing).await.ok();
     }
+
     member.complete(&mut response.header);
     Ok(response)
 }
@@ -104,8 +115,10 @@ pub(crate) async fn range(
 ) -> Result<RangeResponse, Error> {
     check::range(&request)?;
     slow::record_key(&request.key, &request.range_end);
+
     member.await_read(staleness, request.serializable).await?;
     let mut response = member.range(&member.reader, request).await?;
+
     member.complete(&mut response.header);
     Ok(response)
 }
@@ -119,15 +132,17 @@ pub(crate) async fn page(
 ) -> Result<RangeResponse, Error> {
     check::range(&request)?;
     member.linearize().await?;
+
     let limited = member.reader.clone().with_read_bytes_max(bytes_max);
     while request.limit > 1 {
         match member.range(&limited, request.clone()).await {
             Err(Error::Store(quorate_store::Error::ReadTooLarge { .. })) => {
-                request.limit = (request.limit / 4).max(1);
+                request.limit = (request.limit / PAGE_LIMIT_DIVISOR).max(1);
             }
             read => return read,
         }
     }
+
     member.range(&member.reader, request).await
 }
 
@@ -139,27 +154,27 @@ pub(crate) async fn range_stream(
     request: RangeRequest,
 ) -> Result<Responses<RangeStreamResponse>, Error> {
     check_streamed(&request)?;
+
     if request.sort_target() != SortTarget::Key {
-        let range_response = Some(range(&member, staleness, request).await?);
-        return Ok(Box::pin(stream::iter([Ok(RangeStreamResponse { range_response })])));
+        let sorted = range(&member, staleness, request).await?;
+        let chunk = RangeStreamResponse { range_response: Some(sorted) };
+        return Ok(Box::pin(stream::iter([Ok(chunk)])));
     }
+
     member.await_read(staleness, request.serializable).await?;
-    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    let key = request.key.clone();
+    let range_end = request.range_end.clone();
     member.authorize_read(Access::Read(&key, &range_end)).await?;
-    let cursor = Some(RangeCursor::new(&member.reader, request));
-    let (owner, state) = (Owner::current(), (member.clone(), member.delivery(), cursor));
-    let chunks = stream::try_unfold(state, move |(member, delivery, cursor)| async move {
-        let Some(cursor) = cursor else { return Ok(None) };
-        delivery.reserve(bytes_of_pairs(CHUNK_BYTES / Reader::PAIR_BYTES + 1)).await;
-        let reader = member.reader.clone();
-        let read = move || cursor.read(&reader, CHUNK_BYTES);
-        let (mut chunk, rest) = member.long_reads.run(owner, read).await??;
-        delivery.shrink_to(chunk.kvs.capacity() * PAIR_BYTES + FLIGHT_BYTES);
-        if rest.is_none() {
-            member.complete(&mut chunk.header);
-        }
-        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, (member, delivery, rest))))
-    });
+
+    let reader = ChunkReader {
+        cursor: Some(RangeCursor::new(&member.reader, request)),
+        owner: Owner::current(),
+        member: member.clone(),
+        delivery: member.delivery(),
+    };
+    let chunks = stream::try_unfold(reader, ChunkReader::read_next);
+
+    // The caller may lose its permission during the stream, so each chunk is checked again.
     let caller = Caller::current();
     Ok(Box::pin(chunks.map(move |chunk| {
         caller.check(&member, Access::Read(&key, &range_end))?;
@@ -167,13 +182,53 @@ pub(crate) async fn range_stream(
     })))
 }
 
+/// The state of a streamed range between two chunks.
+struct ChunkReader {
+    /// The rest of the range, or `None` after the last chunk.
+    cursor: Option<RangeCursor>,
+    /// The client in whose turn the reads run.
+    owner: Owner,
+    member: Arc<LocalMember>,
+    delivery: Delivery,
+}
+
+impl ChunkReader {
+    /// Reads the next chunk. Also returns the reader, as [`stream::try_unfold`] requires.
+    async fn read_next(mut self) -> Result<Option<(RangeStreamResponse, Self)>, Error> {
+        let Some(cursor) = self.cursor.take() else { return Ok(None) };
+
+        // The number of pairs is unknown before the read, so the charge begins with the maximum.
+        let pairs_max = CHUNK_BYTES / Reader::PAIR_BYTES + 1;
+        self.delivery.reserve(bytes_of_pairs(pairs_max)).await;
+
+        let reader = self.member.reader.clone();
+        let read = move || cursor.read(&reader, CHUNK_BYTES);
+        let (mut chunk, rest) = self.member.long_reads.run(self.owner, read).await??;
+        self.delivery.shrink_to(chunk.kvs.capacity() * PAIR_BYTES + FLIGHT_BYTES);
+
+        // Only the last chunk has a header.
+        if rest.is_none() {
+            self.member.complete(&mut chunk.header);
+        }
+
+        self.cursor = rest;
+        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, self)))
+    }
+}
+
 /// Validates a range, and rejects the options that etcd cannot stream.
 fn check_streamed(request: &RangeRequest) -> Result<(), Error> {
     check::range(request)?;
-    let order = (request.sort_order(), request.sort_target());
-    if !matches!(order, (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key)) {
+
+    let has_default_order = match request.sort_order() {
+        SortOrder::None => true,
+        SortOrder::Ascend => request.sort_target() == SortTarget::Key,
+        SortOrder::Descend => false,
+    };
+    if !has_default_order {
         return Err(Error::Unsupported("RangeStream does not support custom sort orders".into()));
     }
+
     if quorate_store::has_filter(request) {
         return Err(Error::Unsupported("RangeStream does not support revision filters".into()));
     }
@@ -182,11 +237,14 @@ fn check_streamed(request: &RangeRequest) -> Result<(), Error> {
 
 /// Returns true if every read in a read-only transaction is serializable.
 fn is_serializable(txn: &TxnRequest) -> bool {
-    let serializable = |operation: &RequestOp| match &operation.request {
+    txn.success.iter().chain(&txn.failure).all(is_serializable_operation)
+}
+
+fn is_serializable_operation(operation: &RequestOp) -> bool {
+    match &operation.request {
         Some(request_op::Request::RequestRange(range)) => range.serializable,
         Some(request_op::Request::RequestTxn(txn)) => is_serializable(txn),
         Some(request_op::Request::RequestPut(_) | request_op::Request::RequestDeleteRange(_))
         | None => false,
-    };
-    txn.success.iter().chain(&txn.failure).all(serializable)
+    }
 }

@@ -30,7 +30,18 @@ const CHECKED_LEASES_MAX: usize = 64;
 /// The memory of a lease in a list: its id, and the encoding of that id.
 const LISTED_BYTES: usize = 32;
 
-/// Creates a lease.
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
+
+/// The outcome of an attempt to renew several leases.
+pub(crate) struct Renewals {
+    /// The responses for the leases that were renewed or do not exist.
+    pub(crate) responses: Vec<LeaseKeepAliveResponse>,
+    /// The ids of the expiring leases. The caller must retry them, because they survive if the
+    /// leader is deposed.
+    pub(crate) expiring: Vec<i64>,
+}
+
+/// Creates a lease. If the request has no id, the cluster chooses one.
 pub(crate) async fn grant(
     member: &LocalMember,
     session: Option<RequestHeader>,
@@ -41,6 +52,7 @@ pub(crate) async fn grant(
         0 => member.propose(session, NewLease { ttl, random: random() }).await?,
         id => member.propose(session, LeaseGrantRequest { id, ttl }).await?,
     };
+
     record_grant(member, ttl);
     member.complete(&mut response.header);
     Ok(response)
@@ -54,9 +66,12 @@ pub(crate) async fn grant_for_txn(
     txn: TxnRequest,
 ) -> Result<LeasedTxnResponse, Error> {
     check::txn(&txn, member.limits)?;
+
     let ttl = granted_ttl(member, ttl);
-    let response = member.propose(session, LeasedTxn { ttl, txn, random: random() });
-    response.await.inspect(|_| record_grant(member, ttl))
+    let response = member.propose(session, LeasedTxn { ttl, txn, random: random() }).await?;
+
+    record_grant(member, ttl);
+    Ok(response)
 }
 
 /// Returns the seed of a lease's id. Every user may use a lease, so its id must be unguessable. A
@@ -64,9 +79,11 @@ pub(crate) async fn grant_for_txn(
 ///
 /// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
 fn random() -> u64 {
-    let (random, suffix) = (u64::from_le_bytes(tokens::random()), (1 << Grantee::SUFFIX_BITS) - 1);
+    let random = u64::from_le_bytes(tokens::random());
+    let suffix_mask = (1 << Grantee::SUFFIX_BITS) - 1;
+
     match Owner::current() {
-        Owner::Connection(hash) => (hash & !suffix) | (random & suffix),
+        Owner::Connection(hash) => (hash & !suffix_mask) | (random & suffix_mask),
         Owner::User(_) | Owner::Anonymous | Owner::Member => random,
     }
 }
@@ -75,10 +92,11 @@ fn record_grant(member: &LocalMember, ttl: i64) {
     member.metrics.lease_ttls.record(Duration::from_secs(ttl.unsigned_abs()));
 }
 
-/// Raises a time to live to at least one and a half election timeouts, as in etcd.
+/// Raises a time to live, in seconds, to at least one and a half election timeouts, as in etcd.
 fn granted_ttl(member: &LocalMember, ttl: i64) -> i64 {
-    let ttl_min = (member.election_timeout * 3 / 2).as_nanos().div_ceil(1_000_000_000);
-    ttl.max(ttl_min.try_into().expect("the election timeout is limited"))
+    let duration_min = member.election_timeout * 3 / 2;
+    let seconds_min = duration_min.as_nanos().div_ceil(NANOS_PER_SECOND);
+    ttl.max(seconds_min.try_into().expect("the election timeout is limited"))
 }
 
 /// Ends a lease, and deletes its keys.
@@ -96,21 +114,19 @@ pub(crate) async fn revoke(
 pub(crate) async fn keep_alive(member: &LocalMember, id: i64) -> Result<i64, Error> {
     let renewal = async {
         loop {
-            match try_keep_alive(member, &[id]).await?.0.first() {
-                Some(renewed) => return Ok(renewed.ttl),
-                None => sleep(RETRY_PAUSE).await,
+            let renewals = try_keep_alive(member, &[id]).await?;
+            if let Some(response) = renewals.responses.first() {
+                return Ok(response.ttl);
             }
+            sleep(RETRY_PAUSE).await;
         }
     };
+
     member.in_time(renewal).await?
 }
 
-/// Renews leases like [`keep_alive`], but returns the expiring ones separately. The caller must
-/// retry those, because they survive if the leader is deposed.
-pub(crate) async fn try_keep_alive(
-    member: &LocalMember,
-    ids: &[i64],
-) -> Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), Error> {
+/// Renews leases like [`keep_alive`], but returns the expiring ones instead of retrying them.
+pub(crate) async fn try_keep_alive(member: &LocalMember, ids: &[i64]) -> Result<Renewals, Error> {
     // The leader does not know the caller, so this member needs the current keys of the leases.
     if member.auth.is_enabled() || !member.caught_up.initialized() {
         Box::pin(member.await_permissions()).await?;
@@ -118,16 +134,22 @@ pub(crate) async fn try_keep_alive(
     for &id in ids {
         member.authorize_read(Access::WriteLease(id)).await?;
     }
+
     // The revision is read first, so a renewed lease had not ended at that revision.
     let header = member.current_header();
-    let (mut responses, mut expiring) = (Vec::with_capacity(ids.len()), Vec::new());
-    for (&id, state) in ids.iter().zip(query(member, ids, true).await?) {
-        match state.is_expiring {
-            true => expiring.push(id),
-            false => responses.push(LeaseKeepAliveResponse { header, id, ttl: state.granted_ttl }),
+    let timers = query(member, ids, true).await?;
+
+    let mut responses = Vec::with_capacity(ids.len());
+    let mut expiring = Vec::new();
+    for (&id, timer) in ids.iter().zip(timers) {
+        if timer.is_expiring {
+            expiring.push(id);
+        } else {
+            responses.push(LeaseKeepAliveResponse { header, id, ttl: timer.granted_ttl });
         }
     }
-    Ok((responses, expiring))
+
+    Ok(Renewals { responses, expiring })
 }
 
 /// Returns the remaining time of a lease, which is -1 if the lease does not exist.
@@ -135,36 +157,58 @@ pub(crate) async fn time_to_live(
     member: &LocalMember,
     LeaseTimeToLiveRequest { id, keys: wants_keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Error> {
+    // A member that still replays its log may not know that users are enabled.
     if !member.caught_up.initialized() {
         member.await_permissions().await?;
     }
     member.authorize_read(Access::AnyUser).await?;
-    let TimerState { mut granted_ttl, mut ttl, .. } = query(member, &[id], false).await?[0];
+
+    let timers = query(member, &[id], false).await?;
+    let TimerState { mut granted_ttl, mut ttl, .. } = timers[0];
+    let exists = granted_ttl > 0;
+
     let mut keys = Vec::new();
-    if wants_keys && granted_ttl > 0 {
-        member.linearize().await?;
-        member.authorize_read(Access::ReadLeases(&[id])).await?;
-        let read = || {
-            let reader = member.reader.clone();
-            member.run_long(move || reader.lease_keys(id))
-        };
-        let bytes = |keys: &Option<Vec<Bytes>>| {
-            with_flight(keys.iter().flatten().map(|key| key.len() + 2 * size_of::<Bytes>()).sum())
-        };
-        match member.delivery().build(read, bytes).await? {
-            Some(attached) => keys = attached,
-            None => (granted_ttl, ttl) = (0, -1),
-        }
-        // The lease may have had other keys during the first check.
-        if !member.is_allowed(Access::Admin) {
-            for key in &keys {
-                member.authorize_read(Access::Read(key, &[])).await?;
-                consume_budget().await;
-            }
+    if wants_keys && exists {
+        if let Some(attached) = attached_keys(member, id).await? {
+            keys = attached;
+        } else {
+            // The lease has ended since the leader answered.
+            granted_ttl = 0;
+            ttl = -1;
         }
     }
+
     let header = member.current_header();
     Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
+}
+
+/// Returns the keys of a lease, or `None` if it does not exist. Fails unless the caller may read
+/// all of them.
+async fn attached_keys(member: &LocalMember, id: i64) -> Result<Option<Vec<Bytes>>, Error> {
+    member.linearize().await?;
+    member.authorize_read(Access::ReadLeases(&[id])).await?;
+
+    let read = || {
+        let reader = member.reader.clone();
+        member.run_long(move || reader.lease_keys(id))
+    };
+    let bytes = |keys: &Option<Vec<Bytes>>| bytes_of_keys(keys.as_deref().unwrap_or_default());
+    let Some(keys) = member.delivery().build(read, bytes).await? else { return Ok(None) };
+
+    // The lease may have had other keys during the first check.
+    if !member.is_allowed(Access::Admin) {
+        for key in &keys {
+            member.authorize_read(Access::Read(key, &[])).await?;
+            consume_budget().await;
+        }
+    }
+
+    Ok(Some(keys))
+}
+
+/// Returns the charge for a response with a list of keys.
+fn bytes_of_keys(keys: &[Bytes]) -> usize {
+    with_flight(keys.iter().map(|key| key.len() + 2 * size_of::<Bytes>()).sum())
 }
 
 /// Returns all leases, sorted by id.
@@ -173,24 +217,28 @@ pub(crate) async fn list(
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Error> {
     member.linearize().await?;
+
     let read = || {
         let reader = member.reader.clone();
         member.run_long(move || reader.leases())
     };
     let ids = member.delivery().build(read, |ids| with_flight(ids.len() * LISTED_BYTES)).await?;
+
+    // The loop checks nothing if the list is empty.
     member.authorize_read(Access::AnyUser).await?;
-    for ids in ids.chunks(CHECKED_LEASES_MAX) {
-        member.authorize_read(Access::ReadLeases(ids)).await?;
+    for chunk in ids.chunks(CHECKED_LEASES_MAX) {
+        member.authorize_read(Access::ReadLeases(chunk)).await?;
         consume_budget().await;
     }
+
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(LeaseLeasesResponse { header: member.current_header(), leases })
 }
 
-/// Returns the leader's timer of each lease.
+/// Returns the leader's timer of each lease. With `renews`, the leader first restarts the timers.
 async fn query(member: &LocalMember, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Error> {
-    let states =
-        member.lease_timers.query(ids.iter().map(|&id| TimerQuery { id, renews }).collect());
+    let queries = ids.iter().map(|&id| TimerQuery { id, renews }).collect();
+
     let _span = Span::of(Part::Leader);
-    member.in_time(states).await?
+    member.in_time(member.lease_timers.query(queries)).await?
 }

@@ -14,6 +14,8 @@ pub(crate) mod queue;
 pub(crate) mod users;
 pub(crate) mod watch;
 
+use std::task::Poll;
+
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream};
 use futures_util::{FutureExt, StreamExt};
@@ -29,12 +31,15 @@ fn interruptible<T: 'static, E: From<Error> + 'static>(
     responses: impl Stream<Item = Result<T, E>> + Send + 'static,
     interruption: BoxFuture<'static, Error>,
 ) -> Responses<T, E> {
-    let (mut responses, mut interruption) = (responses.boxed(), interruption.fuse());
+    let mut responses = responses.boxed();
+    let mut interruption = interruption.fuse();
     let caller = Caller::current();
+
     Box::pin(stream::poll_fn(move |context| {
         caller.enter(|| match responses.poll_next_unpin(context) {
-            next if next.is_ready() => next,
-            _ => interruption.poll_unpin(context).map(|error| Some(Err(error.into()))),
+            Poll::Ready(next) => Poll::Ready(next),
+            // A response that is ready takes precedence over the interruption.
+            Poll::Pending => interruption.poll_unpin(context).map(|error| Some(Err(error.into()))),
         })
     }))
 }

@@ -89,28 +89,36 @@ pub(crate) async fn take_wait(
     let request = TakeRequest { topic, max, ack_within_ms };
     check::take(&request)?;
     let deadline = Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX);
+
     let access = Access::TakeFromTopic(&request.topic);
     member.authorize(access).await?;
     let _charge = member.charge_waiter(WAITER_BYTES)?;
+
     // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
     // the waiter passes the wake-up to another request.
     let mut woken_by: Option<Waiter> = None;
+
     loop {
+        // Register before the take, so that a message that arrives right after it is not missed.
         let mut waiter = member.waiters.register(&request.topic);
-        let found = match member.propose(session, TakeWait(request.clone())).await {
+
+        let taken = match member.propose(session, TakeWait(request.clone())).await {
+            Ok(taken) => taken,
             // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
             // saved reply of that command.
             Err(Error::Session(SessionError::Reused { .. })) => {
                 return member.propose(session, request).await;
             }
-            found => found?,
+            Err(error) => return Err(error),
         };
-        if let Some(waiter) = woken_by.take() {
-            waiter.finish();
+
+        if let Some(previous) = woken_by.take() {
+            previous.finish();
         }
-        if !found.messages.is_empty() {
-            return Ok(found);
+        if !taken.messages.is_empty() {
+            return Ok(taken);
         }
+
         tokio::select! {
             woken = timeout_at(deadline, waiter.woken()) => match woken {
                 Ok(()) => woken_by = Some(waiter),
@@ -132,6 +140,7 @@ async fn close(
         // Without a session, no retry of this request can be waiting at another member.
         return Ok(TakeResponse::default());
     }
+
     match member.propose(session, request.clone()).await {
         // Another attempt consumed messages first; fetch its saved reply.
         Err(Error::Session(SessionError::Reused { .. })) => {
@@ -157,9 +166,11 @@ pub(crate) async fn list_topics(
     request: ListTopicsRequest,
 ) -> Result<ListTopicsResponse, Error> {
     member.await_read(None, request.serializable).await?;
+
     let read = || ready(Ok::<_, Error>(ListTopicsResponse { topics: member.topics.topics() }));
     let bytes = |list: &ListTopicsResponse| bytes_of_copies(list, list.topics.len());
     let mut list = member.delivery().build(read, bytes).await?;
+
     member.authorize_read(Access::AnyUser).await?;
     list.topics.retain(|topic| member.is_allowed(Access::ReadTopic(&topic.name)));
     Ok(list)
@@ -172,11 +183,15 @@ pub(crate) async fn peek(
 ) -> Result<PeekResponse, Error> {
     check::name(&request.topic)?;
     member.await_read(None, request.serializable).await?;
+
     let read = || {
         let messages = member.topics.peek(&request.topic, request.max);
         ready(messages.map(|messages| PeekResponse { messages }))
     };
-    let response = member.delivery().build(read, |it| bytes_of_copies(it, it.messages.len())).await;
+    let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
+    let response = member.delivery().build(read, bytes).await;
+
+    // A denial precedes the error of the read, which would reveal whether the topic exists.
     member.authorize_read(Access::ReadTopic(&request.topic)).await?;
     Ok(response?)
 }
@@ -188,7 +203,10 @@ pub(crate) async fn length(
 ) -> Result<LenResponse, Error> {
     check::name(&request.topic)?;
     member.await_read(None, request.serializable).await?;
+
     let length = member.topics.length(&request.topic);
+
+    // A denial precedes the error of the read, which would reveal whether the topic exists.
     member.authorize_read(Access::ReadTopic(&request.topic)).await?;
     Ok(LenResponse { length: length? })
 }

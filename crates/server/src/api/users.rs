@@ -23,14 +23,16 @@ pub(crate) async fn enable(
     member: &LocalMember,
     _: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, Error> {
-    Ok(pb::AuthEnableResponse { header: change(member, Command::Enable).await? })
+    let header = change(member, Command::Enable).await?;
+    Ok(pb::AuthEnableResponse { header })
 }
 
 pub(crate) async fn disable(
     member: &LocalMember,
     _: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse, Error> {
-    Ok(pb::AuthDisableResponse { header: change(member, Command::Disable).await? })
+    let header = change(member, Command::Disable).await?;
+    Ok(pb::AuthDisableResponse { header })
 }
 
 pub(crate) async fn status(
@@ -38,8 +40,12 @@ pub(crate) async fn status(
     _: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, Error> {
     let view = read(member, Access::Public).await?;
-    let (enabled, auth_revision) = (view.is_enabled(), view.revision());
-    Ok(pb::AuthStatusResponse { header: member.current_header(), enabled, auth_revision })
+
+    Ok(pb::AuthStatusResponse {
+        header: member.current_header(),
+        enabled: view.is_enabled(),
+        auth_revision: view.revision(),
+    })
 }
 
 pub(crate) async fn authenticate(
@@ -52,8 +58,11 @@ pub(crate) async fn authenticate(
 
 /// Invalidates a simple token on all members. A JWT cannot be revoked.
 pub(crate) async fn log_out(member: &LocalMember, token: &str) -> Result<(), Error> {
-    let token_hash = simple::parse(token).filter(|_| member.auth.is_enabled());
-    let Some(token_hash) = token_hash else { return Ok(()) };
+    let Some(token_hash) = simple::parse(token) else { return Ok(()) };
+    if !member.auth.is_enabled() {
+        return Ok(());
+    }
+
     member.propose(None, Command::Logout { token_hash }).await
 }
 
@@ -63,15 +72,19 @@ pub(crate) async fn add_user(
 ) -> Result<pb::AuthUserAddResponse, Error> {
     let pb::AuthUserAddRequest { name: user, password, options, hashed_password } = request;
     record_user(&user);
-    let password_hash = match options.is_some_and(|options| options.no_password) {
-        true => None,
+
+    let password_hash = if options.is_some_and(|options| options.no_password) {
+        None
+    } else if password.is_empty() && !hashed_password.is_empty() {
         // etcd ignores the hash, so anybody could log in with the empty password.
-        false if password.is_empty() && !hashed_password.is_empty() => {
-            let hash = decode(&hashed_password).filter(|hash| !hash.as_bytes().is_empty());
-            Some(hash.ok_or_else(|| Error::Invalid(INVALID_HASH.into()))?)
+        match decode(&hashed_password) {
+            Some(hash) if !hash.as_bytes().is_empty() => Some(hash),
+            Some(_) | None => return Err(Error::Invalid(INVALID_HASH.into())),
         }
-        false => Some(hash(member, &user, password).await?),
+    } else {
+        Some(hash(member, &user, password).await?)
     };
+
     let header = change(member, Command::UserAdd { user, password_hash }).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
@@ -81,8 +94,10 @@ pub(crate) async fn get_user(
     pb::AuthUserGetRequest { name }: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, Error> {
     record_user(&name);
+
     let respond = |view: &View| {
-        let roles = view.user(&name).ok_or(UserNotFound)?.roles.iter().cloned().collect();
+        let user = view.user(&name).ok_or(UserNotFound)?;
+        let roles = user.roles.iter().cloned().collect();
         Ok(pb::AuthUserGetResponse { header: member.current_header(), roles })
     };
     list(member, Access::UserGet(&name), respond, |user| user.roles.len()).await
@@ -104,7 +119,9 @@ pub(crate) async fn delete_user(
     pb::AuthUserDeleteRequest { name: user }: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, Error> {
     record_user(&user);
-    Ok(pb::AuthUserDeleteResponse { header: change(member, Command::UserDelete { user }).await? })
+
+    let header = change(member, Command::UserDelete { user }).await?;
+    Ok(pb::AuthUserDeleteResponse { header })
 }
 
 pub(crate) async fn change_password(
@@ -113,10 +130,13 @@ pub(crate) async fn change_password(
 ) -> Result<pb::AuthUserChangePasswordResponse, Error> {
     let pb::AuthUserChangePasswordRequest { name: user, password, hashed_password } = request;
     record_user(&user);
-    let password_hash = match password.is_empty() {
-        true => decode_hash(member, &user, &hashed_password).await?,
-        false => hash(member, &user, password).await?,
+
+    let password_hash = if password.is_empty() {
+        decode_hash(member, &user, &hashed_password).await?
+    } else {
+        hash(member, &user, password).await?
     };
+
     let header = change(member, Command::UserChangePassword { user, password_hash }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
@@ -127,6 +147,7 @@ pub(crate) async fn grant_role(
 ) -> Result<pb::AuthUserGrantRoleResponse, Error> {
     record_user(&user);
     record_role(&role);
+
     let header = change(member, Command::UserGrantRole { user, role }).await?;
     Ok(pb::AuthUserGrantRoleResponse { header })
 }
@@ -137,6 +158,7 @@ pub(crate) async fn revoke_role(
 ) -> Result<pb::AuthUserRevokeRoleResponse, Error> {
     record_user(&user);
     record_role(&role);
+
     let header = change(member, Command::UserRevokeRole { user, role }).await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
@@ -146,7 +168,9 @@ pub(crate) async fn add_role(
     pb::AuthRoleAddRequest { name: role }: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Error> {
     record_role(&role);
-    Ok(pb::AuthRoleAddResponse { header: change(member, Command::RoleAdd { role }).await? })
+
+    let header = change(member, Command::RoleAdd { role }).await?;
+    Ok(pb::AuthRoleAddResponse { header })
 }
 
 pub(crate) async fn get_role(
@@ -154,6 +178,7 @@ pub(crate) async fn get_role(
     pb::AuthRoleGetRequest { role }: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, Error> {
     record_role(&role);
+
     let respond = |view: &View| {
         let perm = view.permissions(&role)?;
         Ok(pb::AuthRoleGetResponse { header: member.current_header(), perm })
@@ -177,7 +202,9 @@ pub(crate) async fn delete_role(
     pb::AuthRoleDeleteRequest { role }: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, Error> {
     record_role(&role);
-    Ok(pb::AuthRoleDeleteResponse { header: change(member, Command::RoleDelete { role }).await? })
+
+    let header = change(member, Command::RoleDelete { role }).await?;
+    Ok(pb::AuthRoleDeleteResponse { header })
 }
 
 pub(crate) async fn grant_permission(
@@ -188,6 +215,7 @@ pub(crate) async fn grant_permission(
     if let Some(permission) = &perm {
         audit::record_key(&permission.key, &permission.range_end);
     }
+
     let header = change(member, Command::RoleGrantPermission { role, permission: perm }).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
@@ -199,6 +227,7 @@ pub(crate) async fn revoke_permission(
     let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request;
     record_role(&role);
     audit::record_key(&key, &range_end);
+
     let header = change(member, Command::RoleRevokePermission { role, key, range_end }).await?;
     Ok(pb::AuthRoleRevokePermissionResponse { header })
 }
@@ -213,24 +242,32 @@ async fn change(
     Ok(member.current_header())
 }
 
+/// Returns the current users and roles, if the caller has `access`.
 async fn read(member: &LocalMember, access: Access<'_>) -> Result<Arc<View>, Error> {
     member.linearize().await?;
     let view = member.auth.view();
+
+    // The check follows the read, so it is at least as new as the data.
     member.authorize_read(access).await?;
     Ok(view)
 }
 
-/// Builds a response with a list, once its memory is available.
+/// Builds a response with a list, once its memory is available. `length` returns the number of
+/// elements in that list.
 async fn list<T: Message>(
     member: &LocalMember,
     access: Access<'_>,
     respond: impl Fn(&View) -> Result<T, Error>,
     length: fn(&T) -> usize,
 ) -> Result<T, Error> {
-    let build = || async { respond(&*read(member, access).await?) };
+    let build = || async {
+        let view = read(member, access).await?;
+        respond(&view)
+    };
     member.delivery().build(build, |response| bytes_of_copies(response, length(response))).await
 }
 
+/// Hashes a password. That is expensive, so the caller is checked first.
 async fn hash(member: &LocalMember, user: &str, password: String) -> Result<PasswordHash, Error> {
     member.authorize(Access::Admin).await?;
     member.passwords.hash(user, password).await
@@ -241,14 +278,21 @@ async fn decode_hash(member: &LocalMember, user: &str, text: &str) -> Result<Pas
     if let Some(hash) = decode(text) {
         return Ok(hash);
     }
-    match read(member, Access::Admin).await?.user(user).ok_or(UserNotFound)?.password_hash {
-        None => Ok(PasswordHash::default()),
-        Some(_) => Err(NoPasswordUser.into()),
+
+    let view = read(member, Access::Admin).await?;
+    let user = view.user(user).ok_or(UserNotFound)?;
+    if user.password_hash.is_some() {
+        return Err(NoPasswordUser.into());
     }
+
+    // A user without a password never stores a hash, so any value will do.
+    Ok(PasswordHash::default())
 }
 
+/// Decodes a bcrypt hash from base64. Line breaks are ignored, as by Go's decoder.
 fn decode(hashed_password: &str) -> Option<PasswordHash> {
-    let hash = BASE64.decode(hashed_password.replace(['\r', '\n'], "")).ok()?;
+    let text = hashed_password.replace(['\r', '\n'], "");
+    let hash = BASE64.decode(text).ok()?;
     Some(PasswordHash::from_bcrypt(&hash))
 }
 

@@ -25,10 +25,12 @@ pub(crate) async fn range(
 ) -> Result<(Watch, i64), Error> {
     member.linearize().await?;
     member.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+
     let start_revision = revision.unwrap_or_else(|| member.reader.revision() + 1).max(1);
     if start_revision < member.reader.compacted() {
         return Err(quorate_store::Error::Compacted.into());
     }
+
     let watch = Watch::new(member).with(&WatchCreateRequest { start_revision, ..request })?;
     Ok((watch, start_revision))
 }
@@ -43,6 +45,7 @@ pub(crate) trait Outbox {
         allows_fragments: bool,
     ) -> bool;
 
+    /// Queues a response without events.
     fn push(&mut self, response: WatchResponse) {
         self.push_events(response, Events::default(), false);
     }
@@ -64,6 +67,7 @@ impl<O: Outbox> Watchers<O> {
     pub(crate) async fn open(member: Arc<LocalMember>, outbox: O) -> Result<Self, Error> {
         // While the log is replayed, the current revision is one that clients have already passed.
         member.catch_up().await?;
+
         Ok(Self { outbox, watch: Watch::new(&member), member, postponed: None, progress: None })
     }
 
@@ -80,15 +84,21 @@ impl<O: Outbox> Watchers<O> {
             self.postponed = None;
             self.create(&request);
         }
+
         Poll::Ready(Ok(()))
     }
 
+    /// Handles a request of the client. [`Self::poll_ready`] must have completed.
     pub(crate) fn on_request(&mut self, request: WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => match self.denial(&request) {
-                None => self.create(&request),
-                Some(_) => self.postpone(request),
-            },
+            Some(RequestUnion::CreateRequest(request)) => {
+                // This member may be behind, so a denial is final only once it has caught up.
+                if self.denial(&request).is_some() {
+                    self.postpone(request);
+                } else {
+                    self.create(&request);
+                }
+            }
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, ""),
             Some(RequestUnion::ProgressRequest(_)) => self.watch.stream.request_progress(),
             None => {}
@@ -97,56 +107,72 @@ impl<O: Outbox> Watchers<O> {
 
     /// Queues the periodic progress notifications, if they are due.
     pub(crate) fn poll_progress(&mut self, context: &mut Context<'_>) {
-        if self.progress.as_mut().is_some_and(|timer| timer.poll_tick(context).is_ready()) {
-            for notification in self.watch.stream.periodic_progress() {
-                self.notify(notification);
-            }
-            // Only another poll registers the next tick.
-            context.waker().wake_by_ref();
+        let Some(timer) = &mut self.progress else { return };
+        if timer.poll_tick(context).is_pending() {
+            return;
         }
+
+        for notification in self.watch.stream.periodic_progress() {
+            self.notify(notification);
+        }
+
+        // Only another poll registers the next tick.
+        context.waker().wake_by_ref();
     }
 
     /// Waits for the next notification, and queues its response.
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.watch.poll_next(context).map(|next| match next {
+        match ready!(self.watch.poll_next(context)) {
             Ok(notification) => self.notify(notification),
-            Err((id, error)) => self.outbox.push(self.cancellation(id, cancel_reason(error))),
-        })
+            Err((id, denial)) => {
+                let response = self.cancellation(id, cancel_reason(denial));
+                self.outbox.push(response);
+            }
+        }
+
+        Poll::Ready(())
     }
 
     /// Returns the reason why the caller may not create a watcher.
     fn denial(&self, request: &WatchCreateRequest) -> Option<Denial> {
         let access = Access::Read(&request.key, &request.range_end);
+        let denial = self.watch.caller.evaluate(&self.member, access).err()?;
+
         // The store rejects a negative revision, and that error takes precedence in etcd.
-        self.watch
-            .caller
-            .evaluate(&self.member, access)
-            .err()
-            .filter(|_| request.start_revision >= 0)
+        if request.start_revision < 0 {
+            return None;
+        }
+        Some(denial)
     }
 
+    /// Keeps a denied request until this member has caught up. [`Self::poll_ready`] resumes it.
     fn postpone(&mut self, request: WatchCreateRequest) {
-        let (member, caller) = (self.member.clone(), self.watch.caller.clone());
+        let member = self.member.clone();
+        let caller = self.watch.caller.clone();
+
         self.postponed = Some(Box::pin(async move {
             caller.prepare(&member, Access::Read(&request.key, &request.range_end)).await?;
             Ok(request)
         }));
     }
 
+    /// Creates or rejects a watcher, and queues the response.
     fn create(&mut self, request: &WatchCreateRequest) {
         if request.progress_notify && self.progress.is_none() {
-            let period = self.member.watch_progress_interval;
-            let timer = self.progress.insert(interval_at(Instant::now() + period, period));
-            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            self.start_progress_timer();
         }
+
         let denial = self.denial(request);
         let created = match denial {
-            Some(error) => Err(cancel_reason(error)),
-            None => self.watch.create(request).map_err(|error| error.to_string()),
+            Some(denial) => Err(cancel_reason(denial)),
+            None => self.watch.create(request).map_err(|rejection| rejection.to_string()),
         };
+
         let result = if created.is_ok() { "Created" } else { "Rejected" };
         let range = (&request.key[..], &request.range_end[..]);
         self.watch.caller.audit(|audit| audit.on_watcher(range, result, denial));
+
+        // As in etcd, a rejection is a response with both `created` and `canceled`.
         let response = match created {
             Ok((id, revision)) => self.response(id, revision),
             Err(reason) => self.cancellation(NO_WATCHER, reason),
@@ -154,22 +180,35 @@ impl<O: Outbox> Watchers<O> {
         self.outbox.push(WatchResponse { created: true, ..response });
     }
 
+    fn start_progress_timer(&mut self) {
+        let period = self.member.watch_progress_interval;
+        let mut timer = interval_at(Instant::now() + period, period);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.progress = Some(timer);
+    }
+
+    /// Removes a watcher, and reports that to the client. An unknown id gets no response.
     fn cancel(&mut self, id: i64, reason: &str) {
-        if self.watch.cancel(id) {
-            self.outbox.push(self.cancellation(id, reason.to_owned()));
+        let existed = self.watch.cancel(id);
+        if existed {
+            let response = self.cancellation(id, reason.to_owned());
+            self.outbox.push(response);
         }
     }
 
+    /// Queues the response for a notification.
     fn notify(&mut self, notification: Notification) {
         match notification {
             Notification::Events { id, revision, events, allows_fragments } => {
                 let response = self.response(id, revision);
-                if !self.outbox.push_events(response, events, allows_fragments) {
+                let fits = self.outbox.push_events(response, events, allows_fragments);
+                if !fits {
                     self.cancel(id, "quorate: a revision exceeds 2 GiB; watch with fragments");
                 }
             }
             Notification::Progress { id, revision } => {
-                self.outbox.push(self.response(id.unwrap_or(NO_WATCHER), revision));
+                let response = self.response(id.unwrap_or(NO_WATCHER), revision);
+                self.outbox.push(response);
             }
             Notification::Compacted { id, compacted: compact_revision } => {
                 let response = self.response(id, 0);

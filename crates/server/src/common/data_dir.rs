@@ -38,8 +38,10 @@ pub fn files(data_dir: &Path) -> PathBuf {
 #[must_use]
 pub fn is_vacant(data_dir: &Path) -> bool {
     let files = files(data_dir);
+
     match files.metadata() {
-        Ok(found) => found.is_dir() && quorate_node::is_vacant(&files),
+        Ok(metadata) => metadata.is_dir() && quorate_node::is_vacant(&files),
+        // A complete restore is data too, because the start installs it.
         Err(error) => error.kind() == io::ErrorKind::NotFound && !data_dir.join(COMPLETE).exists(),
     }
 }
@@ -49,11 +51,20 @@ pub fn is_vacant(data_dir: &Path) -> bool {
 /// # Errors
 /// Fails if the directory is unreadable.
 pub fn wal_files(wal_dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = match fs::read_dir(wal_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
+    let entries = match fs::read_dir(wal_dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
     };
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "wal") {
+            paths.push(path);
+        }
+    }
+
     paths.sort();
     Ok(paths)
 }
@@ -66,6 +77,7 @@ pub(crate) fn directories(data_dir: &Path) -> [PathBuf; 4] {
 /// Durably creates the missing directories.
 pub(crate) fn create(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
+
     for directory in directories(data_dir) {
         RealDisk::at(directory)?;
     }
@@ -74,8 +86,11 @@ pub(crate) fn create(data_dir: &Path) -> io::Result<()> {
 
 /// Finishes an [`install`] that a crash has interrupted.
 pub(crate) fn resume(data_dir: &Path) -> io::Result<()> {
-    if data_dir.join(COMPLETE).try_exists()? && !files(data_dir).try_exists()? {
-        rename(&data_dir.join(COMPLETE), &files(data_dir))?;
+    let complete = data_dir.join(COMPLETE);
+    let files = files(data_dir);
+
+    if complete.try_exists()? && !files.try_exists()? {
+        rename(&complete, &files)?;
     }
     Ok(())
 }
@@ -83,28 +98,38 @@ pub(crate) fn resume(data_dir: &Path) -> io::Result<()> {
 /// Removes the files of a restore that has failed. Until etcd's database is renamed, etcd may
 /// write to it, so even a complete restore is obsolete.
 pub(crate) fn discard_restore(data_dir: &Path) -> io::Result<()> {
-    let (partial, complete) = (data_dir.join(PARTIAL), data_dir.join(COMPLETE));
+    let partial = data_dir.join(PARTIAL);
+    let complete = data_dir.join(COMPLETE);
+
     if partial.try_exists()? {
         fs::remove_dir_all(&partial)?;
     }
+
     // The removal is not atomic, so it must not happen under the name of a complete restore.
     if complete.try_exists()? && files(data_dir).try_exists()? {
         rename(&complete, &partial)?;
         fs::remove_dir_all(&partial)?;
     }
+
     Ok(())
 }
 
 /// Makes the files in [`PARTIAL`] the member's data, and keeps etcd's database as [`ORIGINAL`].
 /// After a crash, either the old data is unchanged, or [`resume`] finishes the work.
 pub(crate) fn install(data_dir: &Path) -> io::Result<()> {
-    let (partial, complete) = (data_dir.join(PARTIAL), data_dir.join(COMPLETE));
+    let partial = data_dir.join(PARTIAL);
+    let complete = data_dir.join(COMPLETE);
+    let files = files(data_dir);
+
+    // The new name marks the restore as complete, so its files must be durable first.
     File::open(&partial)?.sync_all()?;
     rename(&partial, &complete)?;
-    let files = files(data_dir);
+
+    // A file under this path is etcd's database.
     if files.is_file() {
         rename(&files, &data_dir.join(ORIGINAL))?;
     }
+
     rename(&complete, &files)
 }
 

@@ -5,25 +5,43 @@ use std::time::Duration;
 /// Parses a duration in Go's syntax, such as `1m30s`.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    if text.is_empty() {
+        return None;
+    }
+
     let mut total = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let number: f64 = number.parse().ok()?;
-        let letters = tail.find(is_numeric).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-        let seconds = match unit {
-            "ns" => number / 1e9,
-            "us" | "µs" => number / 1e6,
-            "ms" => number / 1e3,
-            "s" => number,
-            "m" => number * 60.0,
-            "h" => number * 3600.0,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
+        // Every number needs a unit, so the text must not end with a number.
+        let number_len = rest.find(|character| !is_numeric(character))?;
+        let (number, tail) = rest.split_at(number_len);
+
+        let unit_len = tail.find(is_numeric).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
+
+        total = total.checked_add(duration_of(number, unit)?)?;
         rest = tail;
     }
-    (!text.is_empty()).then_some(total)
+
+    Some(total)
+}
+
+/// Converts one number with its unit. Returns `None` if either is invalid, or after an overflow.
+fn duration_of(number: &str, unit: &str) -> Option<Duration> {
+    let number: f64 = number.parse().ok()?;
+    let seconds = match unit {
+        "ns" => number / 1e9,
+        "us" | "µs" => number / 1e6,
+        "ms" => number / 1e3,
+        "s" => number,
+        "m" => number * 60.0,
+        "h" => number * 3600.0,
+        _ => return None,
+    };
+
+    Duration::try_from_secs_f64(seconds).ok()
+}
+
+fn is_numeric(character: char) -> bool {
+    character.is_ascii_digit() || character == '.'
 }

@@ -103,6 +103,7 @@ impl Error {
         session: Option<RequestHeader>,
     ) -> Self {
         use quorate_state::Error as Rejection;
+
         match rejection {
             Rejection::Store(error) => Self::Store(error).saved_in(session),
             Rejection::Queue(error) => Self::Queue(error).saved_in(session),
@@ -120,7 +121,11 @@ impl Error {
 
     /// Returns true if this is `cause`, whether or not a session has saved it.
     pub(crate) fn is(&self, cause: impl Into<Self>) -> bool {
-        cause.into() == *if let Self::Saved(saved) = self { saved } else { self }
+        let cause: Self = cause.into();
+        if let Self::Saved(saved) = self {
+            return **saved == cause;
+        }
+        *self == cause
     }
 }
 
@@ -143,8 +148,8 @@ impl From<NodeError> for Error {
     }
 }
 
-/// The text must not be that of [`Error::NoLeader`], after which etcd's clients do not resume a
-/// watch.
+/// Returns the text for a member that cannot serve. It must not be that of [`Error::NoLeader`],
+/// after which etcd's clients do not resume a watch.
 fn cannot_serve(impairment: Impairment) -> String {
     if impairment == Impairment::Stopping {
         return STOPPED.to_owned();

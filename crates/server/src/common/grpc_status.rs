@@ -10,24 +10,35 @@ use super::{Error, session};
 
 /// The metadata that distinguishes an alarm from a full disk.
 const ALARM: &str = "quorate-alarm";
+
 /// The metadata of a call that a draining member has not executed.
 const DRAINING: &str = "quorate-draining";
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         let status = |code| Self::new(code, error.to_string());
+
         match &error {
             Error::Store(error) => status(Code::from_i32(error.code().number())),
             Error::Queue(error) => status(Code::from_i32(error.code().number())),
             Error::Auth(error) => status(Code::from_i32(error.code().number())),
             Error::Session(error) => of_session(*error),
-            Error::Saved(saved) => with((**saved).clone().into(), session::OUTCOME, "decided"),
-            Error::QuotaExceeded => with(status(Code::ResourceExhausted), ALARM, "NOSPACE"),
-            Error::Draining(_) => with(status(Code::Unavailable), DRAINING, "true"),
+
+            // These errors carry metadata for quorate's own clients.
+            Error::Saved(saved) => {
+                let cause = Self::from(saved.as_ref().clone());
+                with_metadata(cause, session::OUTCOME, "decided")
+            }
+            Error::QuotaExceeded => {
+                with_metadata(status(Code::ResourceExhausted), ALARM, "NOSPACE")
+            }
+            Error::Draining(_) => with_metadata(status(Code::Unavailable), DRAINING, "true"),
+
             Error::DiskFull
             | Error::TooManyRequests
             | Error::MessageTooLarge { .. }
             | Error::Exhausted(_) => status(Code::ResourceExhausted),
+
             // Clients resume their watchers only after this code. It also leaves open whether a
             // write was applied.
             Error::TimedOut
@@ -36,6 +47,7 @@ impl From<Error> for Status {
             | Error::CannotServe(_)
             | Error::StreamOverloaded
             | Error::Unavailable(_) => status(Code::Unavailable),
+
             Error::TooLarge | Error::Invalid(_) => status(Code::InvalidArgument),
             Error::TooSlow { .. } => status(Code::DeadlineExceeded),
             Error::SnapshotAborted => status(Code::Aborted),
@@ -48,6 +60,7 @@ impl From<Error> for Status {
     }
 }
 
+/// Returns the status of a session's rejection, whose metadata names the outcome.
 fn of_session(error: SessionError) -> Status {
     let code = match error {
         SessionError::Malformed => Code::Internal,
@@ -57,14 +70,15 @@ fn of_session(error: SessionError) -> Status {
         | SessionError::Reused { .. }
         | SessionError::ReplyTooLarge { .. } => Code::FailedPrecondition,
     };
+
     let mut status = Status::new(code, error.to_string());
     if let SessionError::Expired { at } = error {
         status.metadata_mut().insert(session::INDEX, at.value().into());
     }
-    with(status, session::OUTCOME, session::outcome(&error))
+    with_metadata(status, session::OUTCOME, session::outcome(&error))
 }
 
-fn with(mut status: Status, name: &'static str, value: &'static str) -> Status {
+fn with_metadata(mut status: Status, name: &'static str, value: &'static str) -> Status {
     status.metadata_mut().insert(name, MetadataValue::from_static(value));
     status
 }
@@ -81,6 +95,7 @@ mod tests {
         assert_eq!(expired.code(), Code::FailedPrecondition);
         assert_eq!(expired.metadata().get(session::OUTCOME).unwrap(), "expired");
         assert_eq!(expired.metadata().get(session::INDEX).unwrap(), "7");
+
         let back = of_session(SessionError::WentBack { sequence: 1, acknowledged: 2 });
         assert_eq!(back.code(), Code::FailedPrecondition);
         assert_eq!(back.metadata().get(session::OUTCOME).unwrap(), "went-back");

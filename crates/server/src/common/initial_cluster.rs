@@ -67,37 +67,29 @@ impl Cluster {
     /// # Errors
     /// Fails if the list is empty or malformed, or has a duplicate URL.
     pub fn parse(text: &str, token: &str) -> Result<Self, ClusterError> {
-        let mut urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let pair = part.split_once('=').filter(|(name, _)| !name.is_empty());
-            let (name, url) = pair.ok_or_else(|| ClusterError::NotAPair(part.to_owned()))?;
-            let url = url.trim_end_matches('/').to_owned();
-            check_url(&url)?;
-            if urls.values().flatten().any(|known| *known == url) {
-                return Err(ClusterError::DuplicateUrl(url));
-            }
-            urls.entry(name.to_owned()).or_default().push(url);
+        let mut members = Vec::new();
+        for (name, mut peer_urls) in parse_urls(text)? {
+            peer_urls.sort();
+            let id = member_id(&peer_urls, token);
+            members.push(InitialMember { id, name, peer_urls });
         }
-        if urls.is_empty() {
+
+        if members.is_empty() {
             return Err(ClusterError::Empty);
         }
-        let members: Vec<_> = urls
-            .into_iter()
-            .map(|(name, mut peer_urls)| {
-                peer_urls.sort();
-                InitialMember { id: member_id(&peer_urls, token), name, peer_urls }
-            })
-            .collect();
-        let id = cluster_id(&members);
-        Ok(Self { id, token: member_id(&[], token), members })
+
+        // The id of a member without URLs is a hash of only the token.
+        let token = member_id(&[], token);
+        Ok(Self { id: cluster_id(&members), token, members })
     }
 
     /// Formats the members for [`Self::parse`].
     pub(crate) fn list(&self) -> String {
-        let pairs = self.members.iter().flat_map(|InitialMember { name, peer_urls, .. }| {
-            peer_urls.iter().map(move |url| format!("{name}={url}"))
-        });
-        pairs.collect::<Vec<_>>().join(",")
+        let mut pairs: Vec<String> = Vec::new();
+        for InitialMember { name, peer_urls, .. } in &self.members {
+            pairs.extend(peer_urls.iter().map(|url| format!("{name}={url}")));
+        }
+        pairs.join(",")
     }
 
     /// Returns the member with this name.
@@ -129,6 +121,28 @@ pub(crate) fn hex_id(id: u64) -> String {
     format!("{id:x}")
 }
 
+/// Parses a list of `name=URL`, and returns the URLs of each name.
+fn parse_urls(text: &str) -> Result<BTreeMap<String, Vec<String>>, ClusterError> {
+    let mut urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
+
+    for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+        let (name, url) = match pair.split_once('=') {
+            Some((name, url)) if !name.is_empty() => (name, url),
+            Some(_) | None => return Err(ClusterError::NotAPair(pair.to_owned())),
+        };
+
+        let url = url.trim_end_matches('/').to_owned();
+        check_url(&url)?;
+        if urls.values().flatten().any(|known| *known == url) {
+            return Err(ClusterError::DuplicateUrl(url));
+        }
+
+        urls.entry(name.to_owned()).or_default().push(url);
+    }
+
+    Ok(urls)
+}
+
 fn member_id(sorted_urls: &[String], token: &str) -> u64 {
     let mut hash = Sha1::new();
     for url in sorted_urls {
@@ -141,6 +155,7 @@ fn member_id(sorted_urls: &[String], token: &str) -> u64 {
 fn cluster_id(members: &[InitialMember]) -> u64 {
     let mut ids: Vec<_> = members.iter().map(|member| member.id).collect();
     ids.sort_unstable();
+
     let mut hash = Sha1::new();
     for id in ids {
         hash.update(id.to_be_bytes());
@@ -175,6 +190,7 @@ mod tests {
             parse("a=http://h:1,b=http://h:1"),
             Err(ClusterError::DuplicateUrl("http://h:1".into()))
         );
+
         for (text, reason) in [
             ("a=h:1", "it does not begin with https:// or http://"),
             ("a=http://h", "it has no port"),
@@ -187,6 +203,7 @@ mod tests {
             let url = text.trim_start_matches("a=").to_owned();
             assert_eq!(parse(text), Err(ClusterError::BadUrl { url, reason }), "{text}");
         }
+
         assert!(parse("a=http://[::1]:2380,b=https://h:0,c=unix://h:1,d=unixs:///s").is_ok());
     }
 }

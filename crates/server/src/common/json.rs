@@ -6,12 +6,17 @@ use base64::Engine;
 /// exceeds its size by at most 2,304 bytes. A multiple of 3 needs no padding in base64.
 pub(crate) const STEP_BYTES: usize = 384;
 
+/// The number of bytes whose escapes are summed in one `u8`. The sum is at most five times as much.
+const SUM_BYTES: usize = 32;
+
 /// Appends a part of a string's content, with the escapes of `serde_json`. The part may begin or
 /// end inside a character.
 pub(crate) fn push_escaped(json: &mut Vec<u8>, mut text: &[u8]) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
+
     while let Some(end) = text.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
         json.extend_from_slice(&text[..end]);
+
         match text[end] {
             byte @ (b'"' | b'\\') => json.extend_from_slice(&[b'\\', byte]),
             0x08 => json.extend_from_slice(b"\\b"),
@@ -20,26 +25,42 @@ pub(crate) fn push_escaped(json: &mut Vec<u8>, mut text: &[u8]) {
             b'\r' => json.extend_from_slice(b"\\r"),
             b'\t' => json.extend_from_slice(b"\\t"),
             byte => {
-                let (high, low) = (HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]);
+                let high = HEX[usize::from(byte >> 4)];
+                let low = HEX[usize::from(byte & 0x0f)];
                 json.extend_from_slice(&[b'\\', b'u', b'0', b'0', high, low]);
             }
         }
+
         text = &text[end + 1..];
     }
+
     json.extend_from_slice(text);
 }
 
 /// Returns the number of bytes that [`push_escaped`] appends.
 pub(crate) fn escaped_len(text: &[u8]) -> usize {
     // Without branches and with sums of one byte, the compiler vectorises the loop.
-    let extra = |&byte: &u8| {
-        let is_short = ((0x08..=0x0d).contains(&byte) & (byte != 0x0b)) | (byte == b'"');
-        let is_short = is_short | (byte == b'\\');
-        u8::from(is_short) | (5 * u8::from((byte < b' ') & !is_short))
+    let sum = |chunk: &[u8]| {
+        let extra = chunk.iter().copied().map(extra_bytes).fold(0, u8::wrapping_add);
+        usize::from(extra)
     };
-    let sum = |chunk: &[u8]| usize::from(chunk.iter().map(extra).fold(0, u8::wrapping_add));
-    let (chunks, rest) = text.as_chunks::<32>();
-    text.len() + chunks.iter().map(|chunk| sum(chunk)).sum::<usize>() + sum(rest)
+
+    let (chunks, rest) = text.as_chunks::<SUM_BYTES>();
+    let extra: usize = chunks.iter().map(|chunk| sum(chunk)).sum();
+    text.len() + extra + sum(rest)
+}
+
+/// Returns the bytes that an escape adds to `byte`: 1 as in `\n`, 5 as in `\u0000`, or else 0.
+///
+/// The operators do not short-circuit, so that [`escaped_len`] has no branches.
+#[inline]
+fn extra_bytes(byte: u8) -> u8 {
+    // These are `\b`, `\t`, `\n`, `\f` and `\r`.
+    let has_letter = (0x08..=0x0d).contains(&byte) & (byte != 0x0b);
+    let is_short = has_letter | (byte == b'"') | (byte == b'\\');
+    let is_long = (byte < b' ') & !is_short;
+
+    u8::from(is_short) | (5 * u8::from(is_long))
 }
 
 /// Appends at most [`STEP_BYTES`] bytes in base64.

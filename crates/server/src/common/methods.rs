@@ -4,7 +4,6 @@
 //! without a row is not served. The schema states whether a method streams.
 
 use std::collections::HashMap;
-use std::iter::repeat;
 use std::sync::LazyLock;
 
 use self::Class::{Operator, Plain, Waiting};
@@ -175,11 +174,16 @@ impl Method {
     /// Returns all methods.
     pub(crate) fn all() -> &'static [Self] {
         static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
-            let rows = TABLE.iter().flat_map(|(service, rows)| repeat(*service).zip(*rows));
-            rows.enumerate()
-                .map(|(index, (service, row))| Method::new(index, service, *row))
-                .collect()
+            let mut methods = Vec::new();
+            for &(service, rows) in TABLE {
+                for &columns in rows {
+                    let index = methods.len();
+                    methods.push(Method::new(index, service, columns));
+                }
+            }
+            methods
         });
+
         &ALL
     }
 
@@ -187,16 +191,22 @@ impl Method {
     pub(crate) fn find(path: &str) -> Option<&'static Self> {
         static BY_PATH: LazyLock<HashMap<&str, &Method>> =
             LazyLock::new(|| Method::all().iter().map(|method| (&*method.path, method)).collect());
+
         BY_PATH.get(path).copied()
     }
 
-    fn new(index: usize, service: &str, (name, rule, size, class, gateway_paths): Columns) -> Self {
-        let schema =
-            quorate_proto::METHODS.iter().find(|it| (it.service, it.name) == (service, name));
-        let schema = *schema.expect("each row names a method of the schema");
+    fn new(index: usize, service: &str, columns: Columns) -> Self {
+        let (name, rule, size, class, gateway_paths) = columns;
+
+        let schema = *quorate_proto::METHODS
+            .iter()
+            .find(|schema| schema.service == service && schema.name == name)
+            .expect("each row names a method of the schema");
+
         Self { index, path: format!("/{service}/{name}"), schema, rule, size, class, gateway_paths }
     }
 
+    /// Returns the name and the rule with which the callers of this method are checked.
     pub(crate) fn row(&'static self) -> Row {
         (&self.path, self.rule)
     }
@@ -235,6 +245,7 @@ mod tests {
             Method::find("/etcdserverpb.KV/Put").unwrap().row(),
             ("/etcdserverpb.KV/Put", User)
         );
+
         for path in ["/etcdserverpb.KV/Other", "/etcdserverpb.KV/Put/", "etcdserverpb.KV/Put", ""] {
             assert!(Method::find(path).is_none(), "{path}");
         }

@@ -24,14 +24,18 @@ pub(crate) use self::error::Error;
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
 
 /// Returns the start and end of the key range with this prefix.
+///
+/// As in etcd, a zero byte is the lowest key, and as the end of a range it means no end.
 pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    let all = || Bytes::from_static(b"\0");
-    let key = if prefix.is_empty() { all() } else { Bytes::copy_from_slice(prefix) };
+    let unbounded = Bytes::from_static(b"\0");
+    let start = if prefix.is_empty() { unbounded.clone() } else { Bytes::copy_from_slice(prefix) };
+
     // Increment the last byte that is below 0xff, and drop the bytes after it.
-    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|at| {
-        let mut end = prefix[..=at].to_vec();
-        end[at] += 1;
-        Bytes::from(end)
-    });
-    (key, end.unwrap_or_else(all))
+    let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else {
+        return (start, unbounded);
+    };
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+
+    (start, end.into())
 }

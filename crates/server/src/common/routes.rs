@@ -49,24 +49,39 @@ pub(crate) const TABLE: &[Row] = &[
 /// The probe paths, which are served to all clients and under any load.
 const PROBES: [&str; 5] = ["/health", "/livez", "/metrics", "/readyz", "/version"];
 
+/// Returns whether `path` is a probe, or a single check of one.
 pub(crate) fn is_probe(path: &str) -> bool {
     PROBES.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
 }
 
 /// Returns the row for an HTTP request.
 pub(crate) fn find(method: &Method, path: &str) -> Row {
+    // A `HEAD` request is a `GET` without the body, so it has the same rule.
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let route = |name: &'static str| name.strip_prefix(method)?.strip_prefix(' ');
-    let found = TABLE.iter().find(|row| route(row.0).is_some_and(|route| is_match(route, path)));
-    found.copied().unwrap_or(UNKNOWN)
+
+    for &(name, rule) in TABLE {
+        let route = name.strip_prefix(method).and_then(|rest| rest.strip_prefix(' '));
+        if route.is_some_and(|route| is_match(route, path)) {
+            return (name, rule);
+        }
+    }
+
+    UNKNOWN
 }
 
 /// Returns true if a route matches a path. `{name}` is one segment, and `{*name}` is the rest.
 fn is_match(route: &str, path: &str) -> bool {
-    let Some((prefix, variable)) = route.split_once('{') else { return route == path };
-    let (name, suffix) = variable.split_once('}').expect("the table closes each brace");
-    let value = path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
-    value.is_some_and(|value| !value.is_empty() && (name.starts_with('*') || !value.contains('/')))
+    let Some((prefix, rest)) = route.split_once('{') else { return route == path };
+    let (variable, suffix) = rest.split_once('}').expect("the table closes each brace");
+
+    let Some(value) = path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) else {
+        return false;
+    };
+    if value.is_empty() {
+        return false;
+    }
+
+    variable.starts_with('*') || !value.contains('/')
 }
 
 #[cfg(test)]
@@ -84,7 +99,8 @@ mod tests {
             let methods = item.as_object().unwrap().keys().filter(|key| *key != "parameters");
             routes.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
         }
-        let rows = BTreeSet::from_iter(TABLE.iter().map(|row| row.0.replace("{*", "{")));
+
+        let rows: BTreeSet<_> = TABLE.iter().map(|(name, _)| name.replace("{*", "{")).collect();
         assert_eq!(rows.len(), TABLE.len());
         assert_eq!(routes.symmetric_difference(&rows).next(), None);
     }

@@ -3,17 +3,20 @@
 //! A warning never makes a member unhealthy, so it is not among the errors in etcd's status.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use quorate_tls::{RemoteAddress, Tls};
 use tokio::time::Instant;
 
-/// The interval between checks of the certificates, and between repetitions of their warnings.
+/// The interval between checks of the certificates.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The interval between repetitions of a warning about a certificate.
 const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 
-/// The log has at most `FAILURES_LOGGED_MAX` failed handshakes in each `FAILURE_WINDOW`.
+/// The number of failed handshakes that are logged in each [`FAILURE_WINDOW`].
 const FAILURES_LOGGED_MAX: u64 = 10;
 const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 
@@ -24,27 +27,48 @@ pub(crate) struct Security {
     pub(crate) ports: Vec<(&'static str, Tls)>,
     /// One warning for each unprotected listener.
     pub(crate) exposures: Vec<String>,
-    /// The start of the current window, and the number of failed handshakes in it.
-    window: Mutex<(Instant, u64)>,
+    window: Mutex<FailureWindow>,
+}
+
+/// The failed handshakes in the current [`FAILURE_WINDOW`].
+#[derive(Debug)]
+struct FailureWindow {
+    start: Instant,
+    failures: u64,
+}
+
+impl FailureWindow {
+    fn begin() -> Self {
+        Self { start: Instant::now(), failures: 0 }
+    }
+}
+
+/// A warning in the log.
+struct LoggedWarning {
+    text: String,
+    logged_at: Instant,
 }
 
 impl Security {
-    /// Logs a warning for each unprotected listener.
+    /// Creates the state, and logs the warning of each unprotected listener.
     pub(crate) fn new(
         client: Option<&Tls>,
         peer: Option<&Tls>,
         exposures: Vec<String>,
     ) -> Arc<Self> {
-        let ports = [("client", client), ("peer", peer)].into_iter();
-        let ports = ports.filter_map(|(port, tls)| Some((port, tls?.clone())));
         for warning in &exposures {
             tracing::warn!("{warning}");
         }
-        Arc::new(Self {
-            ports: ports.collect(),
-            exposures,
-            window: Mutex::new((Instant::now(), 0)),
-        })
+
+        let mut ports = Vec::new();
+        if let Some(tls) = client {
+            ports.push(("client", tls.clone()));
+        }
+        if let Some(tls) = peer {
+            ports.push(("peer", tls.clone()));
+        }
+
+        Arc::new(Self { ports, exposures, window: Mutex::new(FailureWindow::begin()) })
     }
 
     /// Returns all current warnings.
@@ -52,10 +76,12 @@ impl Security {
         [self.exposures.clone(), self.expiry_warnings()].concat()
     }
 
+    /// Returns the sorted warnings about certificates that have expired, or soon will.
     pub(crate) fn expiry_warnings(&self) -> Vec<String> {
         let now = SystemTime::now();
         let expiries = self.ports.iter().flat_map(|(_, tls)| tls.expiries());
         let mut warnings: Vec<_> = expiries.filter_map(|expiry| expiry.warning(now)).collect();
+
         // Both ports may use the same file.
         warnings.sort();
         warnings.dedup();
@@ -64,15 +90,22 @@ impl Security {
 
     /// Logs each warning about a certificate when it appears or changes, and then daily.
     pub(crate) async fn log_expiries(self: Arc<Self>) {
-        let mut logged: Vec<(String, Instant)> = Vec::new();
-        while !self.ports.is_empty() {
-            logged.retain(|(_, time)| time.elapsed() < REPEAT_INTERVAL);
-            for warning in self.expiry_warnings() {
-                if logged.iter().all(|(known, _)| *known != warning) {
-                    tracing::warn!("{warning}");
-                    logged.push((warning, Instant::now()));
+        if self.ports.is_empty() {
+            return;
+        }
+
+        let mut logged: Vec<LoggedWarning> = Vec::new();
+        loop {
+            // A warning that is forgotten here is logged again below, if it still applies.
+            logged.retain(|warning| warning.logged_at.elapsed() < REPEAT_INTERVAL);
+
+            for text in self.expiry_warnings() {
+                if logged.iter().all(|warning| warning.text != text) {
+                    tracing::warn!("{text}");
+                    logged.push(LoggedWarning { text, logged_at: Instant::now() });
                 }
             }
+
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -83,12 +116,14 @@ impl Security {
         if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
             return;
         }
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
-        if FAILURE_WINDOW <= window.0.elapsed() {
-            *window = (Instant::now(), 0);
+
+        let mut window = self.window.lock();
+        if window.start.elapsed() >= FAILURE_WINDOW {
+            *window = FailureWindow::begin();
         }
-        window.1 += 1;
-        if window.1 <= FAILURES_LOGGED_MAX {
+
+        window.failures += 1;
+        if window.failures <= FAILURES_LOGGED_MAX {
             tracing::warn!(%client, %error, total, "a client's TLS handshake failed");
         }
     }

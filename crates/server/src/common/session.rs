@@ -12,13 +12,18 @@ use super::Error;
 /// The header that identifies a request. Its four fields share one header for speed. Sessions
 /// reduce put throughput by 4 % with one header, and by 7 % with four separate headers.
 pub(crate) const REQUEST: &str = "quorate-request";
+
 /// The format of [`REQUEST`]. The last two fields are optional.
 const FORM: &str = "CLIENT-SEQUENCE-ACKNOWLEDGED-SINCE";
 
 /// The response header with a committed index. It also signals that the member supports sessions.
 pub(crate) const INDEX: &str = "quorate-index";
+
 /// The response header that marks an error as the result of a committed entry; see [`outcome`].
 pub(crate) const OUTCOME: &str = "quorate-session";
+
+/// The number of hexadecimal digits in a client's id of 128 bits.
+const CLIENT_DIGITS_MAX: usize = 32;
 
 /// Parses the session header, if it is present.
 ///
@@ -26,43 +31,71 @@ pub(crate) const OUTCOME: &str = "quorate-session";
 /// Fails if the header is malformed or repeated.
 pub(crate) fn of(headers: &HeaderMap) -> Result<Option<RequestHeader>, Error> {
     let mut values = headers.get_all(REQUEST).iter();
-    let problem = match (values.next().map(|value| read(value.as_bytes())), values.next()) {
-        (None, _) => return Ok(None),
-        (Some(Ok(session)), None) => return Ok(Some(session)),
-        (Some(Err(wrong)), None) => format!("{wrong}; use {FORM}"),
-        (Some(_), Some(_)) => "the header is repeated".to_owned(),
-    };
-    Err(Error::Invalid(format!("quorate: {REQUEST}: {problem}")))
-}
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(invalid("the header is repeated"));
+    }
 
-/// Parses a value of [`REQUEST`].
-fn read(value: &[u8]) -> Result<RequestHeader, &'static str> {
-    let mut parts = value.split(|letter| *letter == b'-');
-    let client = parts.next().and_then(client);
-    let client = client.ok_or("the client must be 1 to 32 hexadecimal digits")?;
-    let mut next = |wrong| parts.next().map(|digits| number(digits).ok_or(wrong)).transpose();
-    let sequence = next("the sequence must be a number of at most 64 bits")?;
-    let sequence = sequence.ok_or("the sequence is missing")?;
-    let acknowledged = next("acknowledged must be a number of at most 64 bits")?.unwrap_or(0);
-    let since = next("since must be a number of at most 64 bits")?.map(Index::new);
-    let session = RequestHeader { client, sequence, acknowledged, since };
-    match (parts.next(), sequence) {
-        (Some(_), _) => Err("it has more than four parts"),
-        (None, 0) => Err("sequences begin with 1"),
-        (None, _) if session.is_valid() => Ok(session),
-        (None, _) => Err("acknowledged must be below the sequence"),
+    match read(value.as_bytes()) {
+        Ok(session) => Ok(Some(session)),
+        Err(problem) => Err(invalid(&format!("{problem}; use {FORM}"))),
     }
 }
 
-fn client(digits: &[u8]) -> Option<ClientId> {
-    let is_id = (1..=32).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit);
-    let digits = std::str::from_utf8(digits).ok().filter(|_| is_id)?;
+fn invalid(problem: &str) -> Error {
+    Error::Invalid(format!("quorate: {REQUEST}: {problem}"))
+}
+
+/// Parses a value of [`REQUEST`]. The error describes its first problem.
+fn read(value: &[u8]) -> Result<RequestHeader, &'static str> {
+    let mut parts = value.split(|byte| *byte == b'-');
+
+    let client = parts.next().and_then(parse_client);
+    let client = client.ok_or("the client must be 1 to 32 hexadecimal digits")?;
+
+    let digits = parts.next().ok_or("the sequence is missing")?;
+    let sequence =
+        parse_number(digits).ok_or("the sequence must be a number of at most 64 bits")?;
+
+    let mut session = RequestHeader { client, sequence, acknowledged: 0, since: None };
+    if let Some(digits) = parts.next() {
+        session.acknowledged =
+            parse_number(digits).ok_or("acknowledged must be a number of at most 64 bits")?;
+    }
+    if let Some(digits) = parts.next() {
+        let since = parse_number(digits).ok_or("since must be a number of at most 64 bits")?;
+        session.since = Some(Index::new(since));
+    }
+
+    if parts.next().is_some() {
+        return Err("it has more than four parts");
+    }
+    if sequence == 0 {
+        return Err("sequences begin with 1");
+    }
+    if !session.is_valid() {
+        return Err("acknowledged must be below the sequence");
+    }
+    Ok(session)
+}
+
+fn parse_client(digits: &[u8]) -> Option<ClientId> {
+    // The standard parser would also accept a sign, and any number of leading zeros.
+    if digits.len() > CLIENT_DIGITS_MAX || !digits.iter().all(u8::is_ascii_hexdigit) {
+        return None;
+    }
+
+    let digits = std::str::from_utf8(digits).ok()?;
     u128::from_str_radix(digits, 16).ok().map(ClientId::new)
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
-    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(digits).ok().filter(|_| is_number)?.parse().ok()
+fn parse_number(digits: &[u8]) -> Option<u64> {
+    // The standard parser would also accept a sign.
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// Returns the machine-readable name of a session error.
@@ -92,10 +125,12 @@ mod tests {
     #[test]
     fn a_session_header_is_read() {
         assert_eq!(parse(&[]).unwrap(), None);
+
         let client = ClientId::new(0xff);
         let expected = RequestHeader { client, sequence: 3, acknowledged: 0, since: None };
         assert_eq!(parse(&["fF-3"]).unwrap(), Some(expected));
         assert_eq!(parse(&["ff-3-0"]).unwrap(), Some(expected));
+
         let expected = RequestHeader { acknowledged: 2, since: Some(Index::new(9)), ..expected };
         assert_eq!(parse(&["000000000000000000000000000000ff-3-2-9"]).unwrap(), Some(expected));
     }
@@ -118,6 +153,7 @@ mod tests {
             (&["1-1-0-7-"], "it has more than four parts"),
             (&["8e03978e-40d5-43e8-bc93-6894a57f9324"], "the sequence must be a number"),
         ];
+
         for (values, what) in wrong {
             let Err(Error::Invalid(text)) = parse(values) else { panic!("{values:?}") };
             assert!(text.starts_with(&format!("quorate: {REQUEST}: {what}")), "{text}");

@@ -10,8 +10,10 @@ use super::responses::response;
 
 /// Returns the response for a failed unary call, or for an invalid request.
 pub(super) fn unary(status: &Status) -> Response {
-    let (code, message) = (i32::from(status.code()), status.message());
+    let code = i32::from(status.code());
+    let message = status.message();
     let body = json!({ "error": message, "code": code, "message": message });
+
     response(http_status(status.code()), status.metadata().as_ref(), body.to_string().into())
 }
 
@@ -22,7 +24,9 @@ pub(super) fn stream(status: &Status) -> Response {
 
 /// Returns the last line of a failed stream.
 pub(super) fn line(status: &Status) -> Bytes {
-    let (code, http) = (i32::from(status.code()), http_status(status.code()));
+    let code = i32::from(status.code());
+    let http = http_status(status.code());
+
     let body = json!({ "error": {
         "code": code,
         "message": status.message(),
@@ -33,14 +37,17 @@ pub(super) fn line(status: &Status) -> Bytes {
     format!("{body}\n").into()
 }
 
+/// Returns the response to a request with another method than `POST`.
 pub(super) fn method_not_allowed() -> Response {
     let text = "the gateway accepts only POST, and WebSocket 13 over HTTP/1.1; send a POST request";
     let mut response = unary(&Status::unimplemented(text));
+
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
     response
 }
 
+/// Maps a gRPC code to its HTTP status, as etcd's gateway does.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

@@ -1,6 +1,5 @@
 //! etcd's JSON gateway (docs/using/gateway.md). It converts each HTTP request to a gRPC call, and
-//! passes that call to the router, which applies all limits and records all
-//! metrics.
+//! passes that call to the router, which applies all limits and records all metrics.
 //!
 //! Invariants:
 //! - The conversion builds no tree of values, because a tree is many times larger than its text.
@@ -47,7 +46,9 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The limits that all gateway calls of a member share.
 #[derive(Clone)]
 pub(crate) struct Gateway {
+    /// The permits for the conversion of large requests.
     conversions: Arc<Semaphore>,
+    /// The maximum size of one request's JSON.
     json_bytes_max: usize,
 }
 
@@ -67,11 +68,15 @@ impl Gateway {
         if request.method() != Method::POST {
             return error::method_not_allowed();
         }
-        self.call(route, request, delivery, dispatch)
-            .await
-            .unwrap_or_else(|status| error::unary(&status))
+
+        match self.call(route, request, delivery, dispatch).await {
+            Ok(response) => response,
+            Err(status) => error::unary(&status),
+        }
     }
 
+    /// Converts the request, runs its gRPC call, and converts the responses. A failed stream is
+    /// not an error here, because it has a format of its own.
     async fn call(
         &self,
         route: Option<&'static Route>,
@@ -81,25 +86,35 @@ impl Gateway {
     ) -> Result<Response, Status> {
         let (mut head, body) = request.into_parts();
         let mut deadline = deadline(&head.headers)?;
+
         let Some(Route { method, uri, descriptor }) = route else {
             // An unread body would close the connection.
-            return requests::read(self, body).await.and(Err(Status::not_found("Not Found")));
+            requests::read(self, body).await?;
+            return Err(Status::not_found("Not Found"));
         };
+
+        // The gRPC request reuses the head, and thus keeps its extensions.
         let is_http1 = head.version < Version::HTTP_2;
         head.uri = uri.clone();
         head.headers = metadata(&head.headers);
-        let start = async {
-            let body = match descriptor.is_client_streaming() {
-                true => requests::stream(self.clone(), body, descriptor.input()).await?,
-                false => requests::single(self, body, descriptor.input()).await?,
+
+        // The client's timeout also covers the upload and the conversion of its request.
+        let start_call = async {
+            let body = if descriptor.is_client_streaming() {
+                requests::stream(self.clone(), body, descriptor.input()).await?
+            } else {
+                requests::single(self, body, descriptor.input()).await?
             };
+
             let Ok(response) = dispatch(method, Request::from_parts(head, body)).await;
             Ok::<_, Status>(Responses::new(descriptor, delivery, is_http1, response))
         };
-        let responses = before(&mut deadline, start).await?;
-        match descriptor.is_server_streaming() {
-            true => Ok(responses.into_stream(deadline).await),
-            false => before(&mut deadline, responses.into_single()).await,
+        let responses = before(&mut deadline, start_call).await?;
+
+        if descriptor.is_server_streaming() {
+            Ok(responses.into_stream(deadline).await)
+        } else {
+            before(&mut deadline, responses.into_single()).await
         }
     }
 
@@ -113,18 +128,25 @@ impl Gateway {
         if bytes <= INLINE_BYTES_MAX {
             return conversion();
         }
-        let conversions = self.conversions.clone();
+
         // Unlike a plain handle, a set aborts its task on drop.
         let mut task = JoinSet::new();
+        let conversions = self.conversions.clone();
         task.spawn(async move {
             let permit = conversions.acquire_owned().await;
+
+            // A blocking thread cannot be aborted, so it must own the permit until it ends.
             let converted = spawn_blocking(move || {
                 let _permit = permit;
                 conversion()
             });
             converted.await.map_err(|_| Status::from(Error::Stopped))?
         });
-        task.join_next().await.and_then(Result::ok).ok_or(Error::Stopped)?
+
+        match task.join_next().await {
+            Some(Ok(result)) => result,
+            Some(Err(_)) | None => Err(Error::Stopped.into()),
+        }
     }
 }
 
@@ -143,37 +165,61 @@ pub(crate) fn credentials(headers: &HeaderMap) -> HeaderMap {
 
 /// Returns the headers of the gRPC call. A client cannot set those that control the protocol.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
-    let passed = headers.iter().filter_map(|(name, value)| {
-        if name == header::AUTHORIZATION {
-            return Some((name.clone(), value.clone()));
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        if let Some(name) = metadata_name(name) {
+            metadata.append(name, value.clone());
         }
-        let name = name.as_str().strip_prefix(METADATA_PREFIX);
-        let name = name.filter(|name| !name.starts_with("grpc-"))?;
-        Some((HeaderName::try_from(name).ok()?, value.clone()))
-    });
-    let mut metadata: HeaderMap = passed.collect();
+    }
+
     metadata.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     metadata
+}
+
+/// Returns the name under which an HTTP header reaches the gRPC call, or `None` if it must not.
+fn metadata_name(name: &HeaderName) -> Option<HeaderName> {
+    if name == header::AUTHORIZATION {
+        return Some(name.clone());
+    }
+
+    // The names that begin with `grpc-` control the protocol.
+    let name = name.as_str().strip_prefix(METADATA_PREFIX)?;
+    if name.starts_with("grpc-") {
+        return None;
+    }
+
+    HeaderName::try_from(name).ok()
 }
 
 /// A future that completes once the client's timeout has expired.
 type Deadline = BoxFuture<'static, ()>;
 
+/// Starts the timer for the `Grpc-Timeout` header. Without that header, it never expires.
 fn deadline(headers: &HeaderMap) -> Result<Deadline, Status> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(pending().boxed()) };
+
     let text = String::from_utf8_lossy(value.as_bytes());
-    let units = [
-        ('H', Duration::from_secs(3600)),
-        ('M', Duration::from_secs(60)),
-        ('S', Duration::from_secs(1)),
-        ('m', Duration::from_millis(1)),
-        ('u', Duration::from_micros(1)),
-        ('n', Duration::from_nanos(1)),
-    ];
-    (units.into_iter())
-        .find_map(|(suffix, unit)| unit.checked_mul(text.strip_suffix(suffix)?.parse().ok()?))
-        .map(|timeout| sleep(timeout).boxed())
-        .ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")))
+    match parse_timeout(&text) {
+        Some(timeout) => Ok(sleep(timeout).boxed()),
+        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
+    }
+}
+
+/// Parses a timeout in the format of gRPC: a number and one letter for its unit, such as `100m`.
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let mut characters = text.chars();
+    let unit = match characters.next_back()? {
+        'H' => Duration::from_hours(1),
+        'M' => Duration::from_mins(1),
+        'S' => Duration::from_secs(1),
+        'm' => Duration::from_millis(1),
+        'u' => Duration::from_micros(1),
+        'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+
+    let count: u32 = characters.as_str().parse().ok()?;
+    unit.checked_mul(count)
 }
 
 /// Awaits `work`, and cancels it at the deadline.
@@ -198,8 +244,10 @@ mod tests {
         let names =
             ["authorization", "grpc-metadata-token", "grpc-metadata-grpc-encoding", "cookie"];
         let headers = names.map(|name| (HeaderName::from_static(name), HeaderValue::from(1)));
+
         let passed = metadata(&HeaderMap::from_iter(headers));
-        assert_eq!(Vec::from_iter(passed.keys()), ["authorization", "token", "content-type"]);
+        let passed_names: Vec<_> = passed.keys().collect();
+        assert_eq!(passed_names, ["authorization", "token", "content-type"]);
     }
 
     #[tokio::test]

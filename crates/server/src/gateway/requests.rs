@@ -32,15 +32,25 @@ impl Json {
     async fn convert(self, gateway: &Gateway, input: MessageDescriptor) -> Result<Bytes, Status> {
         let Self { text, cover } = self;
         let bytes = text.len();
+
         let conversion = move || {
+            // The charge must last as long as the text, even if the call is cancelled meanwhile.
             let _cover = cover;
-            let message = from_json::message(&input, &text);
-            let message = message.map_err(|error| invalid(&error.to_string()))?;
-            let length = u32::try_from(message.len()).map_err(|_| Status::from(Error::TooLarge))?;
-            Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
+
+            let message =
+                from_json::message(&input, &text).map_err(|error| invalid(&error.to_string()))?;
+            with_prefix(&message)
         };
         gateway.convert(bytes, conversion).await
     }
+}
+
+/// Prepends the prefix of gRPC to a message: the compression flag and the length.
+fn with_prefix(message: &[u8]) -> Result<Bytes, Status> {
+    const UNCOMPRESSED: &[u8] = &[0];
+
+    let length = u32::try_from(message.len()).map_err(|_| Status::from(Error::TooLarge))?;
+    Ok([UNCOMPRESSED, &length.to_be_bytes(), message].concat().into())
 }
 
 /// Converts a body with one request.
@@ -49,14 +59,19 @@ pub(super) async fn single(
     body: HttpBody,
     input: MessageDescriptor,
 ) -> Result<Body, Status> {
-    Ok(Body::new(Full::new(read(gateway, body).await?.convert(gateway, input).await?)))
+    let json = read(gateway, body).await?;
+    let message = json.convert(gateway, input).await?;
+    Ok(Body::new(Full::new(message)))
 }
 
 /// Reads a whole body.
 pub(super) async fn read(gateway: &Gateway, body: HttpBody) -> Result<Json, Status> {
     let account = Account::current();
-    let text = read_json(body, &account, gateway.json_bytes_max).await;
-    Ok(Json { text: text.map_err(UploadError::into_status)?, cover: account.cover() })
+    let text = read_json(body, &account, gateway.json_bytes_max)
+        .await
+        .map_err(UploadError::into_status)?;
+
+    Ok(Json { text, cover: account.cover() })
 }
 
 /// Converts a body with any number of requests, which may be idle indefinitely. Fails if the first
@@ -70,22 +85,28 @@ pub(super) async fn stream(
     let account = Account::current();
     let cover = account.cover();
     let mut requests = Requests { gateway, input, body, unread: Bytes::new(), cover, account };
+
     let first = requests.next().await?;
     let others = stream::try_unfold(requests, |mut requests| async move {
         match requests.next().await {
+            Ok(Some(message)) => Ok(Some((message, requests))),
+            Ok(None) => Ok(None),
             Err(status) if status.code() == Code::InvalidArgument => {
-                // HTTP/1 detects a disconnect only if the body is read.
-                while requests.body.try_next().await.map_err(unreadable)?.is_some() {}
+                requests.discard_rest().await?;
                 Ok(None)
             }
-            next => next.map(|message| message.map(|message| (message, requests))),
+            Err(status) => Err(status),
         }
     });
-    Ok(Body::new(StreamBody::new(stream::iter(first.map(Ok)).chain(others).map_ok(Frame::data))))
+
+    let messages = stream::iter(first.map(Ok)).chain(others);
+    Ok(Body::new(StreamBody::new(messages.map_ok(Frame::data))))
 }
 
+/// The remaining requests in the body of a stream.
 struct Requests {
     gateway: Gateway,
+    /// The type of each request.
     input: MessageDescriptor,
     body: stream::Fuse<BodyDataStream>,
     /// The remainder of the last frame.
@@ -96,51 +117,79 @@ struct Requests {
 }
 
 impl Requests {
+    /// Reads and converts the next request. Returns `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         // One frame can contain thousands of requests, so yield to other clients.
         consume_budget().await;
+
+        // Any amount of whitespace may precede a request.
         while self.unread.trim_ascii_start().is_empty() {
-            if !self.receive().await? {
+            let has_more = self.receive().await?;
+            if !has_more {
                 return Ok(None);
             }
         }
-        self.unread.advance(self.unread.len() - self.unread.trim_ascii_start().len());
+        let whitespace = self.unread.len() - self.unread.trim_ascii_start().len();
+        self.unread.advance(whitespace);
+
         if !self.unread.starts_with(b"{") {
             return Err(invalid("expected a JSON object"));
         }
-        self.read_object().await?.convert(&self.gateway, self.input.clone()).await.map(Some)
+
+        let json = self.read_object().await?;
+        let message = json.convert(&self.gateway, self.input.clone()).await?;
+        Ok(Some(message))
+    }
+
+    /// Reads the body to its end, because HTTP/1 detects a disconnect only if the body is read.
+    async fn discard_rest(&mut self) -> Result<(), Status> {
+        while self.body.try_next().await.map_err(unreadable)?.is_some() {}
+        Ok(())
     }
 
     /// Replaces `unread` with the next frame. Returns false at the end of the body.
     async fn receive(&mut self) -> Result<bool, Status> {
+        // The stream may now be idle for a long time, so it must hold no buffer and no charge.
         self.unread = Bytes::new();
         self.cover.try_resize(0);
+
         let Some(data) = self.body.try_next().await.map_err(unreadable)? else { return Ok(false) };
         if !self.cover.try_resize(data.len()) {
             return Err(Error::StreamOverloaded.into());
         }
-        // The frame is a slice of a larger buffer.
+
+        // The frame is a slice of a larger buffer, which the charge does not cover.
         self.unread = Bytes::copy_from_slice(&data);
         Ok(true)
     }
 
-    /// Reads the object at the start of `unread`.
+    /// Reads the object at the start of `unread`. Fails if it is incomplete, or exceeds the size
+    /// limit or the memory budget.
     async fn read_object(&mut self) -> Result<Json, Status> {
-        let (mut cover, bytes_max) = (self.account.cover(), self.gateway.json_bytes_max);
-        let (mut text, mut scanner) = (Vec::new(), Scanner::default());
+        let bytes_max = self.gateway.json_bytes_max;
+        let mut cover = self.account.cover();
+        let mut text = Vec::new();
+        let mut scanner = Scanner::default();
+
         loop {
+            // The bytes after the object stay unread, because they belong to the next request.
             let end = scanner.find_end(&self.unread);
-            text.extend_from_slice(&self.unread.split_to(end.unwrap_or(self.unread.len())));
-            if bytes_max < text.len() {
+            let length = end.unwrap_or(self.unread.len());
+            text.extend_from_slice(&self.unread.split_to(length));
+
+            if text.len() > bytes_max {
                 return Err(Error::MessageTooLarge { bytes: text.len(), limit: bytes_max }.into());
             }
             if !cover.try_resize(text.capacity()) {
                 return Err(Error::StreamOverloaded.into());
             }
+
             if end.is_some() {
                 return Ok(Json { text, cover });
             }
-            if !self.receive().await? {
+
+            let has_more = self.receive().await?;
+            if !has_more {
                 return Err(invalid("the body ends inside an object"));
             }
         }
@@ -150,15 +199,19 @@ impl Requests {
 /// The search for the end of a JSON object. Unlike a parser, it resumes with each new frame.
 #[derive(Default)]
 struct Scanner {
+    /// The number of open objects.
     depth: usize,
     state: State,
 }
 
+/// The context of the next byte.
 #[derive(Clone, Copy, Default)]
 enum State {
+    /// The text outside of strings, in which braces count.
     #[default]
     Structure,
     String,
+    /// The byte after a backslash, which cannot end its string.
     Escape,
 }
 
@@ -176,14 +229,17 @@ impl Scanner {
                 (State::Structure | State::String, _) => {}
             }
         }
+
         None
     }
 }
 
+/// Returns the error for a request that is not valid JSON for its method.
 fn invalid(reason: &str) -> Status {
     Status::invalid_argument(format!("invalid JSON request: {reason:.REASON_CHARS_MAX$}"))
 }
 
+/// Recovers the status with which reading the body has failed.
 fn unreadable(error: axum::Error) -> Status {
     Status::from_error(error.into_inner())
 }
@@ -199,6 +255,7 @@ mod tests {
         let body = stream::iter([Ok::<_, Status>(text)]).chain(stream::pending());
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
         let gateway = Gateway::new(20_000);
+
         let opened = stream(gateway, HttpBody::from_stream(body), input);
         accounts(0).open_only(USER).scope(opened).await
     }

@@ -1,7 +1,6 @@
 //! The gateway's paths, which the table of methods defines.
 
 use std::collections::HashMap;
-use std::iter::repeat;
 use std::sync::LazyLock;
 
 use http::Uri;
@@ -9,18 +8,21 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::common::methods::Method;
 
+/// The prefixes of the gateway's paths. The last two are aliases of the first.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// The routes, by their paths without the prefix.
 static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build checked them");
-    let route = |method: &'static Method| {
-        let service = pool.get_service_by_name(method.schema.service)?;
-        let descriptor = service.methods().find(|it| it.name() == method.schema.name)?;
-        Some(Route { method, uri: method.path.parse().ok()?, descriptor })
-    };
-    let paths = Method::all().iter().flat_map(|it| it.gateway_paths.iter().zip(repeat(it)));
-    paths.map(|(path, method)| (*path, route(method).expect("the schema has the method"))).collect()
+
+    let mut routes = HashMap::new();
+    for method in Method::all() {
+        for path in method.gateway_paths {
+            let route = Route::new(&pool, method).expect("the schema has the method");
+            routes.insert(*path, route);
+        }
+    }
+    routes
 });
 
 /// The gRPC method behind a path.
@@ -32,11 +34,23 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// Creates the route to a method. Returns `None` if `pool` does not describe it.
+    fn new(pool: &DescriptorPool, method: &'static Method) -> Option<Self> {
+        let service = pool.get_service_by_name(method.schema.service)?;
+        let descriptor =
+            service.methods().find(|descriptor| descriptor.name() == method.schema.name)?;
+        let uri = method.path.parse().ok()?;
+
+        Some(Self { method, uri, descriptor })
+    }
+
+    /// Returns the route of a request's path, with any of the prefixes.
     pub(crate) fn find(path: &str) -> Option<&'static Self> {
         ROUTES.get(without_prefix(path)?)
     }
 }
 
+/// Returns true if the gateway answers this path, even if only with 404.
 pub(crate) fn is_gateway_path(path: &str) -> bool {
     without_prefix(path).is_some()
 }
@@ -67,19 +81,26 @@ mod tests {
     fn the_conversions_support_every_field() {
         let scalars =
             [Kind::Bool, Kind::Int64, Kind::Uint64, Kind::Uint32, Kind::String, Kind::Bytes];
-        let mut messages: Vec<_> = (ROUTES.values())
-            .flat_map(|route| {
-                [(route.descriptor.input(), false), (route.descriptor.output(), true)]
-            })
-            .collect();
+
+        let mut messages = Vec::new();
+        for route in ROUTES.values() {
+            messages.push((route.descriptor.input(), false));
+            messages.push((route.descriptor.output(), true));
+        }
+
         let mut seen = BTreeSet::new();
         while let Some((message, is_response)) = messages.pop() {
             for field in message.fields() {
-                let (name, kind) = (field.full_name(), field.kind());
-                assert!(!(field.is_map() || is_response && field.is_packed()), "{name}");
+                let name = field.full_name();
+                let kind = field.kind();
+                assert!(!field.is_map(), "{name}");
+                assert!(!(is_response && field.is_packed()), "{name}");
+
                 if let Kind::Message(inner) = kind {
                     let is_new = seen.insert((name.to_owned(), is_response));
-                    messages.extend(is_new.then_some((inner, is_response)));
+                    if is_new {
+                        messages.push((inner, is_response));
+                    }
                 } else {
                     assert!(scalars.contains(&kind) || kind.as_enum().is_some(), "{name}");
                 }

@@ -10,6 +10,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use super::encode;
+use super::encode::parts::ResponseMessage;
 use super::requests::decode;
 use crate::common::{Error, ResponseFuture, session};
 use crate::limits::account::Cover;
@@ -80,7 +81,7 @@ impl Call {
     }
 
     /// Serves an operation that needs only its request.
-    pub(super) fn unary<In: Message + Default + 'static, Out: Message + 'static>(
+    pub(super) fn unary<In: Message + Default + 'static, Out: ResponseMessage>(
         self,
         operation: impl for<'m> Operation<'m, In, Out> + Copy + Send + 'static,
     ) -> ResponseFuture {
@@ -90,7 +91,7 @@ impl Call {
     }
 
     /// Serves an operation that a session applies at most once.
-    pub(super) fn write<In: Message + Default + 'static, Out: Message + 'static>(
+    pub(super) fn write<In: Message + Default + 'static, Out: ResponseMessage>(
         self,
         operation: impl for<'m> Write<'m, In, Out> + Copy + Send + 'static,
     ) -> ResponseFuture {
@@ -101,7 +102,7 @@ impl Call {
     }
 
     /// Serves a method with an adapter of its own.
-    pub(super) fn with_metadata<In: Message + Default + 'static, Out: Message + 'static, F>(
+    pub(super) fn with_metadata<In: Message + Default + 'static, Out: ResponseMessage, F>(
         self,
         adapter: impl Fn(Arc<LocalMember>, Request<In>) -> F + Send + 'static,
     ) -> ResponseFuture
@@ -109,13 +110,18 @@ impl Call {
         F: Future<Output = Result<Response<Out>, Error>> + Send,
     {
         self.respond(move |member, request, status_of| {
-            let (delivery, response) = (member.delivery(), adapter(member, request));
-            async move { encode::unary(delivery, response.await.map_err(status_of)?).await }
+            let delivery = member.delivery();
+            let response = adapter(member, request);
+
+            async move {
+                let response = response.await.map_err(status_of)?;
+                encode::unary(delivery, response).await
+            }
         })
     }
 
     /// Serves a method that responds with a stream.
-    pub(super) fn streaming<In: Message + Default + 'static, Out: Message + 'static, F, S>(
+    pub(super) fn streaming<In: Message + Default + 'static, Out: ResponseMessage, F, S>(
         self,
         adapter: impl Fn(Arc<LocalMember>, Request<In>) -> F + Send + 'static,
     ) -> ResponseFuture
@@ -124,12 +130,17 @@ impl Call {
         S: Stream<Item = Result<Out, Error>> + Send + Unpin + 'static,
     {
         self.respond(move |member, request, status_of| {
-            let (delivery, responses) = (member.delivery(), adapter(member, request));
-            let respond = move |it: S| encode::streaming(delivery, it.map_err(status_of));
-            responses.map_ok(respond).map_err(status_of)
+            let delivery = member.delivery();
+            let opening = adapter(member, request);
+
+            // Both the opening of the stream and each of its messages can fail.
+            let respond =
+                move |messages: S| encode::streaming(delivery, messages.map_err(status_of));
+            opening.map_ok(respond).map_err(status_of)
         })
     }
 
+    /// Decodes the request, and passes it to `respond`. A failure of either becomes the response.
     fn respond<In: Message + Default + 'static, F>(
         self,
         respond: impl FnOnce(Arc<LocalMember>, Request<In>, StatusOf) -> F + Send + 'static,
@@ -138,6 +149,8 @@ impl Call {
         F: Future<Output = Result<http::Response<Body>, Status>> + Send,
     {
         let Self { member, request, mut cover, lists, status_of } = self;
+
+        // The future owns `cover`, so the charge lasts as long as the handler runs.
         Box::pin(async move {
             let response = match decode_counted(request, lists, &mut cover) {
                 Ok(request) => respond(member, request, status_of),
@@ -155,10 +168,16 @@ fn decode_counted<In: Message + Default>(
     cover: &mut Cover,
 ) -> Result<Request<In>, Status> {
     let (head, message) = request.into_parts();
-    if let Some(lists) = lists.filter(|_| UNCOUNTED_BYTES_MAX < message.len())
-        && !cover.try_resize(lists.decoded_bytes(&message)?)
+
+    if let Some(lists) = lists
+        && message.len() > UNCOUNTED_BYTES_MAX
     {
-        return Err(Error::TooManyRequests.into());
+        let decoded_bytes = lists.decoded_bytes(&message)?;
+        if !cover.try_resize(decoded_bytes) {
+            return Err(Error::TooManyRequests.into());
+        }
     }
-    Ok(Request::from_http(http::Request::from_parts(head, decode(message)?)))
+
+    let request = http::Request::from_parts(head, decode(message)?);
+    Ok(Request::from_http(request))
 }

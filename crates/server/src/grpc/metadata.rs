@@ -46,7 +46,8 @@ pub(super) async fn range_stream(
     member: Arc<LocalMember>,
     request: Request<RangeRequest>,
 ) -> Result<Responses<RangeStreamResponse>, Error> {
-    kv::range_stream(member, staleness(request.metadata())?, request.into_inner()).await
+    let staleness = staleness(request.metadata())?;
+    kv::range_stream(member, staleness, request.into_inner()).await
 }
 
 pub(super) async fn txn(
@@ -90,7 +91,9 @@ pub(super) async fn status(
     member: Arc<LocalMember>,
     request: Request<StatusRequest>,
 ) -> Result<Response<StatusResponse>, Error> {
-    let status = maintenance::status(&member, request.metadata().contains_key(ALLOW_STALE)).await?;
+    let allows_stale = request.metadata().contains_key(ALLOW_STALE);
+    let status = maintenance::status(&member, allows_stale).await?;
+
     // Clients use this index to start a session.
     let index = status.raft_applied_index.into();
     let mut response = Response::new(status);
@@ -98,45 +101,56 @@ pub(super) async fn status(
     Ok(response)
 }
 
-/// Streams a backup. etcd's clients select no format, and expect etcd's.
+/// Streams a backup.
 pub(super) async fn snapshot(
     member: Arc<LocalMember>,
     request: Request<SnapshotRequest>,
 ) -> Result<Responses<SnapshotResponse>, Error> {
-    let get = |name: &str| request.metadata().get(name).map(|value| value.as_bytes());
-    // A client of an older release must receive a file that its release can restore.
-    let is_current = get("client-api-version") == Some(b"3.7");
-    let storage_version = if is_current { CLUSTER_VERSION } else { STORAGE_VERSION };
-    let format = match get(FORMAT) {
-        name @ (None | Some(b"etcd")) => {
-            Format::Etcd { is_requested: name.is_some(), storage_version }
-        }
-        Some(b"native") => Format::Native,
-        Some(_) => return Err(Error::Invalid(format!("{FORMAT} is invalid; use etcd or native"))),
-    };
+    let format = snapshot_format(request.metadata())?;
     snapshot::stream(member, format).await
 }
 
-fn staleness(metadata: &MetadataMap) -> Result<Option<Duration>, Error> {
-    let Some(value) = metadata.get(STALENESS) else { return Ok(None) };
-    value.to_str().ok().and_then(parse).map(Some).ok_or_else(|| {
-        let advice = "use a whole number and a unit (ms, s, m or h), such as 250ms";
-        Error::Invalid(format!("invalid {STALENESS} {value:?}; {advice}"))
-    })
+/// Returns the format that a client wants. etcd's clients select no format, and expect etcd's.
+fn snapshot_format(metadata: &MetadataMap) -> Result<Format, Error> {
+    let get = |name: &str| metadata.get(name).map(|value| value.as_bytes());
+
+    // A client of an older release must receive a file that its release can restore.
+    let is_current = get("client-api-version") == Some(b"3.7");
+    let storage_version = if is_current { CLUSTER_VERSION } else { STORAGE_VERSION };
+
+    match get(FORMAT) {
+        None => Ok(Format::Etcd { is_requested: false, storage_version }),
+        Some(b"etcd") => Ok(Format::Etcd { is_requested: true, storage_version }),
+        Some(b"native") => Ok(Format::Native),
+        Some(_) => Err(Error::Invalid(format!("{FORMAT} is invalid; use etcd or native"))),
+    }
 }
 
-fn parse(text: &str) -> Option<Duration> {
-    let digits = text.find(|c: char| !c.is_ascii_digit())?;
-    let (number, unit) = text.split_at(digits);
+/// Returns the value of [`STALENESS`], if the request has one.
+fn staleness(metadata: &MetadataMap) -> Result<Option<Duration>, Error> {
+    let Some(value) = metadata.get(STALENESS) else { return Ok(None) };
+
+    let Some(staleness) = value.to_str().ok().and_then(parse_staleness) else {
+        let advice = "use a whole number and a unit (ms, s, m or h), such as 250ms";
+        return Err(Error::Invalid(format!("invalid {STALENESS} {value:?}; {advice}")));
+    };
+    Ok(Some(staleness))
+}
+
+/// Parses a whole number that is followed by a unit.
+fn parse_staleness(text: &str) -> Option<Duration> {
+    let unit_start = text.find(|character: char| !character.is_ascii_digit())?;
+    let (number, unit) = text.split_at(unit_start);
+
     let number: u64 = number.parse().ok()?;
-    let milliseconds = match unit {
+    let unit_ms = match unit {
         "ms" => 1,
         "s" => 1000,
         "m" => 60 * 1000,
         "h" => 60 * 60 * 1000,
         _ => return None,
     };
-    Some(Duration::from_millis(number.checked_mul(milliseconds)?))
+    Some(Duration::from_millis(number.checked_mul(unit_ms)?))
 }
 
 #[cfg(test)]

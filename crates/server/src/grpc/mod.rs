@@ -24,6 +24,7 @@ use crate::limits::account::Account;
 use crate::limits::lists::Lists;
 use crate::member::LocalMember;
 
+/// A function that serves the calls of one method.
 type Adapter = fn(Call) -> ResponseFuture;
 
 /// The adapter of each method that has one request.
@@ -135,9 +136,12 @@ fn serve_keep_alives(
     account: &Arc<Account>,
     bytes_max: usize,
 ) -> ResponseFuture {
-    let (interruption, counter) = (member.renewal_interruption(request.headers()), member.clone());
+    let interruption = member.renewal_interruption(request.headers());
+
+    let counting_member = member.clone();
     let requests = Requests::new(request.into_body(), account, member.metrics.clone(), bytes_max)
-        .inspect_ok(move |_| counter.calls.on_streamed(KEEP_ALIVE));
+        .inspect_ok(move |_| counting_member.calls.on_streamed(KEEP_ALIVE));
+
     let delivery = member.delivery();
     let responses = keep_alive::stream(member, requests, account.cover(), interruption);
     Box::pin(ready(Ok(encode::streaming(delivery, responses))))
@@ -180,8 +184,10 @@ mod tests {
         let mut served: Vec<_> = ADAPTERS.iter().map(|(path, _)| *path).collect();
         served.extend([WATCH, KEEP_ALIVE]);
         served.sort_unstable();
-        let mut declared: Vec<_> = Method::all().iter().map(|it| &*it.path).collect();
+
+        let mut declared: Vec<_> = Method::all().iter().map(|method| &*method.path).collect();
         declared.sort_unstable();
+
         assert_eq!(served, declared);
     }
 }

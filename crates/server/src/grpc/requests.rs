@@ -26,7 +26,9 @@ pub(super) struct Requests<M> {
     buffer: Vec<u8>,
     /// The number of bytes in `buffer` that were already decoded.
     decoded: usize,
+    /// The charge for `buffer`.
     cover: Cover,
+    /// The maximum size of one request.
     bytes_max: usize,
     traffic: Arc<ServerMetrics>,
     message: PhantomData<fn() -> M>,
@@ -39,8 +41,53 @@ impl<M> Requests<M> {
         traffic: Arc<ServerMetrics>,
         bytes_max: usize,
     ) -> Self {
-        let (buffer, cover) = (Vec::new(), account.cover());
-        Self { body, buffer, decoded: 0, cover, bytes_max, traffic, message: PhantomData }
+        Self {
+            body,
+            buffer: Vec::new(),
+            decoded: 0,
+            cover: account.cover(),
+            bytes_max,
+            traffic,
+            message: PhantomData,
+        }
+    }
+
+    /// Frees the part of the buffer that was already decoded.
+    fn discard_decoded(&mut self) {
+        if self.decoded == 0 {
+            return;
+        }
+
+        // The rest is copied, because `drain` would keep the capacity. Shrinking a charge succeeds.
+        self.buffer = self.buffer[self.decoded..].to_vec();
+        self.decoded = 0;
+        self.cover.try_resize(self.buffer.capacity());
+    }
+
+    /// Appends received bytes to the buffer. If the charge cannot grow, frees the buffer and fails.
+    fn append(&mut self, data: &[u8]) -> Result<(), Status> {
+        self.traffic.received_bytes.add(data.len() as u64);
+        self.buffer.extend_from_slice(data);
+
+        if !self.cover.try_resize(self.buffer.capacity()) {
+            self.buffer = Vec::new();
+            return Err(Error::StreamOverloaded.into());
+        }
+        Ok(())
+    }
+}
+
+impl<M: Message + Default> Requests<M> {
+    /// Decodes the next request, if the buffer has all of it.
+    fn decode_next(&mut self) -> Result<Option<M>, Status> {
+        let rest = &self.buffer[self.decoded..];
+        let Some(message) = find_message(rest, self.bytes_max)? else { return Ok(None) };
+        if message.end > rest.len() {
+            return Ok(None);
+        }
+
+        self.decoded += message.end;
+        decode(&rest[message]).map(Some)
     }
 }
 
@@ -50,27 +97,16 @@ impl<M: Message + Default> Stream for Requests<M> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
-            let rest = &this.buffer[this.decoded..];
-            if let Some(message) = find_message(rest, this.bytes_max)?
-                && message.end <= rest.len()
-            {
-                this.decoded += message.end;
-                return Poll::Ready(Some(decode(&rest[message])));
+            if let Some(request) = this.decode_next()? {
+                return Poll::Ready(Some(Ok(request)));
             }
-            if 0 < this.decoded {
-                (this.buffer, this.decoded) = (rest.to_vec(), 0);
-                this.cover.try_resize(this.buffer.capacity());
-            }
-            let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)?) else {
-                let is_truncated = !this.buffer.is_empty();
-                return Poll::Ready(is_truncated.then(|| Err(Status::internal("unexpected EOF"))));
-            };
-            let data = frame.into_data().unwrap_or_default();
-            this.traffic.received_bytes.add(data.len() as u64);
-            this.buffer.extend_from_slice(&data);
-            if !this.cover.try_resize(this.buffer.capacity()) {
-                this.buffer = Vec::new();
-                return Poll::Ready(Some(Err(Error::StreamOverloaded.into())));
+
+            // The wait for the next frame may be long, so the buffer shrinks before it.
+            this.discard_decoded();
+            match ready!(Pin::new(&mut this.body).poll_frame(context)?) {
+                Some(frame) => this.append(&frame.into_data().unwrap_or_default())?,
+                None if this.buffer.is_empty() => return Poll::Ready(None),
+                None => return Poll::Ready(Some(Err(Status::internal("unexpected EOF")))),
             }
         }
     }

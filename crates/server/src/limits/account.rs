@@ -6,10 +6,11 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use http::Request;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 
@@ -60,8 +61,10 @@ impl Accounts {
 
     /// Opens the account of a call whose state needs `bytes`. Returns `None` if it does not fit.
     pub(crate) fn open(self: &Arc<Self>, owner: Owner, bytes: usize) -> Option<Arc<Account>> {
-        let charge = self.budgets.streams.try_reserve(owner, bytes);
-        let payment = charge.map(Payment::charged).or_else(|| self.spare(bytes))?;
+        let payment = match self.budgets.streams.try_reserve(owner, bytes) {
+            Some(charge) => Payment::charged(charge),
+            None => self.spare(bytes)?,
+        };
         Some(self.account(owner, bytes, payment))
     }
 
@@ -75,25 +78,34 @@ impl Accounts {
         Arc::strong_count(self) - 1
     }
 
+    /// Takes one of the connection's spare calls, if one is free and large enough.
     fn spare(&self, bytes: usize) -> Option<Payment> {
-        let permit = self.spares.clone().try_acquire_owned().ok();
-        permit.filter(|_| bytes <= SPARE_BYTES_MAX).map(|_permit| Payment::Spare { _permit })
+        if SPARE_BYTES_MAX < bytes {
+            return None;
+        }
+        let permit = self.spares.clone().try_acquire_owned().ok()?;
+        Some(Payment::Spare { _permit: permit })
     }
 
     fn account(self: &Arc<Self>, owner: Owner, bytes: usize, payment: Payment) -> Arc<Account> {
-        let state = Mutex::new(State { owner, lifetime: Lifetime::Short, payment, request: None });
-        let (has_overflowed, task) = Default::default();
-        Arc::new(Account { accounts: self.clone(), bytes, state, has_overflowed, task })
+        let state = State { owner, lifetime: Lifetime::Short, payment, request: None };
+        Arc::new(Account {
+            accounts: self.clone(),
+            bytes,
+            state: Mutex::new(state),
+            has_overflowed: AtomicBool::new(false),
+            task: OnceLock::new(),
+        })
     }
 }
 
 /// Returns the memory for the path and the headers of a request.
 pub(crate) fn head_bytes<B>(request: &Request<B>) -> usize {
-    let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
-    let fields = request.headers().iter();
-    path + fields
-        .map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len())
-        .sum::<usize>()
+    let mut bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    for (name, value) in request.headers() {
+        bytes += FIELD_BYTES + name.as_str().len() + value.len();
+    }
+    bytes
 }
 
 /// The charges of one call.
@@ -144,7 +156,7 @@ impl Account {
         struct Executing(Arc<Account>);
         impl Drop for Executing {
             fn drop(&mut self) {
-                let mut state = self.0.state();
+                let mut state = self.0.state.lock();
                 if state.lifetime == Lifetime::Short {
                     state.request = None;
                 }
@@ -159,25 +171,30 @@ impl Account {
     }
 
     pub(crate) fn owner(&self) -> Owner {
-        self.state().owner
+        self.state.lock().owner
     }
 
     /// Charges the call to its checked caller, before its request is read.
     pub(crate) fn settle(&self, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
-        let (streams, mut state) = (&self.accounts.budgets.streams, self.state());
-        if (state.owner, state.lifetime) == (owner, lifetime) {
+        let mut state = self.state.lock();
+        if state.owner == owner && state.lifetime == lifetime {
             return Ok(());
         }
-        (state.owner, state.lifetime) = (owner, lifetime);
+        state.owner = owner;
+        state.lifetime = lifetime;
+
+        let streams = &self.accounts.budgets.streams;
         let charge = match lifetime {
             Lifetime::Short => streams.try_reserve(owner, self.bytes),
             Lifetime::Essential | Lifetime::Lasting => {
                 streams.try_reserve_lasting(owner, self.bytes)
             }
         };
+
         state.payment = match (charge, &state.payment) {
             (_, Payment::Connection) => return Ok(()),
             (Some(charge), _) => Payment::charged(charge),
+            // A lasting call must not occupy a spare one, which an unlock may need to end it.
             (None, _) if lifetime == Lifetime::Lasting => return Err(Error::TooManyRequests),
             (None, Payment::Spare { .. }) => return Ok(()),
             (None, Payment::Charged { .. }) => {
@@ -194,21 +211,29 @@ impl Account {
         bytes: usize,
         received: usize,
     ) -> Result<Charge, Error> {
-        let (budgets, (owner, lifetime)) = (&self.accounts.budgets, self.terms());
+        let budgets = &self.accounts.budgets;
+        let Terms { owner, lifetime } = self.terms();
         if lifetime != Lifetime::Short {
             return budgets.streams.try_reserve_lasting(owner, bytes).ok_or(Error::TooManyRequests);
         }
         if let Some(charge) = budgets.requests.try_reserve(owner, bytes) {
             return Ok(charge);
         }
+
+        // The bytes that have already arrived stay in memory while the call waits.
         let mut waiting = self.cover();
         if !waiting.try_resize(received) {
             return Err(Error::TooManyRequests);
         }
-        // The task that records an overflow is this one, and wakes itself.
-        let overflow = poll_fn(|_| match self.has_overflowed.load(Ordering::Relaxed) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+
+        // This future needs no waker. The task that records an overflow is this one, and wakes
+        // itself.
+        let overflow = poll_fn(|_| {
+            if self.has_overflowed.load(Ordering::Relaxed) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         });
         tokio::select! {
             biased;
@@ -224,19 +249,19 @@ impl Account {
 
     /// Keeps the charge of a received request.
     pub(super) fn hold_request(&self, request: Charge) {
-        self.state().request = Some(request);
+        self.state.lock().request = Some(request);
     }
 
     pub(super) fn has_request(&self) -> bool {
-        self.state().request.is_some()
+        self.state.lock().request.is_some()
     }
 
     /// Records that received data was dropped, and returns the error of the call.
     pub(crate) fn on_overflow(&self) -> Error {
         self.has_overflowed.store(true, Ordering::Relaxed);
-        match self.terms() {
-            (_, Lifetime::Short) => Error::TooManyRequests,
-            (_, Lifetime::Essential | Lifetime::Lasting) => Error::StreamOverloaded,
+        match self.terms().lifetime {
+            Lifetime::Short => Error::TooManyRequests,
+            Lifetime::Essential | Lifetime::Lasting => Error::StreamOverloaded,
         }
     }
 
@@ -245,14 +270,16 @@ impl Account {
         Cover { account: self.clone(), charge: None }
     }
 
-    fn terms(&self) -> (Owner, Lifetime) {
-        let state = self.state();
-        (state.owner, state.lifetime)
+    fn terms(&self) -> Terms {
+        let state = self.state.lock();
+        Terms { owner: state.owner, lifetime: state.lifetime }
     }
+}
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// The conditions under which a call is charged.
+struct Terms {
+    owner: Owner,
+    lifetime: Lifetime,
 }
 
 /// The charge for one buffer of a call. It never waits, and a small buffer is free.
@@ -273,17 +300,23 @@ impl Cover {
             self.charge = None;
             return true;
         }
-        let (owner, lifetime) = self.account.terms();
-        let streams = &self.account.accounts.budgets.streams;
-        self.charge = self.charge.take().or_else(|| streams.try_reserve(owner, 0));
-        self.charge.as_mut().is_some_and(|charge| match bytes.saturating_sub(charge.amount()) {
-            0 => {
-                charge.shrink_to(bytes);
-                true
-            }
-            more if lifetime == Lifetime::Lasting => charge.try_grow_lasting(more),
-            more => charge.try_grow(more),
-        })
+
+        // An empty reservation always succeeds.
+        let Terms { owner, lifetime } = self.account.terms();
+        if self.charge.is_none() {
+            self.charge = self.account.accounts.budgets.streams.try_reserve(owner, 0);
+        }
+        let Some(charge) = &mut self.charge else { return false };
+
+        let missing = bytes.saturating_sub(charge.amount());
+        if missing == 0 {
+            charge.shrink_to(bytes);
+            true
+        } else if lifetime == Lifetime::Lasting {
+            charge.try_grow_lasting(missing)
+        } else {
+            charge.try_grow(missing)
+        }
     }
 }
 

@@ -13,15 +13,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_tls::RemoteAddress;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
 /// The interval at which a stalled holder compares its share with those of the waiting owners.
 const CONTENTION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The ratio of the capacity to the amount that lasting charges leave for the others.
+const HEADROOM_DIVISOR: usize = 8;
 
 /// The party that holds a charge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,7 +72,9 @@ pub(crate) struct Budgets {
 
 /// A fair, weighted semaphore. Clones refer to the same budget.
 #[derive(Clone, Debug)]
-pub(crate) struct Budget(Arc<Shared>);
+pub(crate) struct Budget {
+    shared: Arc<Shared>,
+}
 
 #[derive(Debug)]
 struct Shared {
@@ -82,6 +88,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The part of the capacity that no owner holds.
     free: usize,
     /// The amount that the exemption covers, or 0 while no charge holds it.
     exempt: usize,
@@ -89,16 +96,26 @@ struct State {
     exempt_max: usize,
     /// The owners that hold something or wait.
     accounts: BTreeMap<Owner, Account>,
-    /// The waiting owners, by the free amount that their first waiter needs.
-    by_need: BTreeSet<(usize, Owner)>,
+    /// The waiting owners, beginning with the one that needs the least.
+    by_need: BTreeSet<Need>,
     /// The waiting owners, in the order in which they receive the exemption.
     by_turn: BTreeMap<u64, Owner>,
     /// The last ticket or turn that was issued.
     counter: u64,
 }
 
+/// An entry of [`State::by_need`]. The order of the fields is the sort order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Need {
+    /// The free amount at which the owner's first waiter fits.
+    free: usize,
+    owner: Owner,
+}
+
+/// The holdings and the waiters of one owner.
 #[derive(Debug, Default)]
 struct Account {
+    /// The part of the capacity that the owner holds. It excludes the exemption.
     held: usize,
     /// The waiters by their tickets.
     queue: BTreeMap<u64, Waiter>,
@@ -106,6 +123,7 @@ struct Account {
     turn: Option<u64>,
 }
 
+/// A reservation that does not fit yet.
 #[derive(Debug)]
 struct Waiter {
     amount: usize,
@@ -122,39 +140,48 @@ struct Grant {
 }
 
 /// Returns the free amount at which an owner that holds `held` may take `amount` more.
-fn need(held: usize, amount: usize) -> usize {
+fn free_needed(held: usize, amount: usize) -> usize {
+    // The owner takes `amount`, and must then leave `held + amount` free.
     held.saturating_add(amount.saturating_mul(2))
 }
 
 impl Account {
     /// Returns the amount of the first waiter.
-    fn first(&self) -> Option<usize> {
-        Some(self.queue.first_key_value()?.1.amount)
+    fn first_amount(&self) -> Option<usize> {
+        let (_, waiter) = self.queue.first_key_value()?;
+        Some(waiter.amount)
     }
 
-    fn need(&self) -> Option<usize> {
-        Some(need(self.held, self.first()?))
+    /// Returns the free amount at which the first waiter fits.
+    fn free_needed(&self) -> Option<usize> {
+        Some(free_needed(self.held, self.first_amount()?))
     }
 }
 
 impl State {
-    /// Changes an account, and updates the indexes.
+    /// Changes an account, and updates the free amount and the indexes to match.
     fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Account) -> T) -> T {
         let account = self.accounts.entry(owner).or_default();
-        let (held, need) = (account.held, account.need());
+        let held_before = account.held;
+        let needed_before = account.free_needed();
+
         let result = change(account);
-        self.free = self.free + held - account.held;
-        if let Some(need) = need {
-            self.by_need.remove(&(need, owner));
+        self.free = self.free + held_before - account.held;
+
+        if let Some(free) = needed_before {
+            self.by_need.remove(&Need { free, owner });
         }
-        if let Some(need) = account.need() {
-            self.by_need.insert((need, owner));
+
+        if let Some(free) = account.free_needed() {
+            // The owner waits. It keeps its turn, or else receives the last one.
+            self.by_need.insert(Need { free, owner });
             if account.turn.is_none() {
                 self.counter += 1;
                 account.turn = Some(self.counter);
                 self.by_turn.insert(self.counter, owner);
             }
         } else {
+            // The owner does not wait, so it needs an account only while it holds something.
             if let Some(turn) = account.turn.take() {
                 self.by_turn.remove(&turn);
             }
@@ -162,6 +189,7 @@ impl State {
                 self.accounts.remove(&owner);
             }
         }
+
         result
     }
 
@@ -169,98 +197,145 @@ impl State {
         self.accounts.get(&owner).map_or(0, |account| account.held)
     }
 
+    fn has_waiters(&self) -> bool {
+        !self.by_turn.is_empty()
+    }
+
+    /// Takes `amount` from the capacity. Returns false if it does not fit.
     fn try_take(&mut self, owner: Owner, amount: usize) -> bool {
         self.try_take_leaving(owner, amount, 0)
     }
 
+    /// Takes `amount` as if the capacity were smaller by `headroom`.
     fn try_take_leaving(&mut self, owner: Owner, amount: usize, headroom: usize) -> bool {
         let free = self.free.saturating_sub(headroom);
         self.update(owner, |account| {
-            let fits = amount == 0 || need(account.held, amount) <= free;
-            account.held += if fits { amount } else { 0 };
+            let fits = amount == 0 || free_needed(account.held, amount) <= free;
+            if fits {
+                account.held += amount;
+            }
             fits
         })
     }
 
+    /// Releases a grant, and serves the waiters that now fit.
     fn release(&mut self, owner: Owner, grant: Grant) {
         self.update(owner, |account| account.held -= grant.counted);
         self.exempt -= grant.exempt;
         self.serve_waiters();
     }
 
+    /// Serves all waiters that fit into the capacity, and one more if the exemption is unused.
     fn serve_waiters(&mut self) {
-        loop {
-            let (owner, is_exempt) = match self.by_need.first() {
-                Some(&(need, owner)) if need <= self.free => (owner, false),
-                Some(_) if self.exempt == 0 => {
-                    let (accounts, exempt_max) = (&self.accounts, self.exempt_max);
-                    let fits = |_: &u64, owner: &mut Owner| {
-                        accounts[owner].first().is_some_and(|amount| amount <= exempt_max)
-                    };
-                    let Some((_, owner)) = self.by_turn.extract_if(.., fits).next() else { return };
-                    (owner, true)
-                }
-                Some(_) | None => return,
-            };
-            self.exempt += self.update(owner, |account| {
-                let (_, Waiter { amount, grant }) =
-                    account.queue.pop_first().expect("a waiting owner has a waiter");
-                let (counted, exempt) = if is_exempt { (0, amount) } else { (amount, 0) };
-                account.held += counted;
-                account.turn = account.turn.filter(|_| !is_exempt);
-                // A `Ticket` removes its waiter before it drops the receiver.
-                grant.send(Grant { counted, exempt }).ok();
-                exempt
-            });
+        // If the smallest need does not fit, no other does.
+        while let Some(&smallest) = self.by_need.first() {
+            if smallest.free <= self.free {
+                self.serve_first_waiter(smallest.owner, false);
+            } else if let Some(owner) = self.take_exemption_turn() {
+                self.serve_first_waiter(owner, true);
+            } else {
+                return;
+            }
         }
+    }
+
+    /// Removes the next owner that may receive the exemption from `by_turn`, and returns it.
+    fn take_exemption_turn(&mut self) -> Option<Owner> {
+        if self.exempt > 0 {
+            return None;
+        }
+
+        // An owner whose waiter is too large keeps its turn, but lets the others pass.
+        let accounts = &self.accounts;
+        let exempt_max = self.exempt_max;
+        let fits = |_: &u64, owner: &mut Owner| {
+            accounts[owner].first_amount().is_some_and(|amount| amount <= exempt_max)
+        };
+
+        let (_, owner) = self.by_turn.extract_if(.., fits).next()?;
+        Some(owner)
+    }
+
+    /// Grants the amount of an owner's first waiter, from the exemption or from the capacity.
+    fn serve_first_waiter(&mut self, owner: Owner, is_exempt: bool) {
+        let grant = self.update(owner, |account| {
+            let (_, waiter) = account.queue.pop_first().expect("a waiting owner has a waiter");
+
+            let grant = if is_exempt {
+                // The owner has used its turn. If it still waits, `update` gives it the last one.
+                account.turn = None;
+                Grant { counted: 0, exempt: waiter.amount }
+            } else {
+                account.held += waiter.amount;
+                Grant { counted: waiter.amount, exempt: 0 }
+            };
+
+            // This cannot fail, because a `Ticket` removes its waiter before it drops the receiver.
+            waiter.grant.send(grant).ok();
+            grant
+        });
+
+        self.exempt += grant.exempt;
     }
 }
 
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Self {
-        let state =
-            Mutex::new(State { free: capacity, exempt_max: usize::MAX, ..State::default() });
-        Self(Arc::new(Shared { state, shortage: Notify::new(), headroom: capacity / 8, capacity }))
+        let state = State { free: capacity, exempt_max: usize::MAX, ..State::default() };
+        let shared = Shared {
+            state: Mutex::new(state),
+            shortage: Notify::new(),
+            headroom: capacity / HEADROOM_DIVISOR,
+            capacity,
+        };
+        Self { shared: Arc::new(shared) }
     }
 
     pub(crate) fn capacity(&self) -> usize {
-        self.0.capacity
+        self.shared.capacity
     }
 
     /// Returns the amount that is held beside the capacity.
     pub(crate) fn exempt(&self) -> usize {
-        self.state().exempt
+        self.shared.state.lock().exempt
     }
 
     /// Sets the largest amount that the exemption may cover. A larger reservation waits, and a
     /// larger charge [must end](Charge::is_too_large).
     pub(crate) fn limit_exemption(&self, amount: usize) {
-        let mut state = self.state();
+        let mut state = self.shared.state.lock();
         state.exempt_max = amount;
         state.serve_waiters();
     }
 
     /// Returns true if the exemption could cover `amount` now.
     pub(crate) fn can_exempt(&self, amount: usize) -> bool {
-        amount <= self.state().exempt_max
+        amount <= self.shared.state.lock().exempt_max
     }
 
     /// Returns true if less than half of the capacity is free. One owner alone cannot cause that.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.state().free < self.capacity() / 2
+        self.shared.state.lock().free < self.capacity() / 2
     }
 
     /// Reserves `amount` if it fits now. The exemption is not used.
     pub(crate) fn try_reserve(&self, owner: Owner, amount: usize) -> Option<Charge> {
-        let fits = amount == 0 || self.state().try_take(owner, amount);
-        fits.then(|| self.charge(owner, Grant { counted: amount, exempt: 0 }))
+        // An empty charge always fits, and needs no lock.
+        if amount > 0 {
+            let is_taken = self.shared.state.lock().try_take(owner, amount);
+            if !is_taken {
+                return None;
+            }
+        }
+        Some(self.charge(owner, Grant { counted: amount, exempt: 0 }))
     }
 
     /// Reserves `amount` for something that may last indefinitely, such as a watcher. Such charges
     /// leave room for short calls, also for those of their own owner.
     pub(crate) fn try_reserve_lasting(&self, owner: Owner, amount: usize) -> Option<Charge> {
         let mut charge = self.charge(owner, Grant::default());
-        charge.try_grow_lasting(amount).then_some(charge)
+        let fits = charge.try_grow_lasting(amount);
+        fits.then_some(charge)
     }
 
     /// Reserves `amount`, and waits for its turn if necessary. Cancelling it loses only the turn.
@@ -268,6 +343,7 @@ impl Budget {
         if let Some(charge) = self.try_reserve(owner, amount) {
             return charge;
         }
+
         let mut ticket = self.enqueue(owner, amount);
         let grant = (&mut ticket.grant).await.expect("only its ticket cancels a waiter");
         self.charge(owner, grant)
@@ -276,36 +352,45 @@ impl Budget {
     /// Completes once a waiting owner has a claim to `charge`.
     pub(crate) async fn contended(&self, charge: &Charge) {
         loop {
-            let shortage = self.0.shortage.notified();
+            // Subscribe before the checks, so that a shortage that begins after them is not lost.
+            let shortage = self.shared.shortage.notified();
             if charge.is_contended() {
                 return;
             }
-            let has_waiters = !self.state().by_turn.is_empty();
-            if has_waiters { sleep(CONTENTION_INTERVAL).await } else { shortage.await }
+
+            // Only the start of a shortage is signalled. During one, the claims must be polled.
+            let has_waiters = self.shared.state.lock().has_waiters();
+            if has_waiters {
+                sleep(CONTENTION_INTERVAL).await;
+            } else {
+                shortage.await;
+            }
         }
     }
 
+    /// Appends a waiter to the queue of `owner`.
     fn enqueue(&self, owner: Owner, amount: usize) -> Ticket<'_> {
-        let (sender, grant) = oneshot::channel();
-        let mut state = self.state();
-        let is_first = state.by_turn.is_empty();
+        let (sender, receiver) = oneshot::channel();
+        let waiter = Waiter { amount, grant: sender };
+
+        let mut state = self.shared.state.lock();
+        let had_waiters = state.has_waiters();
         state.counter += 1;
         let number = state.counter;
-        let waiter = Waiter { amount, grant: sender };
         state.update(owner, |account| account.queue.insert(number, waiter));
+
+        // The exemption may serve the new waiter at once, and then there is no shortage.
         state.serve_waiters();
-        if is_first && !state.by_turn.is_empty() {
-            self.0.shortage.notify_waiters();
+        if !had_waiters && state.has_waiters() {
+            self.shared.shortage.notify_waiters();
         }
-        Ticket { budget: self, owner, number, grant }
+
+        Ticket { budget: self, owner, number, grant: receiver }
     }
 
+    /// Returns the charge for a grant that the state already records.
     fn charge(&self, owner: Owner, grant: Grant) -> Charge {
         Charge { budget: self.clone(), owner, grant }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -313,15 +398,19 @@ impl Budget {
 struct Ticket<'a> {
     budget: &'a Budget,
     owner: Owner,
+    /// The waiter's key in [`Account::queue`].
     number: u64,
     grant: oneshot::Receiver<Grant>,
 }
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        let mut state = self.budget.state();
+        let mut state = self.budget.shared.state.lock();
         state.update(self.owner, |account| account.queue.remove(&self.number));
-        state.release(self.owner, self.grant.try_recv().unwrap_or_default());
+
+        // Even an empty release is needed, because the owner's next waiter may fit.
+        let unreceived = self.grant.try_recv().unwrap_or_default();
+        state.release(self.owner, unreceived);
     }
 }
 
@@ -340,15 +429,20 @@ impl Charge {
 
     /// Reserves `amount` more. Returns false if that does not fit now.
     pub(crate) fn try_grow(&mut self, amount: usize) -> bool {
-        let fits = self.budget.state().try_take(self.owner, amount);
-        self.grant.counted += if fits { amount } else { 0 };
-        fits
+        self.try_grow_leaving(amount, 0)
     }
 
     /// Reserves `amount` more, like [`Budget::try_reserve_lasting`].
     pub(crate) fn try_grow_lasting(&mut self, amount: usize) -> bool {
-        let fits = self.budget.state().try_take_leaving(self.owner, amount, self.budget.0.headroom);
-        self.grant.counted += if fits { amount } else { 0 };
+        let headroom = self.budget.shared.headroom;
+        self.try_grow_leaving(amount, headroom)
+    }
+
+    fn try_grow_leaving(&mut self, amount: usize, headroom: usize) -> bool {
+        let fits = self.budget.shared.state.lock().try_take_leaving(self.owner, amount, headroom);
+        if fits {
+            self.grant.counted += amount;
+        }
         fits
     }
 
@@ -357,19 +451,28 @@ impl Charge {
         if self.amount() <= amount {
             return;
         }
-        let (mut state, counted) = (self.budget.state(), self.grant.counted);
-        let missing = amount.saturating_sub(counted);
-        if 0 < missing && !state.try_take(self.owner, missing) {
-            (state.exempt, self.grant.exempt) = (missing, missing);
-            return;
+        let mut state = self.budget.shared.state.lock();
+
+        // The exemption may still cover a part of `amount`. Try to move that part to the capacity.
+        let still_exempt = amount.saturating_sub(self.grant.counted);
+        if still_exempt > 0 {
+            let is_moved = state.try_take(self.owner, still_exempt);
+            if !is_moved {
+                state.exempt = still_exempt;
+                self.grant.exempt = still_exempt;
+                return;
+            }
         }
-        state.release(self.owner, Grant { counted: counted.saturating_sub(amount), ..self.grant });
+
+        let surplus =
+            Grant { counted: self.grant.counted.saturating_sub(amount), exempt: self.grant.exempt };
+        state.release(self.owner, surplus);
         self.grant = Grant { counted: amount, exempt: 0 };
     }
 
     /// Returns true if this charge holds the exemption, which can no longer cover it.
     pub(crate) fn is_too_large(&self) -> bool {
-        0 < self.grant.exempt && !self.budget.can_exempt(self.grant.exempt)
+        self.is_exempt() && !self.budget.can_exempt(self.grant.exempt)
     }
 
     /// Returns true if a waiting owner has a claim to this charge.
@@ -385,20 +488,29 @@ impl Charge {
     }
 
     fn is_claimed(&self, by_own_waiters: bool) -> bool {
-        let state = self.budget.state();
+        if self.amount() == 0 {
+            return false;
+        }
+
+        let state = self.budget.shared.state.lock();
         let held = state.held(self.owner);
-        let has_claim = |&owner: &Owner| match owner == self.owner {
-            true => by_own_waiters,
-            false => 0 < self.grant.exempt || state.held(owner) < held,
-        };
-        0 < self.amount() && state.by_turn.values().any(has_claim)
+        state.by_turn.values().any(|&waiting| {
+            if waiting == self.owner {
+                return by_own_waiters;
+            }
+            self.is_exempt() || state.held(waiting) < held
+        })
+    }
+
+    fn is_exempt(&self) -> bool {
+        self.grant.exempt > 0
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        if 0 < self.amount() {
-            self.budget.state().release(self.owner, self.grant);
+        if self.amount() > 0 {
+            self.budget.shared.state.lock().release(self.owner, self.grant);
         }
     }
 }
@@ -425,9 +537,12 @@ mod tests {
     }
 
     fn assert_unused(budget: &Budget, capacity: usize) {
-        let state = budget.state();
-        assert_eq!((state.free, state.exempt), (capacity, 0));
-        assert!(state.accounts.is_empty() && state.by_need.is_empty() && state.by_turn.is_empty());
+        let state = budget.shared.state.lock();
+        assert_eq!(state.free, capacity);
+        assert_eq!(state.exempt, 0);
+        assert!(state.accounts.is_empty());
+        assert!(state.by_need.is_empty());
+        assert!(state.by_turn.is_empty());
     }
 
     #[test]
@@ -435,6 +550,7 @@ mod tests {
         let budget = Budget::new(800);
         let charges = [A, B, C].map(|owner| take_all(&budget, owner));
         assert_eq!(charges.each_ref().map(Vec::len), [40, 20, 10]);
+
         drop(charges);
         assert_unused(&budget, 800);
     }
@@ -442,8 +558,9 @@ mod tests {
     #[test]
     fn lasting_charges_leave_capacity_for_the_short_calls_of_their_owner() {
         let budget = Budget::new(800);
-        let lasting = Vec::from_iter(from_fn(|| budget.try_reserve_lasting(A, 10)));
-        assert_eq!((lasting.len(), take_all(&budget, A).len()), (35, 5));
+        let lasting: Vec<_> = from_fn(|| budget.try_reserve_lasting(A, 10)).collect();
+        assert_eq!(lasting.len(), 35);
+        assert_eq!(take_all(&budget, A).len(), 5);
     }
 
     #[test]
@@ -453,11 +570,14 @@ mod tests {
         let mut large = pin!(budget.reserve(A, 501));
         assert!(large.as_mut().now_or_never().is_none());
         drop(budget.reserve(B, 500).now_or_never().unwrap());
+
         budget.limit_exemption(501);
         let large = large.now_or_never().unwrap();
         assert!(!large.is_too_large());
+
         budget.limit_exemption(500);
         assert!(large.is_too_large());
+
         drop(large);
         assert_unused(&budget, 100);
     }
@@ -465,13 +585,18 @@ mod tests {
     #[test]
     fn a_freed_amount_goes_to_the_smallest_holder() {
         let budget = Budget::new(400);
-        let (_exempt, mut held) = (exempt(&budget, C), take_all(&budget, A));
+        let _exempt = exempt(&budget, C);
+        let mut held = take_all(&budget, A);
+
         let mut large = pin!(budget.reserve(A, 20));
         let mut small = pin!(budget.reserve(B, 105));
-        assert!((&mut large).now_or_never().is_none() && (&mut small).now_or_never().is_none());
+        assert!((&mut large).now_or_never().is_none());
+        assert!((&mut small).now_or_never().is_none());
+
         held.pop();
         let granted = small.now_or_never();
-        assert!(granted.is_some() && large.now_or_never().is_none());
+        assert!(granted.is_some());
+        assert!(large.now_or_never().is_none());
     }
 
     #[test]
@@ -481,6 +606,7 @@ mod tests {
         let mut waiters = [A, A, B].map(|owner| Box::pin(budget.reserve(owner, 1000)));
         assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
         assert!(budget.try_reserve(A, 50).is_some());
+
         for next in [0, 2, 1] {
             drop(holder);
             holder = (&mut waiters[next]).now_or_never().unwrap();
@@ -493,6 +619,7 @@ mod tests {
         let holder = exempt(&budget, A);
         let mut waiters = [B, C].map(|owner| Box::pin(budget.reserve(owner, 1000)));
         assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+
         let [granted, waiting] = waiters;
         drop((holder, waiting, granted));
         assert_unused(&budget, 100);
@@ -501,14 +628,20 @@ mod tests {
     #[test]
     fn shrinking_frees_the_exemption_once_the_rest_fits() {
         let budget = Budget::new(100);
-        let (mut holder, mut waiter) = (exempt(&budget, A), Box::pin(budget.reserve(B, 1000)));
+        let mut holder = exempt(&budget, A);
+        let mut waiter = Box::pin(budget.reserve(B, 1000));
+
         holder.shrink_to(51);
         assert!((&mut waiter).now_or_never().is_none());
+
         holder.shrink_to(40);
         assert!(waiter.now_or_never().is_some());
-        assert!(holder.try_grow(10) && !holder.try_grow(1));
+        assert!(holder.try_grow(10));
+        assert!(!holder.try_grow(1));
+
         holder.shrink_to(5);
-        assert_eq!(budget.state().free, 95);
+        assert_eq!(budget.shared.state.lock().free, 95);
+
         drop(holder);
         assert_unused(&budget, 100);
     }
@@ -516,13 +649,17 @@ mod tests {
     #[tokio::test]
     async fn a_greedy_owner_has_no_claim_to_a_smaller_holder() {
         let budget = Budget::new(400);
-        let (exempt, small) = (exempt(&budget, C), budget.try_reserve(B, 10).unwrap());
+        let exempt = exempt(&budget, C);
+        let small = budget.try_reserve(B, 10).unwrap();
         let large = take_all(&budget, A);
+
         let mut contended = pin!(budget.contended(&large[0]));
         assert!((&mut contended).now_or_never().is_none());
+
         let mut waiter = pin!(budget.reserve(A, 10));
         assert!((&mut waiter).now_or_never().is_none());
         assert!(contended.now_or_never().is_some());
-        assert!(exempt.is_contended() && !small.is_contended());
+        assert!(exempt.is_contended());
+        assert!(!small.is_contended());
     }
 }

@@ -24,9 +24,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_tls::RemoteAddress;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -39,14 +40,14 @@ use super::memory::Memory;
 const METRICS_CONNECTIONS_MIN: usize = 16;
 const METRICS_CONNECTIONS_MAX: usize = 256;
 
+/// The ratio of the available file descriptors to those that the metrics URLs receive.
+const METRICS_DIVISOR: usize = 8;
+
 /// The file descriptors reserved for the log, peer connections and other internal uses.
 const DESCRIPTORS_RESERVED: usize = 128;
 
-/// See [`Connections::first_call_max`].
+/// The time in which a new connection must send a request or complete the HTTP/2 handshake.
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
-
-/// The time in which a client must read a response that is outside the memory budget.
-pub(crate) const READ_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The connections of all members in a process, which share its file descriptors.
 #[derive(Clone, Debug)]
@@ -61,7 +62,8 @@ impl ConnectionTables {
     /// Divides the limits of a process between the two tables.
     pub(crate) fn new(memory: Memory, descriptors: usize) -> Self {
         let available = descriptors.saturating_sub(DESCRIPTORS_RESERVED);
-        let metrics = (available / 8).clamp(METRICS_CONNECTIONS_MIN, METRICS_CONNECTIONS_MAX);
+        let metrics =
+            (available / METRICS_DIVISOR).clamp(METRICS_CONNECTIONS_MIN, METRICS_CONNECTIONS_MAX);
         let clients = available.saturating_sub(metrics).min(memory.connections_max());
 
         Self {
@@ -74,6 +76,7 @@ impl ConnectionTables {
 /// The table of open connections.
 #[derive(Debug)]
 pub(crate) struct Connections {
+    /// The permits, of which each open connection holds one.
     slots: Arc<Semaphore>,
     /// The connections of identified users. One user may have three quarters of the slots.
     users: Budget,
@@ -90,55 +93,73 @@ pub(crate) struct Connections {
     epoch: Instant,
 }
 
+/// The open connections of a table.
 #[derive(Debug, Default)]
 struct Open {
-    next: u64,
+    /// The key of the next connection.
+    next_number: u64,
     connections: BTreeMap<u64, Arc<Connection>>,
-    /// The number of connections that are closing.
+    /// The number of connections that were evicted, but have not closed yet.
     ending: usize,
 }
 
 /// An open connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
+    /// The reference point of `idle_since`.
     epoch: Instant,
     pub(crate) address: RemoteAddress,
     /// The number of active calls.
     calls: AtomicUsize,
     /// True once a call on the connection was allowed to use the member's data.
     is_identified: AtomicBool,
-    /// The first user on this connection, and the connection's part of [`Connections::users`].
-    user: OnceLock<(Owner, Charge)>,
+    user: OnceLock<FirstUser>,
+    /// The table's [`Connections::users`].
     users: Budget,
     /// The time when the last call ended or the connection opened, in milliseconds since `epoch`.
     idle_since: AtomicU64,
     /// True if the connection serves only probes.
     is_for_probes: bool,
+    /// True once the table has evicted the connection.
     is_ending: AtomicBool,
     /// True if the client has stopped reading, so the connection closes despite active calls.
     is_stalled: AtomicBool,
     /// True once the HTTP/2 handshake, a request, or the start of a large request is complete.
     is_established: AtomicBool,
+    /// The signal that the connection must close.
     end: Notify,
+}
+
+/// The first user that has called on a connection.
+#[derive(Debug)]
+struct FirstUser {
+    owner: Owner,
+    /// The connection's part of [`Connections::users`].
+    _charge: Charge,
 }
 
 /// An open connection's share of the connection limit, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Slot {
     connections: Arc<Connections>,
+    /// The connection's key in [`Open::connections`].
     number: u64,
     connection: Arc<Connection>,
+    /// The deadline for the first call.
     first_call_by: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Connections {
+    /// Creates a table for at most `slots` connections.
     pub(super) fn new(slots: usize, first_call_max: Duration) -> Arc<Self> {
         Arc::new(Self {
             slots: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
+            // An owner receives half of a budget, which gives three quarters of the slots.
             users: Budget::new(slots + slots / 2),
             evict_threshold: slots - slots / 10,
             probe_threshold: slots - slots / 32,
+            // Each eviction visits all connections, so a large table evicts several at once.
             batch: (slots / 100).max(1),
             first_call_max,
             open: Mutex::default(),
@@ -157,61 +178,98 @@ impl Connections {
         permit: OwnedSemaphorePermit,
         address: RemoteAddress,
     ) -> Slot {
-        let mut open = self.lock();
-        let connection = Arc::new(Connection {
-            epoch: self.epoch,
-            calls: AtomicUsize::new(0),
-            address,
-            is_identified: AtomicBool::new(false),
-            user: OnceLock::new(),
-            users: self.users.clone(),
-            idle_since: AtomicU64::new(milliseconds(self.epoch)),
-            is_for_probes: open.connections.len() - open.ending >= self.probe_threshold,
-            is_ending: AtomicBool::new(false),
-            is_stalled: AtomicBool::new(false),
-            is_established: AtomicBool::new(false),
-            end: Notify::new(),
-        });
-        if open.connections.len() - open.ending >= self.evict_threshold {
+        let mut open = self.open.lock();
+
+        // Evicted connections do not count, because they will soon free their slots.
+        let staying = open.connections.len() - open.ending;
+        let is_for_probes = staying >= self.probe_threshold;
+        let connection = Arc::new(Connection::new(self, address, is_for_probes));
+
+        // The new connection is not listed yet, so it cannot be evicted itself.
+        if staying >= self.evict_threshold {
             open.evict(self.batch);
         }
-        let number = open.next;
-        open.next += 1;
+
+        let number = open.next_number;
+        open.next_number += 1;
         open.connections.insert(number, connection.clone());
+
         let first_call_by = Instant::now() + self.first_call_max;
         Slot { connections: self.clone(), number, connection, first_call_by, _permit: permit }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Open {
     /// Closes up to `count` connections, in the order that the module's comment describes.
     fn evict(&mut self, count: usize) {
-        let open = self.connections.values().filter(|it| !it.is_ending.load(Ordering::Relaxed));
-        let group = |it: &Connection| (it.address.ip(), it.is_established());
-        let mut anonymous = BTreeMap::<(IpAddr, bool), usize>::new();
-        for connection in open.clone().filter(|connection| connection.is_anonymous()) {
-            *anonymous.entry(group(connection)).or_default() += 1;
+        // The order among the chosen ones does not matter, so they need no sorting.
+        let mut chosen = self.candidates();
+        if count < chosen.len() {
+            chosen.select_nth_unstable_by_key(count, |candidate| candidate.rank);
+            chosen.truncate(count);
         }
-        let mut ranked: Vec<_> = (open.filter(|it| it.is_anonymous() || it.is_idle()))
-            .map(|connection| {
-                let crowd = anonymous.get(&group(connection)).filter(|_| connection.is_anonymous());
-                ((Reverse(crowd), connection.idle_since.load(Ordering::Relaxed)), connection)
-            })
-            .collect();
-        if count < ranked.len() {
-            ranked.select_nth_unstable_by_key(count, |&(rank, _)| rank);
-            ranked.truncate(count);
-        }
-        for (_, connection) in &ranked {
+
+        let evicted = chosen.len();
+        for Candidate { connection, .. } in chosen {
             connection.is_ending.store(true, Ordering::Relaxed);
             connection.end.notify_one();
         }
-        self.ending += ranked.len();
+        self.ending += evicted;
     }
+
+    /// Returns the connections that may be evicted, which are the anonymous and the idle ones.
+    fn candidates(&self) -> Vec<Candidate<'_>> {
+        let mut crowd_sizes = BTreeMap::<Crowd, usize>::new();
+        for connection in self.staying() {
+            if connection.is_anonymous() {
+                *crowd_sizes.entry(connection.crowd()).or_default() += 1;
+            }
+        }
+
+        let mut candidates = Vec::new();
+        for connection in self.staying() {
+            let crowd_size = if connection.is_anonymous() {
+                // The connection may have become established since it was counted.
+                crowd_sizes.get(&connection.crowd()).copied().unwrap_or(0)
+            } else if connection.is_idle() {
+                0
+            } else {
+                continue;
+            };
+
+            let idle_since = connection.idle_since.load(Ordering::Relaxed);
+            let rank = Rank { crowd_size: Reverse(crowd_size), idle_since };
+            candidates.push(Candidate { rank, connection });
+        }
+        candidates
+    }
+
+    /// Returns the connections that were not evicted.
+    fn staying(&self) -> impl Iterator<Item = &Connection> {
+        let all = self.connections.values().map(Arc::as_ref);
+        all.filter(|connection| !connection.is_ending.load(Ordering::Relaxed))
+    }
+}
+
+/// A connection that may be evicted.
+struct Candidate<'a> {
+    rank: Rank,
+    connection: &'a Connection,
+}
+
+/// The position in the order of eviction, lowest first. The order of the fields is the sort order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The size of the connection's [`Crowd`], or 0 if it is not anonymous.
+    crowd_size: Reverse<usize>,
+    idle_since: u64,
+}
+
+/// A group of anonymous connections that are counted together.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Crowd {
+    address: IpAddr,
+    is_established: bool,
 }
 
 impl Slot {
@@ -235,10 +293,13 @@ impl Slot {
     /// Waits until the connection must close.
     pub(crate) async fn end(&self) {
         let connection = &self.connection;
-        let notified = timeout_at(self.first_call_by, connection.end.notified()).await;
-        let may_stay =
-            connection.is_identified.load(Ordering::Relaxed) || connection.is_established();
-        if notified.is_err() && may_stay {
+        let signalled = timeout_at(self.first_call_by, connection.end.notified()).await;
+        if signalled.is_ok() {
+            return;
+        }
+
+        // The deadline has passed, which ends only a connection that is still unused.
+        if connection.is_identified() || connection.is_established() {
             connection.end.notified().await;
         }
     }
@@ -246,20 +307,50 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut open = self.connections.lock();
+        let mut open = self.connections.open.lock();
         open.connections.remove(&self.number);
-        open.ending -= usize::from(self.connection.is_ending.load(Ordering::Relaxed));
+        if self.connection.is_ending.load(Ordering::Relaxed) {
+            open.ending -= 1;
+        }
     }
 }
 
 impl Connection {
+    /// Creates an anonymous and idle connection for `table`.
+    fn new(table: &Connections, address: RemoteAddress, is_for_probes: bool) -> Self {
+        Self {
+            epoch: table.epoch,
+            address,
+            calls: AtomicUsize::new(0),
+            is_identified: AtomicBool::new(false),
+            user: OnceLock::new(),
+            users: table.users.clone(),
+            idle_since: AtomicU64::new(milliseconds_since(table.epoch)),
+            is_for_probes,
+            is_ending: AtomicBool::new(false),
+            is_stalled: AtomicBool::new(false),
+            is_established: AtomicBool::new(false),
+            end: Notify::new(),
+        }
+    }
+
     /// Returns true if no call is active.
     fn is_idle(&self) -> bool {
         self.calls.load(Ordering::Relaxed) == 0
     }
 
+    fn is_identified(&self) -> bool {
+        self.is_identified.load(Ordering::Relaxed)
+    }
+
+    /// Returns true until the connection is both identified and established.
     pub(crate) fn is_anonymous(&self) -> bool {
-        !(self.is_identified.load(Ordering::Relaxed) && self.is_established())
+        !(self.is_identified() && self.is_established())
+    }
+
+    /// Returns the group in which the connection is counted while it is anonymous.
+    fn crowd(&self) -> Crowd {
+        Crowd { address: self.address.ip(), is_established: self.is_established() }
     }
 
     /// Records that a caller on this connection may use the member's data.
@@ -269,15 +360,16 @@ impl Connection {
 
     /// Records that a user has called. Beyond that user's share, the connection stays anonymous.
     pub(crate) fn on_user(&self, user: Owner) {
-        if let Some(charge) = self.users.try_reserve(user, 1) {
-            self.user.set((user, charge)).ok();
-            self.on_identified();
-        }
+        let Some(charge) = self.users.try_reserve(user, 1) else { return };
+
+        // If the connection already has a user, this drops the new charge.
+        self.user.set(FirstUser { owner: user, _charge: charge }).ok();
+        self.on_identified();
     }
 
     /// Returns the first user on this connection.
     pub(crate) fn user(&self) -> Option<Owner> {
-        self.user.get().map(|(user, _)| *user)
+        self.user.get().map(|user| user.owner)
     }
 
     /// Returns true if the connection was closed to make room for others.
@@ -338,12 +430,12 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         let connection = &self.connection;
-        connection.idle_since.store(milliseconds(connection.epoch), Ordering::Relaxed);
+        connection.idle_since.store(milliseconds_since(connection.epoch), Ordering::Relaxed);
         connection.calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-fn milliseconds(epoch: Instant) -> u64 {
+fn milliseconds_since(epoch: Instant) -> u64 {
     u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -365,8 +457,8 @@ mod tests {
         /// Returns a connection that belongs to no table.
         pub(crate) fn unlisted() -> Arc<Self> {
             let connections = Connections::new(100, FIRST_CALL_MAX);
-            let slot =
-                connections.open(connections.slots.clone().try_acquire_owned().unwrap(), HOST);
+            let permit = connections.slots.clone().try_acquire_owned().unwrap();
+            let slot = connections.open(permit, HOST);
             slot.connection.clone()
         }
     }
@@ -400,14 +492,17 @@ mod tests {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let mut slots = open(&connections, 90).await;
         assert!(ending(&slots).is_empty(), "the limit is not reached");
+
         for (time, slot) in slots.iter().enumerate() {
             has_been_idle_since(slot, 100 - time as u64);
         }
         slots.extend(open(&connections, 1).await);
         assert_eq!(ending(&slots), [89], "it was idle for the longest time");
+
         let call = slots[88].connection.begin_call(Arc::default());
         slots.extend(open(&connections, 1).await);
         assert_eq!(ending(&slots), [89, 90], "it never had a call");
+
         slots.truncate(90);
         slots.extend(open(&connections, 1).await);
         has_been_idle_since(&slots[90], 1000);
@@ -420,12 +515,14 @@ mod tests {
     async fn unused_connections_never_block_new_ones() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let mut silent = open(&connections, 90).await;
+
         for _ in 0..1000 {
             let new = connections.open(connections.reserve().await, HOST);
             assert!(!new.connection.is_for_probes);
             silent.retain(|slot| !slot.connection.is_ending.load(Ordering::Relaxed));
             silent.push(new);
         }
+
         assert_eq!(silent.len(), 90);
     }
 
@@ -434,38 +531,44 @@ mod tests {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let user = open(&connections, 1).await;
         has_been_idle_since(&user[0], 0);
-        let probe = connections
-            .open(connections.reserve().await, RemoteAddress::Tcp(([10, 0, 0, 1], 1).into()));
+
+        let other_host = RemoteAddress::Tcp(([10, 0, 0, 1], 1).into());
+        let probe = connections.open(connections.reserve().await, other_host);
+
         let mut attackers: Vec<(Call, Slot)> = Vec::new();
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);
             attackers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());
             attackers.push((new.connection.begin_call(Arc::default()), new));
         }
+
         assert_eq!(attackers.len(), 88);
-        assert!(ending(&user).is_empty() && ending(&[probe]).is_empty());
+        assert!(ending(&user).is_empty());
+        assert!(ending(&[probe]).is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_deadline_lasts_until_the_last_chunk_is_written() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let slots = open(&connections, 2).await;
         let mut context = Context::from_waker(std::task::Waker::noop());
-        let moment = Duration::from_millis(5);
+
         let [written, _buffered] = [0, 1].map(|slot| {
             let body = http_body_util::Full::new(Bytes::from_static(b"page"));
-            let mut response = CallBody::new(body, user_call(&slots[slot])).with_deadline(moment);
+            let mut response = CallBody::new(body, user_call(&slots[slot])).uncharged();
             Pin::new(&mut response).poll_frame(&mut context)
         });
+
         drop(written);
-        assert!(timeout(5 * moment, slots[0].end()).await.is_err());
+        assert!(timeout(Duration::from_mins(1), slots[0].end()).await.is_err());
         slots[1].end().await;
     }
 
     #[tokio::test]
     async fn one_user_cannot_keep_all_slots() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
-        let (mut slots, mut calls) = (Vec::new(), Vec::new());
+        let mut slots = Vec::new();
+        let mut calls = Vec::new();
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);
             new.connection.establish();
@@ -474,6 +577,7 @@ mod tests {
             slots.push(new);
             slots.retain(|slot| !slot.connection.is_evicted_anonymous());
         }
+
         assert!(!calls.iter().any(Call::is_for_probes));
         assert_eq!(slots.iter().filter(|slot| !slot.connection.is_anonymous()).count(), 75);
     }
@@ -481,12 +585,14 @@ mod tests {
     #[tokio::test]
     async fn the_last_slots_are_for_probes() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
-        let (mut busy, mut calls) = (Vec::new(), Vec::new());
+        let mut busy = Vec::new();
+        let mut calls = Vec::new();
         for position in 0..97 {
             busy.extend(open(&connections, 1).await);
             calls.push(user_call(&busy[position]));
         }
         assert!(!calls.iter().any(Call::is_for_probes));
+
         let last = connections.open(connections.reserve().await, HOST);
         let call = last.connection.begin_call(Arc::default());
         assert!(call.is_for_probes());
@@ -500,6 +606,7 @@ mod tests {
         let slots = open(&connections, 3).await;
         drop(user_call(&slots[1]));
         slots[2].connection.establish();
+
         slots[0].end().await;
         assert!(timeout(5 * moment, slots[1].end()).await.is_err());
         assert!(timeout(5 * moment, slots[2].end()).await.is_err(), "it is an idle gRPC channel");

@@ -17,6 +17,26 @@ use crate::common::Error;
 /// member decodes them at once. Only operations below 24 bytes reach it in a request of 1.5 MiB.
 const NESTED_OPS_MAX: usize = 1 << 16;
 
+/// The number of lists in a transaction: the comparisons, and the operations of both branches.
+const TXN_LISTS: usize = 3;
+
+// The numbers of the fields in `TxnRequest`.
+const COMPARE: u32 = 1;
+const SUCCESS: u32 = 2;
+const FAILURE: u32 = 3;
+
+/// The number of the field in `RequestOp` that holds a nested transaction.
+const REQUEST_TXN: u32 = 4;
+
+/// The number of the list in `AppendRequest`.
+const MESSAGES: u32 = 2;
+
+/// The number of the list in `AckRequest`.
+const DELIVERIES: u32 = 2;
+
+/// The bit that is set in all bytes of a varint but the last.
+const VARINT_CONTINUES: u8 = 0x80;
+
 /// A type of request with lists.
 #[derive(Clone, Copy)]
 pub(crate) enum Lists {
@@ -26,79 +46,115 @@ pub(crate) enum Lists {
 }
 
 impl Lists {
-    /// Returns the memory for the decoded elements, or the error for too many of them.
+    /// Returns the memory for the decoded elements, in bytes. Fails if `message` is malformed, or
+    /// has too many elements.
     pub(crate) fn decoded_bytes(self, message: &[u8]) -> Result<usize, Status> {
-        let of_queue = |count, size, too_many| match count <= MESSAGES_MAX {
-            true => Ok(count * size),
-            false => Err(Error::Queue(too_many).into()),
-        };
         match self {
-            Self::Txn(limits) => {
-                let count = count_txn(message, 1)?;
-                // The configured limit applies to the longest of three lists.
-                if limits.txn_ops_max < count.div_ceil(3) && NESTED_OPS_MAX < count {
-                    return Err(Error::Store(quorate_store::Error::TooManyOps).into());
-                }
-                Ok(count * size_of::<RequestOp>())
-            }
-            Self::Append => {
-                let count = sum(message, |number, _| Ok(usize::from(number == 2)))?;
-                of_queue(count, size_of::<Bytes>(), quorate_queue::Error::TooManyMessages)
-            }
-            Self::Ack => {
-                let varints = |value: &[u8]| value.iter().filter(|byte| **byte < 0x80).count();
-                let count =
-                    sum(message, |number, value| Ok(if number == 2 { varints(value) } else { 0 }))?;
-                of_queue(count, size_of::<u64>(), quorate_queue::Error::AckCount)
-            }
+            Self::Txn(limits) => txn_bytes(message, limits),
+            Self::Append => append_bytes(message),
+            Self::Ack => ack_bytes(message),
         }
     }
 }
 
-/// Counts the comparisons and operations of an encoded transaction, including nested ones.
+/// Returns the memory for the comparisons and operations of a `TxnRequest`.
+fn txn_bytes(message: &[u8], limits: Limits) -> Result<usize, Status> {
+    let count = count_txn(message, 1)?;
+
+    // The configured limit applies to the longest list, which has at least the average length.
+    let exceeds_configured_limit = count.div_ceil(TXN_LISTS) > limits.txn_ops_max;
+    if exceeds_configured_limit && count > NESTED_OPS_MAX {
+        return Err(Error::Store(quorate_store::Error::TooManyOps).into());
+    }
+    Ok(count * size_of::<RequestOp>())
+}
+
+/// Returns the memory for the list of messages in an `AppendRequest`.
+fn append_bytes(message: &[u8]) -> Result<usize, Status> {
+    let count = sum_fields(message, |field| Ok(usize::from(field.number == MESSAGES)))?;
+
+    if count > MESSAGES_MAX {
+        return Err(Error::Queue(quorate_queue::Error::TooManyMessages).into());
+    }
+    Ok(count * size_of::<Bytes>())
+}
+
+/// Returns the memory for the delivery numbers of an `AckRequest`.
+fn ack_bytes(message: &[u8]) -> Result<usize, Status> {
+    // The list may be packed, so one field can hold many numbers.
+    let count = sum_fields(message, |field| match field.number {
+        DELIVERIES => Ok(count_varints(field.value)),
+        _ => Ok(0),
+    })?;
+
+    if count > MESSAGES_MAX {
+        return Err(Error::Queue(quorate_queue::Error::AckCount).into());
+    }
+    Ok(count * size_of::<u64>())
+}
+
+fn count_varints(bytes: &[u8]) -> usize {
+    bytes.iter().filter(|&&byte| byte & VARINT_CONTINUES == 0).count()
+}
+
+/// Counts the comparisons and operations of an encoded transaction, including nested ones. The
+/// outermost transaction has the `depth` 1.
 fn count_txn(txn: &[u8], depth: usize) -> Result<usize, Status> {
-    const COMPARE: u32 = 1;
-    const SUCCESS: u32 = 2;
-    const FAILURE: u32 = 3;
-    const REQUEST_TXN: u32 = 4;
-    if TXN_DEPTH_MAX < depth {
+    if depth > TXN_DEPTH_MAX {
         return Err(Error::Store(quorate_store::Error::TooDeep).into());
     }
-    let nested = |number, value: &[u8]| match number {
-        REQUEST_TXN => count_txn(value, depth + 1),
-        _ => Ok(0),
-    };
-    sum(txn, |number, value| match number {
+
+    sum_fields(txn, |field| match field.number {
         COMPARE => Ok(1),
-        SUCCESS | FAILURE => Ok(1 + sum(value, nested)?),
+        SUCCESS | FAILURE => Ok(1 + count_nested(field.value, depth)?),
+        _ => Ok(0),
+    })
+}
+
+/// Counts the comparisons and operations within one operation of a transaction at `depth`.
+fn count_nested(operation: &[u8], depth: usize) -> Result<usize, Status> {
+    sum_fields(operation, |field| match field.number {
+        REQUEST_TXN => count_txn(field.value, depth + 1),
         _ => Ok(0),
     })
 }
 
 /// Sums `count` over the fields of a message. A malformed message must fail here, because prost
 /// notices that a field overruns its parent only after it has decoded that field.
-fn sum(
+fn sum_fields(
     mut message: &[u8],
-    count: impl Fn(u32, &[u8]) -> Result<usize, Status>,
+    count: impl Fn(Field<'_>) -> Result<usize, Status>,
 ) -> Result<usize, Status> {
     let mut total = 0;
     while !message.is_empty() {
-        let (number, value) =
+        let field =
             next_field(&mut message).map_err(|error| Status::internal(error.to_string()))?;
-        total += count(number, value)?;
+        total += count(field)?;
     }
     Ok(total)
 }
 
-fn next_field<'m>(message: &mut &'m [u8]) -> Result<(u32, &'m [u8]), DecodeError> {
+/// A field of an encoded message.
+struct Field<'m> {
+    number: u32,
+    /// The encoded value, without a key or a length.
+    value: &'m [u8],
+}
+
+/// Reads the first field of `message`, and advances past it.
+fn next_field<'m>(message: &mut &'m [u8]) -> Result<Field<'m>, DecodeError> {
     let (number, wire_type) = decode_key(message)?;
+
+    // The value consists of the bytes that prost skips.
     let start = *message;
     skip_field(wire_type, number, message, DecodeContext::default())?;
     let mut value = &start[..start.len() - message.len()];
+
+    // These bytes may begin with a length, which is not part of the value.
     if wire_type == WireType::LengthDelimited {
         decode_varint(&mut value)?;
     }
-    Ok((number, value))
+    Ok(Field { number, value })
 }
 
 #[cfg(test)]
@@ -123,17 +179,17 @@ mod tests {
                     ..Default::default()
                 };
                 let failure = vec![RequestOp { request: Some(RequestTxn(inner)) }];
-                accepts(
-                    Lists::Txn(Limits { txn_ops_max }),
-                    &TxnRequest { failure, ..Default::default() },
-                )
+                let outer = TxnRequest { failure, ..Default::default() };
+                accepts(Lists::Txn(Limits { txn_ops_max }), &outer)
             });
             assert_eq!(accepted, [true, false]);
         }
+
         for (count, is_valid) in [(MESSAGES_MAX, true), (MESSAGES_MAX + 1, false)] {
             let append = AppendRequest { topic: "t".into(), messages: vec!["m".into(); count] };
             let ack = AckRequest { topic: "t".into(), deliveries: vec![u64::MAX; count] };
-            assert_eq!([accepts(Lists::Append, &append), accepts(Lists::Ack, &ack)], [is_valid; 2]);
+            assert_eq!(accepts(Lists::Append, &append), is_valid);
+            assert_eq!(accepts(Lists::Ack, &ack), is_valid);
         }
     }
 

@@ -23,70 +23,83 @@ const RESERVED_BYTES: u64 = 192 << 20;
 /// The memory of a connection: the buffers of TLS and HTTP, and its spare calls.
 const CONNECTION_BYTES: usize = 48 * 1024;
 
-/// The memory that one member may use, in bytes.
+/// The memory up to which connections receive twice their usual share.
+const DOUBLED_CONNECTIONS_BYTES_MAX: usize = 64 << 20;
+
+/// The memory that one member may use. docs/operating/quota.md lists its shares.
 #[derive(Clone, Copy, Debug)]
-pub struct Memory(u64);
+pub struct Memory {
+    bytes: u64,
+}
 
 impl Memory {
     /// Returns a limit of this number of bytes, unless it is below 128 MiB.
     pub fn new(bytes: u64) -> Option<Self> {
-        (LIMIT_MIN <= bytes).then_some(Self(bytes))
+        (bytes >= LIMIT_MIN).then_some(Self { bytes })
     }
 
     /// Returns the limit that the system sets for a process, if it is known.
     pub fn of_process(pid: i32) -> Option<Self> {
-        quorate_os::memory_limit(Some(pid)).map(Self)
+        let bytes = quorate_os::memory_limit(Some(pid))?;
+        Some(Self { bytes })
     }
 
     /// Returns the lowest limit whose default quota holds `usage`.
     pub fn for_usage(usage: u64) -> Self {
-        Self(usage.saturating_mul(2).saturating_add(RESERVED_BYTES))
+        Self { bytes: usage.saturating_mul(2).saturating_add(RESERVED_BYTES) }
     }
 
-    /// Determines the limit of this process. The error is the invalid variable.
+    /// Determines the limit of this process. The error is the variable's invalid value.
     pub(crate) fn detect() -> Result<Self, String> {
-        let limit = match env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
-            Some(text) => {
-                let limit = text.parse().ok().filter(|limit| LIMIT_MIN <= *limit);
-                limit.ok_or(text)?
-            }
-            None => quorate_os::memory_limit(None).unwrap_or_else(|| {
-                tracing::warn!("the memory limit is unknown and 2 GiB is assumed; set {VARIABLE}");
-                ASSUMED_BYTES
-            }),
+        if let Ok(text) = env::var(VARIABLE)
+            && !text.is_empty()
+        {
+            let memory = text.parse().ok().and_then(Self::new);
+            return memory.ok_or(text);
+        }
+
+        let Some(bytes) = quorate_os::memory_limit(None) else {
+            tracing::warn!("the memory limit is unknown and 2 GiB is assumed; set {VARIABLE}");
+            return Ok(Self { bytes: ASSUMED_BYTES });
         };
-        Ok(Self(limit))
+        Ok(Self { bytes })
     }
 
     /// Returns the limit of each of the `members` that share this one.
     pub(crate) fn divided_by(self, members: u64) -> Self {
-        Self(self.0 / members)
+        Self { bytes: self.bytes / members }
     }
 
     /// Returns the limit in bytes.
     pub fn limit(self) -> u64 {
-        self.0
+        self.bytes
     }
 
     /// Returns the default quota. The other half of the memory is for the buffers, the tombstones
     /// and the allocator.
     pub fn default_quota(self) -> u64 {
-        (self.0.saturating_sub(RESERVED_BYTES) / 2).max(self.0 / 16)
+        let unreserved = self.bytes.saturating_sub(RESERVED_BYTES);
+
+        // Under a very low limit, the reserve would leave nothing.
+        let quota_min = self.bytes / 16;
+        (unreserved / 2).max(quota_min)
     }
 
     /// Returns whether a member with this usage stays within the limit.
     pub fn can_hold(self, usage: u64) -> bool {
-        usage <= self.default_quota() + self.default_quota() / 4
+        let quota = self.default_quota();
+        usage <= quota + quota / 4
     }
 
     /// Returns the configured or the default quota, and warns if it does not fit.
     pub(crate) fn quota(self, configured: Option<u64>) -> u64 {
         let default = self.default_quota();
-        let (quota, memory_limit) = (configured.unwrap_or(default), self.0);
+        let quota = configured.unwrap_or(default);
+
         if !self.can_hold(quota) {
             tracing::warn!(
                 quota,
-                memory_limit,
+                memory_limit = self.bytes,
                 "the quota does not fit the memory limit, so the system may kill this member; \
                  add memory, or lower --quota-backend-bytes to {default}"
             );
@@ -96,7 +109,7 @@ impl Memory {
 
     /// Returns the limit on the pending proposals, and on the log's cache.
     pub(crate) fn node_buffers(self) -> u64 {
-        self.0 / 32
+        self.bytes / 32
     }
 
     /// Returns the budgets for the calls of clients.
@@ -110,7 +123,8 @@ impl Memory {
 
     /// Returns the memory for the buffers of client connections.
     pub(crate) fn connections(self) -> usize {
-        self.share(16).max(self.share(8).min(64 << 20))
+        let doubled = self.share(8).min(DOUBLED_CONNECTIONS_BYTES_MAX);
+        self.share(16).max(doubled)
     }
 
     /// Returns the number of client connections that fit into their share.
@@ -118,7 +132,8 @@ impl Memory {
         self.connections() / CONNECTION_BYTES
     }
 
-    /// Returns the number of pairs in the largest response. Its list fits beside a full store.
+    /// Returns the number of pairs in the largest response. Its list may use 3/8 of the memory,
+    /// which fits beside a full store.
     pub fn pairs_max(self) -> usize {
         self.share(8) / PAIR_BYTES * 3
     }
@@ -128,13 +143,16 @@ impl Memory {
         self.share(32)
     }
 
+    /// Returns the standard limits of watches, with fewer recent events if the memory is small.
     pub(crate) fn watch_limits(self) -> WatchLimits {
         let standard = WatchLimits::STANDARD;
-        WatchLimits { recent_bytes_max: standard.recent_bytes_max.min(self.share(128)), ..standard }
+        let recent_bytes_max = standard.recent_bytes_max.min(self.share(128));
+        WatchLimits { recent_bytes_max, ..standard }
     }
 
+    /// Returns the limit divided by `divisor`, in bytes.
     fn share(self, divisor: u64) -> usize {
-        usize::try_from(self.0 / divisor).unwrap_or(usize::MAX)
+        usize::try_from(self.bytes / divisor).unwrap_or(usize::MAX)
     }
 }
 
@@ -146,18 +164,23 @@ mod tests {
     fn all_shares_fit_and_one_client_cannot_lower_the_quota() {
         /// The program and its threads, the buffers of the peers, and the dirty pages of the files.
         const FIXED: u64 = 64 << 20;
+
         for limit in [512 << 20, 1 << 30, 2 << 30, 8 << 30, 64 << 30] {
-            let memory = Memory(limit);
+            let memory = Memory { bytes: limit };
             let quota = memory.quota(None);
             assert!(limit < 2 << 30 || limit / 100 * 45 <= quota, "{limit}");
+
             // The allocator refills a page only once an eighth of it is free.
-            let (allocator, pending_growth) = (quota / 8, quota / 32);
+            let allocator = quota / 8;
+            let pending_growth = quota / 32;
             let node = memory.node_buffers().min(64 << 20) + memory.node_buffers().min(32 << 20);
             let others = memory.retained_values() + 2 * memory.watch_limits().recent_bytes_max;
             let member = FIXED + quota + allocator + pending_growth + node + others as u64;
+
             let Budgets { streams, requests, responses } = memory.budgets();
             let budgets = streams.capacity() + requests.capacity() + responses.capacity();
             let clients = (budgets + memory.connections()) as u64;
+
             assert!(member + clients <= limit, "{limit}");
             assert!(member + clients / 2 <= limit / 10 * 9, "{limit}");
         }

@@ -20,6 +20,7 @@ pub(crate) struct Metered<B> {
     meter: ResponseMeter,
 }
 
+/// The next frame of a body, its failure, or `None` at its end.
 type NextFrame = Option<Result<Frame<Bytes>, StdError>>;
 
 impl<B> Metered<B> {
@@ -30,6 +31,7 @@ impl<B> Metered<B> {
         traffic: Arc<ServerMetrics>,
     ) -> Response<Self> {
         call.maybe_end(response.headers());
+
         let meter = ResponseMeter { call, traffic };
         response.map(|body| Self { body, meter })
     }
@@ -41,7 +43,9 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
         let Self { body, meter } = self.get_mut();
-        Poll::Ready(meter.record(ready!(Pin::new(body).poll_frame(context).map_err(Into::into))))
+        let frame = ready!(Pin::new(body).poll_frame(context).map_err(Into::into));
+        meter.record(&frame);
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -53,6 +57,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
     }
 }
 
+/// Returns the number of data bytes in `frame`.
 fn data_len(frame: &NextFrame) -> usize {
     match frame {
         Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
@@ -60,6 +65,7 @@ fn data_len(frame: &NextFrame) -> usize {
     }
 }
 
+/// The metrics that one response updates.
 #[derive(Debug)]
 struct ResponseMeter {
     call: CallMetrics,
@@ -67,21 +73,23 @@ struct ResponseMeter {
 }
 
 impl ResponseMeter {
-    /// Records an outgoing frame.
-    fn record(&mut self, frame: NextFrame) -> NextFrame {
-        self.traffic.sent_bytes.add(data_len(&frame) as u64);
-        let call = &mut self.call;
-        match &frame {
+    /// Records an outgoing frame. Trailers, a failure or the end of the body also end the call.
+    fn record(&mut self, frame: &NextFrame) {
+        self.traffic.sent_bytes.add(data_len(frame) as u64);
+
+        match frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
-                    call.maybe_end(trailers);
+                    self.call.maybe_end(trailers);
                 } else if let Some(data) = frame.data_ref() {
-                    call.on_data(data);
+                    self.call.on_data(data);
                 }
             }
-            Some(Err(error)) => call.end(error.downcast_ref().map_or(Code::Unknown, Status::code)),
-            None => call.end(Code::Ok),
+            Some(Err(error)) => {
+                let code = error.downcast_ref().map_or(Code::Unknown, Status::code);
+                self.call.end(code);
+            }
+            None => self.call.end(Code::Ok),
         }
-        frame
     }
 }

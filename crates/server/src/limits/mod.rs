@@ -9,4 +9,5 @@ pub(crate) mod memory;
 pub(crate) mod metered_body;
 pub(crate) mod reads;
 pub(crate) mod sizes;
+pub(crate) mod slow_clients;
 pub(crate) mod upload;

@@ -1,8 +1,8 @@
 //! The reading of a body with one request, for gRPC, the gateway and REST.
 //!
 //! A large request reserves all of its memory at once, so requests never wait for each other
-//! halfway. While it waits its turn, flow control pauses its sender. A sender may be arbitrarily
-//! slow, unless another request waits for its memory.
+//! halfway. While it waits its turn, flow control pauses its sender. Afterwards, the
+//! [rule for slow clients](super::slow_clients) applies.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,19 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::codegen::StdError;
 
 use super::account::{Account, PREPAID_REQUEST_BYTES};
+use super::slow_clients::{Holder, Meter, overdue};
 use crate::common::Error;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 pub(crate) const PREFIX_BYTES: usize = 5;
-
-/// A sender has stalled once it is [`LAG_MAX`] behind this rate, in bytes per second.
-const RATE_MIN: u32 = 4 * 1024;
-const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// The memory of a JSON request as a multiple of its text, which is decoded and encoded again.
 const JSON_COPIES: usize = 3;
@@ -67,6 +64,7 @@ pub(crate) fn find_message(received: &[u8], limit: usize) -> Result<Option<Range
     let Some(&[flag, ref length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
+
     let bytes = u32::from_be_bytes(*length) as usize;
     if limit < bytes {
         return Err(Error::MessageTooLarge { bytes, limit }.into());
@@ -83,33 +81,43 @@ pub(crate) async fn read_message(
     account: &Arc<Account>,
     bytes_max: usize,
 ) -> Result<Bytes, Status> {
-    let length = |received: &[u8]| match find_message(received, bytes_max)? {
-        Some(message) if message.end < received.len() => {
-            Err(Status::internal("grpc: this method takes only one request").into())
+    let check = |received: &[u8]| {
+        let Some(message) = find_message(received, bytes_max)? else { return Ok(PREFIX_BYTES) };
+        if message.end < received.len() {
+            return Err(Status::internal("grpc: this method takes only one request").into());
         }
-        message => Ok(message.map_or(PREFIX_BYTES, |message| message.end)),
+        Ok(message.end)
     };
+
     // The gateway passes a complete message, and has reserved its memory as a part of the JSON.
-    let copies = usize::from(!account.has_request());
-    let whole = read(&mut body, account, copies, length).await.map_err(UploadError::into_status)?;
+    let copies = if account.has_request() { 0 } else { 1 };
+    let whole = read(&mut body, account, copies, check).await.map_err(UploadError::into_status)?;
+
     match find_message(&whole, bytes_max)? {
         Some(message) if message.end == whole.len() => Ok(Bytes::from(whole).slice(message)),
         Some(_) | None => Err(Status::internal("unexpected EOF")),
     }
 }
 
-/// Reads a whole body of JSON.
+/// Reads a whole body of JSON, which may have `limit` bytes.
 pub(crate) async fn read_json(
     mut body: impl Upload,
     account: &Arc<Account>,
     limit: usize,
 ) -> Result<Vec<u8>, UploadError> {
     let announced = body.size_hint().exact().map(|bytes| bytes.try_into().unwrap_or(usize::MAX));
-    let length = |received: &[u8]| match announced.unwrap_or(received.len()) {
-        bytes if limit < bytes => Err(UploadError::TooLarge { bytes, limit }),
-        _ => Ok(announced.unwrap_or(limit)),
+    let check = |received: &[u8]| {
+        let bytes = announced.unwrap_or(received.len());
+        if limit < bytes {
+            return Err(UploadError::TooLarge { bytes, limit });
+        }
+
+        // A body without a length may grow up to the limit.
+        Ok(announced.unwrap_or(limit))
     };
-    let whole = read(&mut body, account, JSON_COPIES, length).await;
+    let whole = read(&mut body, account, JSON_COPIES, check).await;
+
+    // A client that is only a little above the limit should receive the error that explains it.
     if let Err(UploadError::TooLarge { bytes, .. }) = whole
         && bytes / 2 <= limit
     {
@@ -123,65 +131,90 @@ pub(crate) async fn read_json(
 pub(crate) async fn discard(body: &mut impl Upload, bytes_max: usize) {
     let end = Instant::now() + DISCARD_TIMEOUT;
     let mut left = bytes_max;
+
     while let Ok(Ok(Some(data))) = timeout_at(end, next(body)).await {
         let Some(rest) = left.checked_sub(data.len()) else { return };
         left = rest;
     }
 }
 
-/// Reads a body, and charges `copies` times its size. `length` checks the received bytes,
-/// and returns the maximum length of the body.
+/// Reads a body, and charges `copies` times its size. `check` validates the bytes that have arrived
+/// so far, and returns the maximum length of the body.
 async fn read(
     body: &mut impl Upload,
     account: &Arc<Account>,
     copies: usize,
-    length: impl Fn(&[u8]) -> Result<usize, UploadError>,
+    check: impl Fn(&[u8]) -> Result<usize, UploadError>,
 ) -> Result<Vec<u8>, UploadError> {
-    let mut whole = Vec::new();
-    let mut length_max = length(&whole)?;
-    while whole.len() <= PREPAID_REQUEST_BYTES {
+    let mut start = Vec::new();
+    let mut length_max = check(&start)?;
+
+    // The call's own charge covers the start of a request, which is usually all of it.
+    while start.len() <= PREPAID_REQUEST_BYTES {
         let Some(data) = next(body).await? else { break };
-        whole.extend_from_slice(&data);
-        length_max = length(&whole)?;
+        start.extend_from_slice(&data);
+        length_max = check(&start)?;
     }
+
     account.connection().establish();
-    if whole.len() <= PREPAID_REQUEST_BYTES || copies == 0 {
-        return Ok(whole);
+    if start.len() <= PREPAID_REQUEST_BYTES || copies == 0 {
+        return Ok(start);
     }
+
     // The box keeps the future small for small requests.
-    Box::pin(async move {
+    let large = LargeRequest { received: start, length_max, copies };
+    Box::pin(large.read_rest(body, account, check)).await
+}
+
+/// A request that needs a charge of its own.
+struct LargeRequest {
+    received: Vec<u8>,
+    length_max: usize,
+    /// The memory that it needs, as a multiple of its length.
+    copies: usize,
+}
+
+impl LargeRequest {
+    /// Waits for the memory of the whole request, and then receives the rest.
+    async fn read_rest(
+        self,
+        body: &mut impl Upload,
+        account: &Arc<Account>,
+        check: impl Fn(&[u8]) -> Result<usize, UploadError>,
+    ) -> Result<Vec<u8>, UploadError> {
+        let Self { mut received, length_max, copies } = self;
+
         let bytes = length_max.saturating_mul(copies);
-        let mut charge = account.reserve_request(bytes, whole.capacity()).await?;
-        whole.reserve_exact(length_max.saturating_sub(whole.len()));
-        let mut stalled_at = Instant::now() + LAG_MAX;
+        let mut charge = account.reserve_request(bytes, received.capacity()).await?;
+        received.reserve_exact(length_max.saturating_sub(received.len()));
+
+        // The sender is not to blame for the time that it has waited for its turn.
+        let mut meter = Meter::new(Instant::now());
         loop {
-            let stalled = async {
-                sleep_until(stalled_at).await;
-                account.contended(&charge).await;
-            };
+            let delay = meter.delay(Instant::now());
             let data = tokio::select! {
                 biased;
                 data = next(body) => data?,
-                () = stalled => return Err(Error::TooSlow { received: whole.len() }.into()),
+                () = overdue(Holder::Request, delay, account.contended(&charge)) => {
+                    return Err(Error::TooSlow { received: received.len() }.into());
+                }
             };
             let Some(data) = data else { break };
-            stalled_at = postpone(stalled_at, data.len(), Instant::now());
-            whole.extend_from_slice(&data);
-            length(&whole)?;
+
+            meter.on_received(data.len(), Instant::now());
+            received.extend_from_slice(&data);
+            check(&received)?;
         }
-        whole.shrink_to_fit();
-        charge.shrink_to(whole.len() * copies);
+
+        // A body without a length has reserved its limit, which is usually far too much.
+        received.shrink_to_fit();
+        charge.shrink_to(received.len() * copies);
         account.hold_request(charge);
-        Ok(whole)
-    })
-    .await
+        Ok(received)
+    }
 }
 
-/// Returns the time at which a sender has stalled, after `bytes` more have arrived.
-fn postpone(stalled_at: Instant, bytes: usize, now: Instant) -> Instant {
-    (stalled_at.max(now) + Duration::from_secs(bytes as u64) / RATE_MIN).min(now + LAG_MAX)
-}
-
+/// Returns the next data of a body, or `None` at its end. Trailers count as empty data.
 async fn next(body: &mut impl Upload) -> Result<Option<Bytes>, Status> {
     let frame = body.frame().await.transpose().map_err(|error| Status::from_error(error.into()))?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
@@ -210,26 +243,12 @@ mod tests {
         // Each large request needs the one exemption of the budget.
         let accounts = accounts(50_000);
         let begin = |length, missing| Box::pin(receive(accounts.open_only(USER), length, missing));
-        let (mut first, mut second) = (begin(100_000, 1), begin(100_000, 0));
+
+        let mut first = begin(100_000, 1);
+        let mut second = begin(100_000, 0);
         assert_eq!([first.as_mut().now_or_never(), second.as_mut().now_or_never()], [None; 2]);
         assert_eq!(begin(1000, 0).now_or_never(), Some(1000));
         drop(first);
         assert_eq!(second.await, 100_000);
-    }
-
-    #[test]
-    fn a_trickle_stalls_and_a_burst_buys_no_long_pause() {
-        let (start, second) = (Instant::now(), Duration::from_secs(1));
-        let first_stall = |bytes| {
-            let mut stalled_at = start + LAG_MAX;
-            (1..1000).find(|&seconds| {
-                let now = start + second * seconds;
-                let has_stalled = stalled_at < now;
-                stalled_at = postpone(stalled_at, bytes, now);
-                has_stalled
-            })
-        };
-        assert_eq!([0, 2048, 4096].map(first_stall), [Some(6), Some(10), None]);
-        assert_eq!(postpone(start, 1 << 20, start), start + LAG_MAX);
     }
 }

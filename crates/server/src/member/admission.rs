@@ -6,8 +6,7 @@
 //!
 //! **Invariant:** a charge lasts as long as its proposal, even if the request is cancelled.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use quorate_proto::entry::NewLease;
 use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, is_too_slow};
 use quorate_store::{Cost, Grantee};
@@ -32,10 +31,19 @@ const STEPS_MAX: u64 = 1 << 18;
 /// The divisor of the quota that yields the maximum growth of the pending proposals.
 const GROWTH_DIVISOR: u64 = 32;
 
+/// The error for a transaction that would stall the cluster.
+const TOO_SLOW: &str =
+    "quorate: the transaction examines too many keys; use fewer or smaller ranges";
+
+/// The error for a write whose reply has more pairs than a response may have.
+const TOO_MANY_PAIRS: &str = "quorate: the reply does not fit into the member's memory; read the \
+                              ranges outside the write, or set a limit";
+
 /// The budget for the pending proposals of this member's clients.
 #[derive(Debug)]
 pub(crate) struct Admission {
     budget: Budget,
+    /// The maximum size of the pending proposals.
     bytes_max: u64,
     /// The charges of the proposals that lost their callers.
     abandoned: Mutex<Vec<Charges>>,
@@ -45,7 +53,9 @@ pub(crate) struct Admission {
 /// The charges of one proposal.
 #[derive(Debug)]
 pub(super) struct Charges {
+    /// The charge against [`Admission::budget`].
     _share: Charge,
+    /// The charge against the budget for responses, unless the reply is prepaid.
     reply: Option<Charge>,
 }
 
@@ -63,7 +73,9 @@ impl Admission {
     pub(crate) async fn reclaim<F: Future>(&self, flush: impl Fn() -> F) {
         loop {
             self.has_abandoned.notified().await;
-            let charges = std::mem::take(&mut *self.abandoned());
+
+            // The charges are taken before the flush, so that it awaits all of their proposals.
+            let charges = std::mem::take(&mut *self.abandoned.lock());
             flush().await;
             drop(charges);
         }
@@ -72,10 +84,6 @@ impl Admission {
     /// Protects the charges of a proposal that is about to be made.
     pub(super) fn guard(&self, charges: Charges) -> Pending<'_> {
         Pending { admission: self, charges: Some(charges) }
-    }
-
-    fn abandoned(&self) -> MutexGuard<'_, Vec<Charges>> {
-        self.abandoned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,17 +97,19 @@ impl Pending<'_> {
     /// Ends a proposal that has its answer. Returns the charge for the reply, unless the call may
     /// continue with a wait or another proposal.
     pub(super) fn finish(mut self, reply: Option<&Reply>) -> Option<Charge> {
+        // This frees the share. It also leaves nothing for `drop` to report as abandoned.
         let charge = self.charges.take()?.reply?;
-        let response = reply?.as_ref().ok()?;
+
+        let Some(Ok(response)) = reply else { return None };
         let is_empty = matches!(response, Response::TakeWait(taken) if taken.messages.is_empty());
-        (!is_empty).then_some(charge)
+        if is_empty { None } else { Some(charge) }
     }
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         if let Some(charges) = self.charges.take() {
-            self.admission.abandoned().push(charges);
+            self.admission.abandoned.lock().push(charges);
             self.admission.has_abandoned.notify_one();
         }
     }
@@ -108,63 +118,74 @@ impl Drop for Pending<'_> {
 /// The amounts that a proposal needs of the two budgets.
 #[derive(Clone, Copy, Debug)]
 struct Demand {
+    /// The part of [`CAPACITY`].
     share: usize,
+    /// The memory of the reply in bytes, or 0 if it is prepaid.
     reply: usize,
 }
 
 impl Demand {
+    /// Estimates the demand of an entry by the local state. Fails if it is too slow or too large.
     fn of(member: &LocalMember, entry: &Entry) -> Result<Self, Error> {
         let cost = entry.cost(&member.reader);
         if is_too_slow(cost, &member.reader) {
-            let text =
-                "quorate: the transaction examines too many keys; use fewer or smaller ranges";
-            return Err(Error::Exhausted(text.into()));
+            return Err(Error::Exhausted(TOO_SLOW.into()));
         }
-        if (member.pairs_max as u64) < cost.pairs {
-            let text = "quorate: the reply does not fit into the member's memory; read the ranges \
-                        outside the write, or set a limit";
-            return Err(Error::Exhausted(text.into()));
+        if cost.pairs > member.pairs_max as u64 {
+            return Err(Error::Exhausted(TOO_MANY_PAIRS.into()));
         }
-        let share = share(entry.operation.encoded_len() as u64, member.admission.bytes_max)
-            .max(share(
-                cost.growth.max(entry.growth() as u64),
-                member.quota.limit() / GROWTH_DIVISOR,
-            ))
-            .max(share(cost.steps, STEPS_MAX))
-            .max(CAPACITY / PROPOSALS_MAX);
+
+        let share = dominant_share(member, entry, cost);
         let reply = usize::try_from(reply_bytes(member, entry, cost)).unwrap_or(usize::MAX);
         Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply } })
     }
 
+    /// Reserves both amounts, if both fit now.
     fn try_reserve(self, member: &LocalMember, owner: Owner) -> Option<Charges> {
         let reply = match self.reply {
             0 => None,
             amount => Some(member.budgets.responses.try_reserve(owner, amount)?),
         };
-        Some(Charges { _share: member.admission.budget.try_reserve(owner, self.share)?, reply })
+        let share = member.admission.budget.try_reserve(owner, self.share)?;
+        Some(Charges { _share: share, reply })
     }
 
-    /// Returns whether the charges for this demand still suffice for `now`. Without the margin, a
-    /// request for a range that keeps growing would never be admitted.
-    fn covers(self, now: Self) -> bool {
-        now.share - now.share / 4 <= self.share && now.reply - now.reply / 4 <= self.reply
+    /// Returns whether the charges for this demand still suffice for `current`. Without the margin,
+    /// a request for a range that keeps growing would never be admitted.
+    fn covers(self, current: Self) -> bool {
+        let covers_share = self.share >= current.share - current.share / 4;
+        let covers_reply = self.reply >= current.reply - current.reply / 4;
+        covers_share && covers_reply
     }
+}
+
+/// Returns the largest share that an entry needs of any of the four resources.
+fn dominant_share(member: &LocalMember, entry: &Entry, cost: Cost) -> usize {
+    let bytes = entry.operation.encoded_len() as u64;
+    let growth = cost.growth.max(entry.growth() as u64);
+
+    let of_number = CAPACITY / PROPOSALS_MAX;
+    let of_bytes = share(bytes, member.admission.bytes_max);
+    let of_growth = share(growth, member.quota.limit() / GROWTH_DIVISOR);
+    let of_work = share(cost.steps, STEPS_MAX);
+    of_number.max(of_bytes).max(of_growth).max(of_work)
 }
 
 /// Returns the memory of a reply. Pairs share their values with the store, but messages are copies.
 fn reply_bytes(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
-    let (items, bytes) = if let Operation::Take(take) | Operation::TakeWait(take) = &entry.operation
-    {
-        member.topics.take_size_max(&take.topic, take.max)
-    } else {
-        (cost.pairs, cost.bytes.min(FLIGHT_BYTES as u64))
-    };
-    items.saturating_mul(PAIR_BYTES as u64).saturating_add(bytes)
+    if let Operation::Take(take) | Operation::TakeWait(take) = &entry.operation {
+        let (messages, bytes) = member.topics.take_size_max(&take.topic, take.max);
+        return messages.saturating_mul(PAIR_BYTES as u64).saturating_add(bytes);
+    }
+
+    let flight_bytes = cost.bytes.min(FLIGHT_BYTES as u64);
+    cost.pairs.saturating_mul(PAIR_BYTES as u64).saturating_add(flight_bytes)
 }
 
 /// Returns `amount` as a share of [`CAPACITY`], if `whole` is available.
 fn share(amount: u64, whole: u64) -> usize {
-    usize::try_from(amount.saturating_mul(CAPACITY as u64) / whole.max(1)).unwrap_or(usize::MAX)
+    let share = amount.saturating_mul(CAPACITY as u64) / whole.max(1);
+    usize::try_from(share).unwrap_or(usize::MAX)
 }
 
 /// Waits until the current caller may propose an entry. Dropping the future costs nothing.
@@ -172,28 +193,38 @@ fn share(amount: u64, whole: u64) -> usize {
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted without room in the quota, and apply rejects it if it is new.
 pub(super) async fn admit(member: &LocalMember, entry: &mut Entry) -> Result<Charges, Error> {
-    // The boxes keep the future of every other write small.
-    let (owner, mut demand) = (Owner::current(), Demand::of(member, entry)?);
-    if CAPACITY < demand.share && matches!(entry.operation, Operation::Txn(_)) {
+    let owner = Owner::current();
+    let mut demand = Demand::of(member, entry)?;
+
+    // The boxes in this function keep the future of every other write small.
+    let is_huge_txn = demand.share > CAPACITY && matches!(entry.operation, Operation::Txn(_));
+    if is_huge_txn {
         // Hundreds of ranges can stall all members. One that lags would measure them in old data.
         Box::pin(member.linearize()).await?;
         demand = Demand::of(member, entry)?;
     } else if *member.quota.is_loading.borrow() {
+        // The state is discarded until a peer's snapshot is loaded, so the estimate was too low.
         Box::pin(member.catch_up()).await?;
         demand = Demand::of(member, entry)?;
     }
+
     let charges = match demand.try_reserve(member, owner) {
         Some(charges) => charges,
         None => Box::pin(wait(member, entry, owner, demand)).await?,
     };
+
     let is_full = quota::is_full(member, entry).await?;
-    let is_over_quota = match entry.copies_values() {
-        false => has_too_many_leases(member, entry),
-        true => Box::pin(copies_too_much(member, entry)).await?,
+    let is_over_quota = if entry.copies_values() {
+        Box::pin(copies_too_much(member, entry)).await?
+    } else {
+        has_too_many_leases(member, entry)
     };
-    if (is_full || is_over_quota) && entry.session.is_none() {
+    let fits = !is_full && !is_over_quota;
+    if !fits && entry.session.is_none() {
         return Err(Error::QuotaExceeded);
     }
+
+    // Apply must not depend on a local quota, so the entry carries this member's verdict.
     entry.is_over_quota = is_over_quota;
     Ok(charges)
 }
@@ -205,22 +236,26 @@ async fn wait(
     owner: Owner,
     mut demand: Demand,
 ) -> Result<Charges, Error> {
-    if 0 < demand.reply {
+    if demand.reply > 0 {
         // An earlier step of this call may hold a part of the same budget.
         member.delivery().release();
     }
+
     loop {
         let turn = member.budgets.responses.reserve(owner, demand.reply);
         let reply = member.while_it_may_fit(demand.reply, turn).await?;
         let share = member.admission.budget.reserve(owner, demand.share).await;
-        let now = Demand::of(member, entry)?;
-        if demand.covers(now) {
-            return Ok(Charges { _share: share, reply: (0 < demand.reply).then_some(reply) });
+
+        let current = Demand::of(member, entry)?;
+        if demand.covers(current) {
+            let reply = if demand.reply > 0 { Some(reply) } else { None };
+            return Ok(Charges { _share: share, reply });
         }
-        demand = now;
+        demand = current;
     }
 }
 
+/// Returns whether the entry grants a lease, although the grantee has too many without keys.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only a grant creates a lease without keys")]
 fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
     let id = match entry.operation {
@@ -228,13 +263,17 @@ fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
         Operation::NewLease(NewLease { random, .. }) => random.cast_signed() & i64::MAX,
         _ => return false,
     };
-    let grantee = Grantee::of(id, entry.principal.number(|| member.auth.view()));
+
+    let user = entry.principal.number(|| member.auth.view());
+    let grantee = Grantee::of(id, user);
     !can_grant(member.quota.usage(), member.reader.empty_lease_bytes(grantee))
 }
 
+/// Returns whether the values that a transaction copies could exceed the quota by too much.
 async fn copies_too_much(member: &LocalMember, entry: &Entry) -> Result<bool, Error> {
     // A member that lags would measure old values.
     member.linearize().await?;
+
     let members = member.node.members().await?.len() as u64;
     Ok(!can_copy(member.quota.usage(), entry.cost(&member.reader).growth, members))
 }

@@ -22,6 +22,9 @@ use crate::member::LocalMember;
 /// The number of election timeouts without a response after which the driver thread is stuck.
 const UNRESPONSIVE_TIMEOUTS: u32 = 3;
 
+/// The smallest number of voters that can elect a new leader without one of them.
+const FAILOVER_VOTERS_MIN: usize = 3;
+
 pub(crate) const STOPPING: Availability = Availability::Draining(Impairment::Stopping);
 pub(crate) const LEADERLESS: Availability = Availability::Impaired(Impairment::NoLeader);
 
@@ -49,8 +52,13 @@ impl LocalMember {
     pub(crate) fn problem(&self) -> Option<String> {
         // The replica does not know that a learner awaits its promotion, and the copy of its
         // availability may be late.
-        let vote = self.node.status().awaits_vote.then_some(Impairment::AwaitingVote);
-        let impairment = self.availability().impairment().or(vote)?;
+        let awaits_vote = self.node.status().awaits_vote;
+        let impairment = match self.availability().impairment() {
+            Some(impairment) => impairment,
+            None if awaits_vote => Impairment::AwaitingVote,
+            None => return None,
+        };
+
         Some(format!("the member cannot serve, because {impairment}"))
     }
 
@@ -62,12 +70,12 @@ impl LocalMember {
         let is_only_late = self.availability() == Availability::Impaired(Impairment::CatchingUp)
             && self.caught_up.initialized()
             && !self.node.status().awaits_vote;
-        self.problem().filter(|_| !is_only_late)
+        if is_only_late { None } else { self.problem() }
     }
 
     /// Waits until the availability satisfies `holds`.
     pub(crate) async fn until(&self, holds: impl Fn(Availability) -> bool) {
-        first(self.availability.subscribe(), |now| holds(now).then_some(())).await;
+        wait_for(self.availability.subscribe(), |current| holds(current).then_some(())).await;
     }
 
     /// Sends all clients away, because the member is about to stop.
@@ -80,11 +88,14 @@ impl LocalMember {
     /// Runs a gRPC call, unless its needs are not met.
     pub(crate) async fn serve<F: Future>(&self, needs: Needs, call: F) -> Result<F::Output, Error> {
         if needs.requires_leader && self.node.status().leader.is_none() {
+            // The box keeps the future of every other call small.
             Box::pin(self.await_leader()).await?;
         }
+
         if needs.is_diagnostic {
             return Ok(call.await);
         }
+
         self.check_draining()?;
         self.unless_draining(call).await
     }
@@ -92,25 +103,33 @@ impl LocalMember {
     /// Waits for the result of an election. Fails once there has been no leader for too long.
     async fn await_leader(&self) -> Result<(), Error> {
         let mut leadership = self.node.leadership();
-        let is_hopeless = |now: Availability| now == LEADERLESS || now.is_draining();
+        let is_hopeless = |current: Availability| current == LEADERLESS || current.is_draining();
+
         tokio::select! {
             biased;
-            Ok(_) = leadership.wait_for(|now| now.leader.is_some()) => Ok(()),
-            () = self.until(is_hopeless) => self.check_draining().and(Err(Error::NoLeader)),
+            Ok(_) = leadership.wait_for(|current| current.leader.is_some()) => Ok(()),
+            () = self.until(is_hopeless) => {
+                self.check_draining()?;
+                Err(Error::NoLeader)
+            }
         }
     }
 
     /// Fails if the member rejects new calls.
     pub(crate) fn check_draining(&self) -> Result<(), Error> {
-        fault(self.availability()).map_or(Ok(()), |impairment| Err(Error::Draining(impairment)))
+        match fault(self.availability()) {
+            Some(impairment) => Err(Error::Draining(impairment)),
+            None => Ok(()),
+        }
     }
 
     /// Runs a call, and cancels it if the member drains because of a fault.
     pub(crate) async fn unless_draining<F: Future>(&self, call: F) -> Result<F::Output, Error> {
+        // The async block delays the subscription, which a call that is ready at once never needs.
         tokio::select! {
             biased;
             output = call => Ok(output),
-            impairment = async { first(self.availability.subscribe(), fault).await } => {
+            impairment = async { wait_for(self.availability.subscribe(), fault).await } => {
                 Err(Error::CannotServe(impairment))
             }
         }
@@ -133,7 +152,9 @@ impl LocalMember {
     /// a fault of the disk, so that a client without another endpoint keeps its leases. With users,
     /// each renewal needs current permissions, which this member may lack.
     pub(crate) fn renewal_interruption(&self, headers: &HeaderMap) -> BoxFuture<'static, Error> {
-        let (auth, has_caught_up) = (self.auth.clone(), self.caught_up.initialized());
+        let auth = self.auth.clone();
+        let has_caught_up = self.caught_up.initialized();
+
         self.interruption_unless(headers, move |impairment| {
             let is_disk = matches!(
                 impairment,
@@ -143,6 +164,7 @@ impl LocalMember {
         })
     }
 
+    /// Like [`Self::interruption`], but ignores a draining whose reason `is_harmless`.
     fn interruption_unless(
         &self,
         headers: &HeaderMap,
@@ -150,7 +172,8 @@ impl LocalMember {
     ) -> BoxFuture<'static, Error> {
         let requires_leader = requires_leader(headers);
         let leadership = self.node.leadership();
-        Box::pin(first(self.availability.subscribe(), move |now| match now {
+
+        let error_of = move |availability: Availability| match availability {
             Availability::Draining(impairment) if is_harmless(impairment) => None,
             Availability::Draining(impairment) => Some(Error::CannotServe(impairment)),
             // The news of a leader may arrive before the availability changes.
@@ -158,32 +181,38 @@ impl LocalMember {
                 Some(Error::NoLeader)
             }
             Availability::Serving | Availability::Impaired(_) => None,
-        }))
+        };
+        Box::pin(wait_for(self.availability.subscribe(), error_of))
     }
 }
 
+/// Returns whether a call has etcd's `hasleader` metadata.
 fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
 /// Returns the reason why a member drains, unless it is a shutdown.
 fn fault(availability: Availability) -> Option<Impairment> {
-    availability.impairment().filter(|_| availability.is_draining() && availability != STOPPING)
+    match availability {
+        STOPPING | Availability::Serving | Availability::Impaired(_) => None,
+        Availability::Draining(impairment) => Some(impairment),
+    }
 }
 
 /// Waits until `select` returns a value. If the member is dropped, the last state is a shutdown.
-async fn first<T>(
+async fn wait_for<T>(
     mut availability: watch::Receiver<Availability>,
     select: impl Fn(Availability) -> Option<T>,
 ) -> T {
-    let mut now = *availability.borrow_and_update();
+    let mut current = *availability.borrow_and_update();
     loop {
-        if let Some(selected) = select(now) {
+        if let Some(selected) = select(current) {
             return selected;
         }
-        now = match availability.changed().await {
+
+        current = match availability.changed().await {
             Ok(()) => *availability.borrow_and_update(),
-            Err(_) if now == STOPPING => std::future::pending().await,
+            Err(_) if current == STOPPING => std::future::pending().await,
             Err(_) => STOPPING,
         };
     }
@@ -195,46 +224,74 @@ pub(crate) async fn track<M: RawStateMachine<Reply: Send + 'static> + Send + 'st
     availability: watch::Sender<Availability>,
     election_timeout: Duration,
 ) {
-    let publish = |now: Availability| {
-        let replace = |known: &mut _| *known != STOPPING && std::mem::replace(known, now) != now;
-        availability.send_if_modified(replace);
-    };
-    let follow = async {
-        let mut reported = node.availability();
-        while reported.changed().await.is_ok() {
-            publish(*reported.borrow_and_update());
-        }
-    };
-    let watch_driver = async {
-        let mut voters = 0;
-        loop {
-            let mut response = pin!(node.membership());
-            // The timeouts are counted, so that a pause of the whole process is only one of them.
-            let mut timeouts = 0_u32;
-            let membership = loop {
-                match timeout(election_timeout, &mut response).await {
-                    Ok(membership) => break membership,
-                    Err(_) => timeouts = timeouts.saturating_add(1),
-                }
-                // The peers receive nothing from this member. Two or more can elect a new leader.
-                match (timeouts, voters) {
-                    (..UNRESPONSIVE_TIMEOUTS, _) => {}
-                    (_, ..3) => publish(Availability::Impaired(Impairment::Unresponsive)),
-                    (_, 3..) => publish(Availability::Draining(Impairment::Unresponsive)),
-                }
-            };
-            let Ok(membership) = membership else { return };
-            voters = membership.incoming.len();
-            let reported = *node.availability().borrow();
-            publish(reported);
-            sleep(election_timeout).await;
-        }
-    };
     tokio::select! {
-        () = follow => {}
-        () = watch_driver => {}
+        () = forward_reports(node.availability(), &availability) => {}
+        () = watch_driver(&node, &availability, election_timeout) => {}
     }
-    publish(STOPPING);
+    publish(&availability, STOPPING);
+}
+
+/// Publishes each availability that the replica reports, until the node stops.
+async fn forward_reports(
+    mut reported: watch::Receiver<Availability>,
+    availability: &watch::Sender<Availability>,
+) {
+    while reported.changed().await.is_ok() {
+        publish(availability, *reported.borrow_and_update());
+    }
+}
+
+/// Queries the driver thread until the node stops, and publishes whether that thread is stuck.
+async fn watch_driver<M: RawStateMachine<Reply: Send + 'static> + Send + 'static>(
+    node: &RawNode<M>,
+    availability: &watch::Sender<Availability>,
+    election_timeout: Duration,
+) {
+    let mut voters = 0;
+    loop {
+        // The timeouts are counted, so that a pause of the whole process is only one of them.
+        let mut response = pin!(node.membership());
+        let mut timeouts = 0_u32;
+        let membership = loop {
+            match timeout(election_timeout, &mut response).await {
+                Ok(membership) => break membership,
+                Err(_) => timeouts = timeouts.saturating_add(1),
+            }
+            if timeouts >= UNRESPONSIVE_TIMEOUTS {
+                publish(availability, unresponsive(voters));
+            }
+        };
+
+        let Ok(membership) = membership else { return };
+        voters = membership.incoming.len();
+
+        // The driver responds, so the replica's own report is valid again.
+        let reported = *node.availability().borrow();
+        publish(availability, reported);
+        sleep(election_timeout).await;
+    }
+}
+
+/// Returns the availability of a member whose driver thread is stuck.
+///
+/// The peers receive nothing from this member. It drains only if they can elect a new leader.
+fn unresponsive(voters: usize) -> Availability {
+    if voters >= FAILOVER_VOTERS_MIN {
+        Availability::Draining(Impairment::Unresponsive)
+    } else {
+        Availability::Impaired(Impairment::Unresponsive)
+    }
+}
+
+/// Changes the availability to `next`, unless a shutdown has begun.
+fn publish(availability: &watch::Sender<Availability>, next: Availability) {
+    availability.send_if_modified(|current| {
+        if *current == STOPPING || *current == next {
+            return false;
+        }
+        *current = next;
+        true
+    });
 }
 
 #[cfg(test)]
@@ -265,15 +322,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_stuck_driver_is_detected_until_it_resumes() {
-        let (directory, listener) = (tempfile::tempdir(), TcpListener::bind("127.0.0.1:0"));
-        let (directory, listener) = (directory.unwrap(), listener.unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let members = [(1, listener.local_addr().unwrap().to_string())];
         let builder = quorate_node::NodeBuilder::new(1, directory.path()).members(members);
         let node = builder.listener(listener).start_raw(Empty).await.unwrap();
+
         let (sender, changes) = watch::channel(Availability::default());
         tokio::spawn(track(node.clone(), sender, Duration::from_millis(10)));
         let reaches = async |wanted| {
-            let reached = first(changes.clone(), |now| (now == wanted).then_some(()));
+            let reached = wait_for(changes.clone(), |current| (current == wanted).then_some(()));
             timeout(Duration::from_mins(1), reached).await.unwrap();
         };
         reaches(Availability::Serving).await;
@@ -285,6 +343,7 @@ mod tests {
             drop(resume);
         });
         reaches(Availability::Serving).await;
+
         node.stop().await;
         reaches(STOPPING).await;
     }

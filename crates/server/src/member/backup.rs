@@ -19,9 +19,11 @@ pub(crate) struct BackupState {
     pub(crate) progress: watch::Sender<Option<Progress>>,
     /// The error of a follower's last look at the archive.
     pub(crate) probe_error: watch::Sender<Option<Error>>,
+    /// True if the key file no longer has the archive's key.
     pub(crate) is_key_replaced: watch::Sender<bool>,
     /// The signal to upload the log now.
     pub(crate) wake: Notify,
+    /// The start of the clock that [`Self::now`] reads.
     origin: Instant,
 }
 
@@ -67,6 +69,7 @@ impl BackupState {
         self.origin.elapsed()
     }
 
+    /// Returns the backup's current failures and warnings.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let target = self.archive().map(ArchiveConfig::target_hash);
         let backups = self.replicated.borrow().clone();
@@ -95,42 +98,62 @@ impl BackupState {
         let record = self.replicated.borrow().latest();
         let progress = self.progress.borrow().clone();
         let progress = progress.as_ref();
-        let period = progress.map_or(record.and_then(|it| it.period), |it| it.promise);
+        let period = match progress {
+            Some(progress) => progress.promise,
+            None => record.and_then(|record| record.period),
+        };
 
+        // The error of a request to the target is more specific than the description of a problem.
         let failure = problems.iter().find(|problem| problem.is_failure(is_leader));
-        let cause = progress.and_then(|it| it.errors.values().next().cloned());
-        let cause = cause.or_else(|| self.probe_error.borrow().clone());
+        let error = match self.target_error(progress) {
+            Some(error) => Some(error.to_string()),
+            None => failure.map(|problem| problem.describe(name)),
+        };
 
         let url = config.map(|config| config.location.url());
-        let folder = progress.and_then(|it| it.archive.as_ref());
+        let folder = progress.and_then(|progress| progress.archive.as_ref());
         Some(BackupStatus {
             url: url.map(str::to_owned),
             is_encrypted: config.is_some_and(|config| config.key.is_secret()),
             is_uploader: progress.is_some(),
             archive: url.zip(folder).map(|(url, folder)| format!("{url}/{folder}")),
-            age_ms: progress.map(|it| millis(it.age(self.now()))),
+            age_ms: progress.map(|progress| millis(progress.age(self.now()))),
             first_revision: period.map(|period| period.first_revision),
             revision: period.map(|period| period.last_revision),
             retention_ms: record.map(|record| record.retention.saturating_mul(1000)),
-            checkpoint_age_ms: progress.and_then(|it| it.checkpoint_age).map(millis),
+            checkpoint_age_ms: progress.and_then(|progress| progress.checkpoint_age).map(millis),
             problems: problems.iter().map(|problem| problem.name()).collect(),
-            error: cause.map(|it| it.to_string()).or(failure.map(|it| it.describe(name))),
+            error,
         })
+    }
+
+    /// Returns the error of a failing task of the leader, or else that of a follower's probe.
+    fn target_error(&self, progress: Option<&Progress>) -> Option<Error> {
+        let task_error = progress.and_then(|progress| progress.errors.values().next());
+        match task_error {
+            Some(error) => Some(error.clone()),
+            None => self.probe_error.borrow().clone(),
+        }
     }
 
     /// Waits until the archive has all applied entries, unless this member does not upload or the
     /// target fails.
     pub(crate) async fn flush(&self) {
         let begun = self.now();
-        let is_pending = |it: &Progress| {
-            let is_failing =
-                [Task::Log, Task::Check].iter().any(|task| it.errors.contains_key(task));
-            !is_failing && it.complete_at < Some(begun)
-        };
-
         self.wake.notify_one();
-        self.progress.subscribe().wait_for(|it| !it.as_ref().is_some_and(is_pending)).await.ok();
+
+        let mut changes = self.progress.subscribe();
+        changes.wait_for(|progress| is_flush_over(progress.as_ref(), begun)).await.ok();
     }
+}
+
+/// Returns whether a flush that began at `begun` has succeeded, or has no reason to wait longer.
+fn is_flush_over(progress: Option<&Progress>, begun: Duration) -> bool {
+    let Some(progress) = progress else { return true };
+
+    let is_failing = [Task::Log, Task::Check].iter().any(|task| progress.errors.contains_key(task));
+    let is_complete = progress.complete_at.is_some_and(|complete_at| complete_at >= begun);
+    is_failing || is_complete
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -5,8 +5,8 @@
 //! that were requested. Each one names its compacted revision, so it remains comparable.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::HashKvResponse;
 
 /// The number of remembered hashes, as in etcd.
@@ -14,21 +14,26 @@ const HASHES_MAX: usize = 10;
 
 /// The hashes that this member has computed, newest first. They are not replicated state.
 #[derive(Debug, Default)]
-pub(crate) struct RecentHashes(Mutex<VecDeque<HashKvResponse>>);
+pub(crate) struct RecentHashes {
+    hashes: Mutex<VecDeque<HashKvResponse>>,
+}
 
 impl RecentHashes {
+    /// Stores a hash, unless its revision is already compacted. Drops the oldest one if necessary.
     pub(crate) fn remember(&self, hash: HashKvResponse) {
-        if hash.compact_revision < hash.hash_revision {
-            let mut hashes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            hashes.retain(|known| known.hash_revision != hash.hash_revision);
-            hashes.truncate(HASHES_MAX - 1);
-            hashes.push_front(hash);
+        if hash.hash_revision <= hash.compact_revision {
+            return;
         }
+
+        let mut hashes = self.hashes.lock();
+        hashes.retain(|known| known.hash_revision != hash.hash_revision);
+        hashes.truncate(HASHES_MAX - 1);
+        hashes.push_front(hash);
     }
 
     /// Returns the hash that `revision` had before its compaction.
     pub(crate) fn find(&self, revision: i64) -> Option<HashKvResponse> {
-        let hashes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let hashes = self.hashes.lock();
         hashes.iter().find(|known| known.hash_revision == revision).copied()
     }
 }

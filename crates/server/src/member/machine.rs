@@ -38,12 +38,18 @@ pub(crate) struct MeasuredState {
 
 impl MeasuredState {
     pub(crate) fn new(state: ServerState, quota_bytes: u64) -> Self {
-        let (auth_changes, applied, is_freeing, compaction) = Default::default();
-        let quota = Arc::new(Quota::new(quota_bytes));
-        let backups = watch::Sender::default();
-        Self { state, quota, auth_changes, backups, applied, is_freeing, compaction }
+        Self {
+            state,
+            quota: Arc::new(Quota::new(quota_bytes)),
+            auth_changes: watch::Sender::default(),
+            backups: watch::Sender::default(),
+            applied: Arc::default(),
+            is_freeing: watch::Sender::default(),
+            compaction: CompactionTimer::default(),
+        }
     }
 
+    /// Publishes the parts of the state that have changed since the last call.
     fn signal_changes(&mut self) {
         let Changes { auth, alarms, pause, backups } = self.state.take_changes();
         if auth {
@@ -68,6 +74,7 @@ impl RawStateMachine for MeasuredState {
         let begun = Instant::now();
         self.state.apply(commands, replies);
         self.compaction.metrics.applies.record(begun.elapsed());
+
         self.signal_changes();
     }
 
@@ -84,11 +91,17 @@ impl RawStateMachine for MeasuredState {
         if self.state.store().is_watched() {
             self.applied.notify_one();
         }
+
         let compacted = self.state.store().status().compacted;
         let has_more = self.compaction.measure(compacted, || self.state.maintain());
         self.quota.record(&self.state);
+
         // A physical compaction waits for this signal, and its client expects the new usage.
-        self.is_freeing.send_if_modified(|known| std::mem::replace(known, has_more) != has_more);
+        self.is_freeing.send_if_modified(|is_freeing| {
+            let has_changed = *is_freeing != has_more;
+            *is_freeing = has_more;
+            has_changed
+        });
         has_more
     }
 
@@ -116,6 +129,7 @@ impl RawStateMachine for MeasuredState {
     ) -> io::Result<()> {
         self.state.restore_checkpoint(deltas, head)?;
         self.compaction.compacted = self.state.store().status().compacted;
+
         self.signal_changes();
         self.quota.record(&self.state);
         self.quota.is_loading.send_replace(false);
@@ -127,9 +141,10 @@ impl RawStateMachine for MeasuredState {
     fn discard(&mut self) -> bool {
         self.quota.is_loading.send_replace(true);
         let is_discarded = self.state.discard();
+
         let deadline = Instant::now() + VIEWS_WAIT_MAX;
         while self.state.store().has_replaced_versions() {
-            if deadline < Instant::now() {
+            if Instant::now() > deadline {
                 tracing::warn!("the old state is still in use, so the snapshot needs more memory");
                 break;
             }

@@ -32,14 +32,14 @@ pub(crate) struct Quota {
     data_bytes: AtomicU64,
     session_bytes: AtomicU64,
     history_bytes: AtomicU64,
-    /// The field of [`Usage`]. It is written last and read first, so the sizes are never older.
+    /// [`Usage::freed`]. It is written last and read first, so the sizes are never older.
     freed: AtomicI64,
     /// The end of the last pause of the writes, in milliseconds since `started`.
     paused_until: AtomicU64,
     started: Instant,
     /// The queue of the writes that wait for memory.
     waiting: Mutex<()>,
-    /// The field of [`Usage`].
+    /// [`Usage::write_waits`].
     write_waits: AtomicU64,
     pub(crate) alarms: watch::Sender<Alarms>,
     /// The published quotas of the current voters.
@@ -52,23 +52,24 @@ impl Quota {
     pub(super) fn new(limit: u64) -> Self {
         Self {
             limit,
-            ceiling: u64::MAX.into(),
+            ceiling: AtomicU64::new(u64::MAX),
             is_loading: watch::Sender::default(),
-            is_excess_harmless: false.into(),
-            data_bytes: 0.into(),
-            session_bytes: 0.into(),
-            history_bytes: 0.into(),
-            freed: (-1).into(),
-            paused_until: 0.into(),
+            is_excess_harmless: AtomicBool::new(false),
+            data_bytes: AtomicU64::new(0),
+            session_bytes: AtomicU64::new(0),
+            history_bytes: AtomicU64::new(0),
+            freed: AtomicI64::new(-1),
+            paused_until: AtomicU64::new(0),
             started: Instant::now(),
             waiting: Mutex::default(),
-            write_waits: 0.into(),
+            write_waits: AtomicU64::new(0),
             alarms: watch::Sender::default(),
             published: watch::Sender::default(),
             exceeded: Notify::new(),
         }
     }
 
+    /// Returns the last recorded usage. Its limit is the lower one of the quota and the ceiling.
     pub(crate) fn usage(&self) -> Usage {
         Usage {
             freed: self.freed.load(Ordering::Acquire),
@@ -105,27 +106,31 @@ impl Quota {
     /// Waits until [`Self::is_loading`] has this value.
     pub(crate) fn until_loading(&self, is_loading: bool) -> impl Future<Output = ()> + use<> {
         let mut receiver = self.is_loading.subscribe();
-        async move { drop(receiver.wait_for(|now| *now == is_loading).await) }
+        async move {
+            receiver.wait_for(|current| *current == is_loading).await.ok();
+        }
     }
 
-    /// Records the size of the state.
+    /// Records the size of the state, and signals [`Self::exceeded`] if a check is due.
     pub(super) fn record(&self, state: &ServerState) {
         let usage = Usage::of(state, self.limit);
         self.data_bytes.store(usage.data, Ordering::Relaxed);
         self.session_bytes.store(usage.sessions, Ordering::Relaxed);
         self.history_bytes.store(usage.history, Ordering::Relaxed);
         self.freed.store(usage.freed, Ordering::Release);
+
         // Each check during a pause applies an entry, which must not start the next check.
-        let is_new = || !self.has_alarm() && !self.is_paused();
-        if (self.is_exceeded() && is_new()) || self.usage().trim().is_some() {
+        let is_alarm_due = self.is_exceeded() && !self.has_alarm() && !self.is_paused();
+        if is_alarm_due || self.usage().trim().is_some() {
             self.exceeded.notify_one();
         }
     }
 
     /// Delays new data for a moment, because some member is freeing memory.
     pub(super) fn pause(&self) {
-        let until = (self.started.elapsed() + PAUSE).as_millis();
-        self.paused_until.store(until.try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
+        let until = self.started.elapsed() + PAUSE;
+        let until_ms = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
+        self.paused_until.store(until_ms, Ordering::Relaxed);
     }
 
     fn paused_until(&self) -> Instant {
@@ -142,25 +147,33 @@ impl Quota {
 /// A compaction frees no value that a response holds. If the writes continued until such responses
 /// are ended, they could fill the quota several times.
 fn must_wait(member: &LocalMember) -> bool {
-    let is_held = member.retained().is_exceeded() && !member.deliveries.is_idle();
-    is_held || member.quota.is_exceeded() || member.quota.is_paused()
+    let responses_hold_too_much = member.retained().is_exceeded() && !member.deliveries.is_idle();
+    responses_hold_too_much || member.quota.is_exceeded() || member.quota.is_paused()
 }
 
 /// Returns whether an alarm would reject an entry.
 pub(super) async fn is_full(member: &LocalMember, entry: &Entry) -> Result<bool, Error> {
-    if 0 < entry.growth() && (member.quota.has_alarm() || must_wait(member)) {
-        // The box keeps the future of every other write small.
-        return Box::pin(confirm_full(member)).await;
+    if entry.growth() == 0 {
+        return Ok(false);
     }
-    Ok(false)
+    if !member.quota.has_alarm() && !must_wait(member) {
+        return Ok(false);
+    }
+
+    // The box keeps the future of every other write small.
+    Box::pin(confirm_full(member)).await
 }
 
 /// Waits until new data fits, or until an alarm rejects it. Returns whether an alarm is active.
 /// The task `QuotaCheck` either frees memory or raises the alarm.
 pub(super) async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
-    let quota = &member.quota;
+    // A member that lags would act on an old usage or an old alarm.
     member.linearize().await?;
+
+    // Only the first of the waiting writes polls. The others queue for this lock.
+    let quota = &member.quota;
     let _first = quota.waiting.lock().await;
+
     // The alarm is read once for each decision, because it may be disarmed at any moment.
     while !quota.has_alarm() {
         if !must_wait(member) {
@@ -174,13 +187,18 @@ pub(super) async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
 
 /// Waits for a write like [`LocalMember::in_time`], but a pause of the writes restarts the timeout.
 pub(super) async fn in_time<F: Future>(member: &LocalMember, write: F) -> Result<F::Output, Error> {
-    let (mut write, mut since) = (pin!(write), Instant::now());
+    let mut write = pin!(write);
+    let mut since = Instant::now();
     loop {
-        match timeout_at(since + member.request_timeout, &mut write).await {
-            Ok(output) => return Ok(output),
-            Err(_) if since < member.quota.paused_until() => since = member.quota.paused_until(),
-            Err(_) => return Err(Error::TimedOut),
+        if let Ok(output) = timeout_at(since + member.request_timeout, &mut write).await {
+            return Ok(output);
         }
+
+        let paused_until = member.quota.paused_until();
+        if paused_until <= since {
+            return Err(Error::TimedOut);
+        }
+        since = paused_until;
     }
 }
 
@@ -189,19 +207,40 @@ pub(super) async fn in_time<F: Future>(member: &LocalMember, write: F) -> Result
 ///
 /// `left` returns the bytes that the client has yet to read, or `None` before the first byte.
 pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn() -> Option<u64>) {
-    let (mut seconds, mut total) = (0, None);
+    let mut countdown = Countdown::default();
     loop {
         sleep(Duration::from_secs(1)).await;
-        if !member.quota.is_exceeded() || member.reader.compacted() <= compacted {
-            (seconds, total) = (0, None);
+
+        let delays_writes = member.quota.is_exceeded() && member.reader.compacted() > compacted;
+        if !delays_writes {
+            countdown = Countdown::default();
             continue;
         }
-        let is_behind = left().is_some_and(|left| {
-            *total.get_or_insert(left) / FINISH_SECONDS * (FINISH_SECONDS - seconds) < left
-        });
-        if seconds == FINISH_SECONDS || (0 < seconds && is_behind) {
+
+        let is_behind = left().is_some_and(|bytes_left| countdown.is_behind(bytes_left));
+        if is_behind || countdown.seconds == FINISH_SECONDS {
             return;
         }
-        seconds += 1;
+        countdown.seconds += 1;
+    }
+}
+
+/// The progress of a reader since the writes began to wait for it.
+#[derive(Default)]
+struct Countdown {
+    seconds: u64,
+    /// The bytes that were left at the first measurement.
+    bytes_total: Option<u64>,
+}
+
+impl Countdown {
+    /// Returns whether the reader is behind a steady pace that ends at [`FINISH_SECONDS`]. The
+    /// first call sets that pace.
+    fn is_behind(&mut self, bytes_left: u64) -> bool {
+        let bytes_total = *self.bytes_total.get_or_insert(bytes_left);
+        let bytes_left_max = bytes_total / FINISH_SECONDS * (FINISH_SECONDS - self.seconds);
+
+        // At second 0, the reader has had no time to show its pace.
+        self.seconds > 0 && bytes_left > bytes_left_max
     }
 }

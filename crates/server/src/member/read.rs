@@ -21,11 +21,14 @@ use super::LocalMember;
 use crate::common::Error;
 use crate::limits::budget::Owner;
 use crate::limits::delivery::{Delivery, PREPAID_BYTES, Retained, bytes_of_pairs};
-use crate::metrics::ServerMetrics;
 use crate::metrics::slow::{self, Part, Span};
 
 /// The pause between two checks whether a new voter counts.
 const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The error for a response that needs more memory than the member can provide.
+const RESPONSE_TOO_LARGE: &str = "quorate: the response does not fit into the member's free \
+                                  memory, so nothing was changed; request fewer keys";
 
 /// Returns the size of the keys and values in a response.
 fn bytes_of(response: &RangeResponse) -> usize {
@@ -40,13 +43,13 @@ impl LocalMember {
         staleness: Option<Duration>,
         is_serializable: bool,
     ) -> Result<(), Error> {
-        match (staleness, is_serializable) {
-            (None, true) => self.catch_up().await,
-            (Some(_), _) | (None, false) => {
-                self.confirm(staleness).await?;
-                self.await_vote().await
-            }
+        // A bound on the staleness is the stronger guarantee, so it overrides `is_serializable`.
+        if is_serializable && staleness.is_none() {
+            return self.catch_up().await;
         }
+
+        self.confirm(staleness).await?;
+        self.await_vote().await
     }
 
     /// Delays the answer of a new or replaced voter until its vote counts. Scripts rely on that
@@ -56,6 +59,7 @@ impl LocalMember {
         if !self.node.status().awaits_vote {
             return Ok(());
         }
+
         // The box keeps the future of every other request small.
         Box::pin(self.in_time(self.until_vote_counts())).await?;
         self.catch_up().await
@@ -68,6 +72,8 @@ impl LocalMember {
         }
     }
 
+    /// Waits until the local state has every acknowledged write. With a `staleness`, it may lack
+    /// the writes of that last period.
     async fn confirm(&self, staleness: Option<Duration>) -> Result<(), Error> {
         let confirmed =
             Self::until_accepted(|| self.node.linearize_timed(staleness, slow::record_stages));
@@ -89,6 +95,7 @@ impl LocalMember {
         if self.caught_up.get().is_some() && !*self.quota.is_loading.borrow() {
             return Ok(());
         }
+
         let _span = Span::of(Part::Leader);
         let loaded = self.caught_up.wait().then(|()| self.quota.until_loading(false));
         Box::pin(self.in_time(loaded)).await
@@ -102,11 +109,15 @@ impl LocalMember {
     ) -> Result<RangeResponse, Error> {
         slow::record_key(&request.key, &request.range_end);
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
-        let has_list = !request.range_end.is_empty();
-        let delivery = match has_list {
-            true => self.reserve_pairs(|| reader.cost_of_range(&request)).await?,
-            false => None,
+
+        // A single key is at most one pair, which needs no charge.
+        let delivery = if request.range_end.is_empty() {
+            None
+        } else {
+            self.reserve_pairs(|| reader.cost_of_range(&request)).await?
         };
+
+        // A long read moves the request to its thread and back, because the last check needs it.
         let span = Span::of(Part::Apply);
         let (response, request) = if reader.is_short(&request) {
             (reader.range(&request), request)
@@ -114,25 +125,33 @@ impl LocalMember {
             let reader = reader.clone();
             self.run_long(move || (reader.range(&request), request)).await?
         };
+
+        // Filters may have left fewer pairs than the estimate.
         if let Some(delivery) = delivery {
-            // Filters may have left fewer pairs than the estimate.
-            delivery.shrink_to(bytes_of_pairs(response.as_ref().map_or(0, |it| it.kvs.capacity())));
+            let pairs = response.as_ref().map_or(0, |range| range.kvs.capacity());
+            delivery.shrink_to(bytes_of_pairs(pairs));
         }
-        let ServerMetrics { ranges, failed_ranges, .. } = &*self.metrics;
-        if response.is_ok() { ranges } else { failed_ranges }.record(span.elapsed());
+
+        match &response {
+            Ok(_) => self.metrics.ranges.record(span.elapsed()),
+            Err(_) => self.metrics.failed_ranges.record(span.elapsed()),
+        }
+
         // The data may be newer than the permissions of the first check.
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
         self.record_load(false, response.as_ref().map_or(0, bytes_of));
         Ok(response?)
     }
 
-    /// Executes a read-only transaction.
+    /// Executes a read-only transaction. The inner error is the store's rejection of it.
     pub(crate) async fn read_txn(
         &self,
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
         self.authorize_read(Access::Txn(&request)).await?;
         self.reserve_pairs(|| self.reader.cost_of_txn(&request)).await?;
+
+        // A long read moves the request to its thread and back, because the last check needs it.
         let _span = Span::of(Part::Apply);
         let (response, request) = if self.reader.is_short_txn(&request) {
             (self.reader.txn(&request), request)
@@ -140,6 +159,8 @@ impl LocalMember {
             let reader = self.reader.clone();
             self.run_long(move || (reader.txn(&request), request)).await?
         };
+
+        // The data may be newer than the permissions of the first check.
         self.authorize_read(Access::Txn(&request)).await?;
         self.record_load(false, response.as_ref().map_or(0, Message::encoded_len));
         Ok(response)
@@ -147,22 +168,25 @@ impl LocalMember {
 
     /// Waits until the call holds the memory for a read's pairs. Returns `None` for a few pairs.
     async fn reserve_pairs(&self, estimate: impl Fn() -> Cost) -> Result<Option<Delivery>, Error> {
-        let bytes = || {
-            let pairs = usize::try_from(estimate().pairs).unwrap_or(usize::MAX);
-            bytes_of_pairs(pairs.min(self.pairs_max))
-        };
-        let mut needed = bytes();
+        let mut needed = self.bytes_of_estimate(estimate());
         if needed <= PREPAID_BYTES {
             return Ok(None);
         }
+
         let delivery = self.delivery();
         while !delivery.try_reserve(needed) {
             // The margin allows the range to grow while the call waits.
             let amount = needed + needed / 8;
             self.while_it_may_fit(amount, delivery.reserve(amount)).await?;
-            needed = bytes();
+            needed = self.bytes_of_estimate(estimate());
         }
         Ok(Some(delivery))
+    }
+
+    /// Returns the charge for the pairs of a read with this cost.
+    fn bytes_of_estimate(&self, cost: Cost) -> usize {
+        let pairs = usize::try_from(cost.pairs).unwrap_or(usize::MAX);
+        bytes_of_pairs(pairs.min(self.pairs_max))
     }
 
     /// Waits for the `turn` of a response with `bytes`. Fails if the member keeps lacking them.
@@ -173,14 +197,13 @@ impl LocalMember {
     ) -> Result<T, Error> {
         let mut turn = pin!(turn);
         loop {
-            match timeout(self.request_timeout / 2, &mut turn).await {
-                Ok(granted) => return Ok(granted),
-                Err(_) if self.budgets.responses.can_exempt(bytes) => {}
-                Err(_) => {
-                    let text = "quorate: the response does not fit into the member's free memory, \
-                                so nothing was changed; request fewer keys";
-                    return Err(Error::Exhausted(text.into()));
-                }
+            if let Ok(granted) = timeout(self.request_timeout / 2, &mut turn).await {
+                return Ok(granted);
+            }
+
+            // If the budget's exemption can cover the response, it only has to wait for its turn.
+            if !self.budgets.responses.can_exempt(bytes) {
+                return Err(Error::Exhausted(RESPONSE_TOO_LARGE.into()));
             }
         }
     }
@@ -190,8 +213,11 @@ impl LocalMember {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
+        // The thread holds the handle, because it continues even if the call is cancelled.
         let delivery = self.delivery();
-        self.long_reads.run(Owner::current(), move || (read(), delivery)).await.map(|read| read.0)
+        let (answer, _delivery) =
+            self.long_reads.run(Owner::current(), move || (read(), delivery)).await?;
+        Ok(answer)
     }
 
     /// Returns the handle for the memory of the running handler's response.
@@ -215,6 +241,8 @@ impl LocalMember {
             spawn_blocking(move || reader.free_retained()).await.ok();
             self.retained()
         };
+
+        // A response holds values of the old state, which the install of a snapshot must free.
         let end_at_installs = async {
             loop {
                 self.quota.until_loading(true).await;
@@ -222,6 +250,7 @@ impl LocalMember {
                 self.quota.until_loading(false).await;
             }
         };
+
         tokio::join!(self.deliveries.supervise(measure), end_at_installs);
     }
 }

@@ -25,7 +25,11 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) const BATCH_QUERIES: usize = 1024;
 
 /// The queries of one client, and the channel for their results.
-type Waiting = (Vec<TimerQuery>, oneshot::Sender<Vec<TimerState>>);
+#[derive(Debug)]
+struct Waiting {
+    queries: Vec<TimerQuery>,
+    reply: oneshot::Sender<Vec<TimerState>>,
+}
 
 /// The access to the leader's lease timers, on any member.
 #[derive(Clone, Debug)]
@@ -37,6 +41,7 @@ pub(crate) struct LeaseTimers {
 }
 
 impl LeaseTimers {
+    /// Creates the handle, and adds the task that serves its queries to `tasks`.
     pub(crate) fn start(
         node: RawNode<MeasuredState>,
         lessor: Lessor,
@@ -63,43 +68,44 @@ impl LeaseTimers {
     /// Returns the leader's reply to each query. The call waits while there is no leader.
     pub(crate) async fn query(&self, queries: Vec<TimerQuery>) -> Result<Vec<TimerState>, Error> {
         let (reply, replied) = oneshot::channel();
-        self.queue.send((queries, reply)).await.map_err(|_| Error::Stopped)?;
+        self.queue.send(Waiting { queries, reply }).await.map_err(|_| Error::Stopped)?;
         replied.await.map_err(|_| Error::Stopped)
     }
 
+    /// Sends the clients' queries to the leader, one batch at a time, until the node stops.
     async fn serve_clients(self, mut queued: mpsc::Receiver<Waiting>) {
         let mut leadership = self.node.leadership();
         let mut batch: Vec<Waiting> = Vec::new();
         loop {
-            batch.retain(|(_, reply)| !reply.is_closed());
+            // After a failed attempt, the batch is sent again without the clients that have left.
+            batch.retain(|waiting| !waiting.reply.is_closed());
             if batch.is_empty() {
                 let Some(first) = queued.recv().await else { return };
                 batch.push(first);
+
                 // Other clients' requests may have arrived together with this one.
                 yield_now().await;
             }
-            let mut queries: Vec<_> = batch.iter().flat_map(|(own, _)| own).copied().collect();
-            while queries.len() < BATCH_QUERIES
-                && let Ok(waiting) = queued.try_recv()
-            {
-                queries.extend(&waiting.0);
-                batch.push(waiting);
-            }
+            let queries = fill_batch(&mut batch, &mut queued);
+
+            // A former leader may never answer, so a change of the leadership restarts the attempt.
             let current = *leadership.borrow_and_update();
             let states = tokio::select! {
                 states = self.query_leader(current, queries) => states,
-                changed = leadership.changed() => if changed.is_ok() { continue } else { return },
+                changed = leadership.changed() => match changed {
+                    Ok(()) => continue,
+                    Err(_) => return,
+                },
             };
-            let Some(mut states) = states.map(Vec::into_iter) else {
-                sleep(RETRY_PAUSE).await;
-                continue;
-            };
-            for (queries, reply) in batch.drain(..) {
-                reply.send(states.by_ref().take(queries.len()).collect()).ok();
+
+            match states {
+                Some(states) => send_replies(&mut batch, states),
+                None => sleep(RETRY_PAUSE).await,
             }
         }
     }
 
+    /// Returns the leader's reply to each query, or `None` if the attempt fails.
     async fn query_leader(
         &self,
         leadership: Leadership,
@@ -108,17 +114,47 @@ impl LeaseTimers {
         if leadership.is_leader {
             return self.answer(queries).await;
         }
+
         let count = queries.len();
         let request = TimerQueries { queries }.encode_to_vec().into();
         let reply = self.node.call(leadership.leader?, request).await.ok()?;
-        Some(TimerStates::decode(reply).ok()?.states).filter(|states| states.len() == count)
+
+        // A peer that cannot confirm its leadership replies without states.
+        let states = TimerStates::decode(reply).ok()?.states;
+        if states.len() == count { Some(states) } else { None }
     }
 
     /// Answers queries if this member can confirm that it is the leader.
     async fn answer(&self, queries: Vec<TimerQuery>) -> Option<Vec<TimerState>> {
-        let leader_term = || self.node.leadership().borrow().leader_term();
-        let round = TimerRound::begin(&self.lessor, leader_term()?, self.now(), queries);
+        let round = TimerRound::begin(&self.lessor, self.leader_term()?, self.now(), queries);
         self.node.linearize().await.ok()?;
-        round.finish(&self.lessor, leader_term(), || self.now())
+
+        // The term is read again, because a follower can complete a read too.
+        round.finish(&self.lessor, self.leader_term(), || self.now())
+    }
+
+    /// Returns the current term, if this member is its leader.
+    fn leader_term(&self) -> Option<u64> {
+        self.node.leadership().borrow().leader_term()
+    }
+}
+
+/// Adds queued clients to `batch` until it is full. Returns the queries of all its clients.
+fn fill_batch(batch: &mut Vec<Waiting>, queued: &mut mpsc::Receiver<Waiting>) -> Vec<TimerQuery> {
+    let mut queries: Vec<_> = batch.iter().flat_map(|waiting| &waiting.queries).copied().collect();
+    while queries.len() < BATCH_QUERIES {
+        let Ok(waiting) = queued.try_recv() else { break };
+        queries.extend(&waiting.queries);
+        batch.push(waiting);
+    }
+    queries
+}
+
+/// Empties `batch`, and sends each client its part of `states`, which has the order of the queries.
+fn send_replies(batch: &mut Vec<Waiting>, states: Vec<TimerState>) {
+    let mut states = states.into_iter();
+    for Waiting { queries, reply } in batch.drain(..) {
+        let own_states = states.by_ref().take(queries.len()).collect();
+        reply.send(own_states).ok();
     }
 }

@@ -9,8 +9,9 @@
 //! a woken waiter is dropped before its take completes, it wakes the next waiter.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_queue::Observer;
 use tokio::sync::{Notify, oneshot};
 
@@ -36,6 +37,14 @@ struct Registry {
 }
 
 impl Registry {
+    /// Adds a sleeping waiter, and returns its number.
+    fn insert(&mut self, topic: &str, waker: oneshot::Sender<()>) -> u64 {
+        self.last += 1;
+        self.asleep.insert(self.last, waker);
+        self.topics.entry(topic.to_owned()).or_default().insert(self.last);
+        self.last
+    }
+
     fn remove(&mut self, topic: &str, waiter: u64) {
         if let Some(blocked) = self.topics.get_mut(topic) {
             blocked.remove(&waiter);
@@ -48,37 +57,40 @@ impl Registry {
 
     /// Wakes the oldest waiter of a topic. Returns false if the topic has no waiters.
     fn wake(&mut self, topic: &str) -> bool {
-        let first = self.topics.get(topic).and_then(|blocked| blocked.first().copied());
-        let Some(waiter) = first else { return false };
+        let oldest = self.topics.get(topic).and_then(|blocked| blocked.first().copied());
+        let Some(waiter) = oldest else { return false };
+
         let waker = self.asleep.remove(&waiter);
         self.remove(topic, waiter);
-        // If this waiter was just dropped, wake the next one.
-        waker.is_some_and(|waker| waker.send(()).is_ok() || self.wake(topic))
+        let Some(waker) = waker else { return false };
+
+        match waker.send(()) {
+            Ok(()) => true,
+            // This waiter was just dropped, so the next one must wake up instead.
+            Err(()) => self.wake(topic),
+        }
     }
 }
 
 impl Waiters {
     /// Registers a waiter for a topic.
     pub(crate) fn register(self: &Arc<Self>, topic: &str) -> Waiter {
-        let mut registry = self.registry();
-        registry.last += 1;
-        let number = registry.last;
         let (waker, woken) = oneshot::channel();
-        registry.asleep.insert(number, waker);
-        registry.topics.entry(topic.to_owned()).or_default().insert(number);
-        drop(registry);
-        let (waiters, topic) = (Arc::clone(self), topic.to_owned());
-        Waiter { waiters, topic, number, woken, state: State::Waiting }
-    }
+        let number = self.registry.lock().insert(topic, waker);
 
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        Waiter {
+            waiters: Arc::clone(self),
+            topic: topic.to_owned(),
+            number,
+            woken,
+            state: State::Waiting,
+        }
     }
 }
 
 impl Observer for Waiters {
     fn appended(&self, topic: &str, messages: usize) {
-        let mut registry = self.registry();
+        let mut registry = self.registry.lock();
         for _ in 0..messages {
             if !registry.wake(topic) {
                 return;
@@ -91,13 +103,15 @@ impl Observer for Waiters {
     }
 
     fn deleted(&self, topic: &str) {
-        let mut registry = self.registry();
+        let mut registry = self.registry.lock();
         while registry.wake(topic) {}
     }
 
     fn replaced(&self) {
         self.delivered();
-        let mut registry = self.registry();
+
+        // The new state may have messages in any topic.
+        let mut registry = self.registry.lock();
         while let Some(topic) = registry.topics.keys().next().cloned() {
             registry.wake(&topic);
         }
@@ -145,13 +159,15 @@ impl Drop for Waiter {
     fn drop(&mut self) {
         let must_wake_next = match self.state {
             State::Waiting => {
+                // Closing first ensures that no wake-up arrives after the check, and is lost.
                 self.woken.close();
                 self.woken.try_recv().is_ok()
             }
             State::Woken => true,
             State::Finished => false,
         };
-        let mut registry = self.waiters.registry();
+
+        let mut registry = self.waiters.registry.lock();
         registry.remove(&self.topic, self.number);
         if must_wake_next {
             registry.wake(&self.topic);
@@ -179,7 +195,7 @@ mod tests {
     }
 
     fn is_empty(waiters: &Waiters) -> bool {
-        let registry = waiters.registry();
+        let registry = waiters.registry.lock();
         registry.asleep.is_empty() && registry.topics.is_empty()
     }
 
@@ -187,12 +203,16 @@ mod tests {
     fn each_message_wakes_the_oldest_waiter() {
         let waiters = Arc::new(Waiters::default());
         let mut blocked = three(&waiters);
+
         waiters.appended("other", 3);
         assert_eq!(woken(&mut blocked), [false; 3]);
+
         waiters.appended("t", 1);
         assert_eq!(woken(&mut blocked), [true, false, false]);
+
         waiters.appended("t", 5);
         assert_eq!(woken(&mut blocked), [true; 3]);
+
         blocked.into_iter().for_each(Waiter::finish);
         assert!(is_empty(&waiters));
     }
@@ -202,16 +222,20 @@ mod tests {
         let waiters = Arc::new(Waiters::default());
         let mut blocked = three(&waiters);
         waiters.appended("t", 1);
+
         // Drop a waiter that was woken but has not noticed yet. The next waiter must wake up.
         drop(blocked.remove(0));
         assert_eq!(woken(&mut blocked), [true, false]);
+
         // Drop a waiter that noticed its wake-up but completed no take. The next waiter must wake
         // up.
         drop(blocked.remove(0));
         assert_eq!(woken(&mut blocked), [true]);
+
         let mut last = waiters.register("t");
         blocked.into_iter().for_each(Waiter::finish);
         assert!(!is_woken(&mut last), "a finished waiter wakes no other waiter");
+
         drop(last);
         assert!(is_empty(&waiters));
     }
@@ -221,9 +245,11 @@ mod tests {
         let waiters = Arc::new(Waiters::default());
         let mut blocked = three(&waiters);
         let mut other = waiters.register("other");
+
         waiters.deleted("t");
         assert_eq!(woken(&mut blocked), [true; 3]);
         assert!(!is_woken(&mut other));
+
         waiters.replaced();
         assert!(is_woken(&mut other));
         assert!(is_empty(&waiters));

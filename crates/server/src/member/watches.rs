@@ -32,10 +32,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 pub(crate) async fn dispatch(reader: Reader, applied: Arc<Notify>) {
     loop {
         let Dispatched { woken, has_more } = reader.dispatch();
-        match PAUSE_PER_STREAM * u32::try_from(woken).unwrap_or(u32::MAX) {
-            pause if pause < PAUSE_MIN => yield_now().await,
-            pause => sleep(pause.min(PAUSE_MAX)).await,
+        let pause = PAUSE_PER_STREAM * u32::try_from(woken).unwrap_or(u32::MAX);
+        if pause < PAUSE_MIN {
+            yield_now().await;
+        } else {
+            sleep(pause.min(PAUSE_MAX)).await;
         }
+
         if !has_more {
             applied.notified().await;
         }
@@ -49,9 +52,10 @@ pub(crate) struct Watch {
     pub(crate) caller: Caller,
     member: Arc<LocalMember>,
     /// The revision of the permissions against which all watchers were last checked.
-    checked: Option<u64>,
+    checked_revision: Option<u64>,
     /// The watchers that were ended, but are not yet reported.
     revoked: Vec<Revoked>,
+    /// The wait for the next change of the permissions.
     auth_change: BoxFuture<'static, watch::Receiver<()>>,
     /// The charge for the watchers, from the first one onward.
     charge: Option<Charge>,
@@ -80,7 +84,7 @@ impl Watch {
             stream: member.reader.watch().with_client(&caller.host()),
             caller,
             member: member.clone(),
-            checked: None,
+            checked_revision: None,
             revoked: Vec::new(),
             auth_change: next_change(member.auth_changes.clone()).boxed(),
             charge: None,
@@ -90,6 +94,7 @@ impl Watch {
     /// Adds a watcher that the server itself has specified, so it is valid.
     pub(crate) fn with(mut self, request: &WatchCreateRequest) -> Result<Self, Error> {
         self.caller.check(&self.member, Access::Read(&request.key, &request.range_end))?;
+
         match self.create(request) {
             Ok(_) => Ok(self),
             Err(error) => Err(Error::Exhausted(error.to_string())),
@@ -98,18 +103,25 @@ impl Watch {
 
     /// Adds a watcher that the caller may create. Returns its id and the current revision.
     pub(crate) fn create(&mut self, request: &WatchCreateRequest) -> Result<(i64, i64), Rejection> {
-        let bytes = WatchStream::watcher_bytes(request);
-        let fits = if let Some(charge) = &mut self.charge {
-            charge.try_grow_lasting(bytes)
-        } else {
-            self.charge =
-                self.member.budgets.streams.try_reserve_lasting(self.caller.owner(), bytes);
-            self.charge.is_some()
-        };
-        if !fits {
+        if !self.try_charge(WatchStream::watcher_bytes(request)) {
             return Err(Rejection::TooManyWatchers);
         }
-        Ok(self.stream.create(request).inspect_err(|_| self.release())?)
+
+        let created = self.stream.create(request);
+        if created.is_err() {
+            self.release();
+        }
+        Ok(created?)
+    }
+
+    /// Charges `bytes` more to the caller. Returns false if they do not fit.
+    fn try_charge(&mut self, bytes: usize) -> bool {
+        if let Some(charge) = &mut self.charge {
+            return charge.try_grow_lasting(bytes);
+        }
+
+        self.charge = self.member.budgets.streams.try_reserve_lasting(self.caller.owner(), bytes);
+        self.charge.is_some()
     }
 
     /// Removes a watcher. Returns whether it existed.
@@ -132,6 +144,7 @@ impl Watch {
         next.map_err(|(_, error)| error.into())
     }
 
+    /// Polls for the next notification, or for a watcher that has lost its permission.
     pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
@@ -139,21 +152,24 @@ impl Watch {
         if let Some(revoked) = self.revoked.pop() {
             return Poll::Ready(Err(revoked));
         }
+
         let next = self.poll_unchecked(context);
-        while next.is_pending()
-            && let Poll::Ready(changes) = self.auth_change.poll_unpin(context)
-        {
-            self.auth_change = next_change(changes).boxed();
+        if next.is_pending() {
+            self.poll_auth_changes(context);
         }
+
         // This check follows the read, so it includes every change that precedes the events.
         self.check_watchers();
-        let is_revoked = |id| self.revoked.iter().any(|revoked| revoked.0 == id);
-        match next {
-            Poll::Ready(Notification::Events { id, .. }) if is_revoked(id) => {}
-            Poll::Ready(notification) => return Poll::Ready(Ok(notification)),
-            Poll::Pending => {}
+        if let Poll::Ready(notification) = next
+            && !self.has_revoked_events(&notification)
+        {
+            return Poll::Ready(Ok(notification));
         }
-        self.revoked.pop().map_or(Poll::Pending, |revoked| Poll::Ready(Err(revoked)))
+
+        match self.revoked.pop() {
+            Some(revoked) => Poll::Ready(Err(revoked)),
+            None => Poll::Pending,
+        }
     }
 
     /// Returns whether an ended watcher is unreported. Its id must not be reused until then.
@@ -161,27 +177,45 @@ impl Watch {
         !self.revoked.is_empty()
     }
 
+    /// Returns whether `notification` has events for a watcher that may no longer read them.
+    fn has_revoked_events(&self, notification: &Notification) -> bool {
+        let Notification::Events { id, .. } = notification else { return false };
+        self.revoked.iter().any(|(revoked_id, _)| revoked_id == id)
+    }
+
+    /// Registers for the next change of the permissions, which must also wake an idle stream.
+    fn poll_auth_changes(&mut self, context: &mut Context<'_>) {
+        while let Poll::Ready(changes) = self.auth_change.poll_unpin(context) {
+            self.auth_change = next_change(changes).boxed();
+        }
+    }
+
     /// If the permissions have changed, ends the watchers that they do not allow.
     fn check_watchers(&mut self) {
         let revision = self.member.auth_revision();
-        if std::mem::replace(&mut self.checked, revision) == revision {
+        if revision == self.checked_revision {
             return;
         }
+        self.checked_revision = revision;
+
         self.revoked = self.stream.select(|(id, key, range_end)| {
-            let error = self.caller.evaluate(&self.member, Access::Read(key, range_end)).err()?;
-            self.caller.audit(|audit| audit.on_watcher((key, range_end), "Ended", Some(error)));
-            Some((id, error))
+            let denial = self.caller.evaluate(&self.member, Access::Read(key, range_end)).err()?;
+            self.caller.audit(|audit| audit.on_watcher((key, range_end), "Ended", Some(denial)));
+            Some((id, denial))
         });
+
         for (id, _) in &self.revoked {
             self.stream.cancel(*id);
         }
         self.release();
     }
 
+    /// Polls the store for the next notification, without checking the permissions.
     fn poll_unchecked(&mut self, context: &mut Context<'_>) -> Poll<Notification> {
         for _ in 0..STEPS_IN_A_ROW {
             match self.stream.step(context.waker()) {
                 WatchStep::Send(notification) => {
+                    // A watcher ends once the revision that it needs is compacted.
                     if matches!(notification, Notification::Compacted { .. }) {
                         self.release();
                     }
@@ -191,6 +225,8 @@ impl Watch {
                 WatchStep::Idle => return Poll::Pending,
             }
         }
+
+        // Work remains, but the other tasks of this thread run first.
         context.waker().wake_by_ref();
         Poll::Pending
     }
@@ -198,5 +234,9 @@ impl Watch {
 
 /// Waits for a change of the permissions, and returns the channel for the next one.
 async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
-    if changes.changed().await.is_ok() { changes } else { pending().await }
+    if changes.changed().await.is_err() {
+        // The state machine is gone, so no change can follow.
+        return pending().await;
+    }
+    changes
 }

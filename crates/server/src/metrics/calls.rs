@@ -37,12 +37,16 @@ const CODES: [(Code, &str); 17] = [
 
 /// Returns the label for a code, spelled as in other implementations of these metrics.
 pub(super) fn code_name(code: Code) -> &'static str {
-    CODES[code_index(code)].1
+    let (_, name) = CODES[code_index(code)];
+    name
 }
 
 fn code_index(code: Code) -> usize {
     CODES.iter().position(|(known, _)| *known == code).expect("every code is listed")
 }
+
+/// The size of a message's prefix: a flag for compression, and the length in four bytes.
+const PREFIX_BYTES: usize = 5;
 
 /// The conventional histogram buckets for these metrics, in milliseconds.
 const BOUNDS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
@@ -65,7 +69,8 @@ const TIMED: [(&str, &str); 3] = [
     ("Snapshot", "etcd_disk_backend_snapshot_duration_seconds"),
 ];
 
-/// The labels for the metadata `client-api-version`. The list is fixed, to limit the series.
+/// The labels for the metadata `client-api-version`. The list is fixed, to limit the series. The
+/// first label stands for a missing version, and for all that are not listed.
 const CLIENT_VERSIONS: [&str; 8] = ["unknown", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9"];
 
 metric_table! {
@@ -87,93 +92,129 @@ metric_table! {
 struct MethodMetrics {
     method: &'static Method,
     table: MethodTable,
+    /// The number of completed calls for each of [`CODES`].
     handled: [Counter; CODES.len()],
-    /// The durations of the failed and of the successful calls.
-    outcomes: [Histogram; 2],
+    /// The durations of the successful calls.
+    successes: Histogram,
+    /// The durations of the failed calls.
+    failures: Histogram,
+    /// The number of calls for each of [`CLIENT_VERSIONS`].
     clients: [Counter; CLIENT_VERSIONS.len()],
 }
 
-/// The metrics of all client methods, by [`Method::index`].
+/// The metrics of all client methods.
 #[derive(Debug)]
-pub(crate) struct Calls(Vec<Arc<MethodMetrics>>);
+pub(crate) struct Calls {
+    /// The metrics by [`Method::index`].
+    methods: Vec<Arc<MethodMetrics>>,
+}
 
 impl Calls {
     pub(crate) fn new() -> Self {
-        let methods = Method::all().iter().map(|method| MethodMetrics {
-            method,
-            table: MethodTable::default(),
-            handled: Default::default(),
-            // etcd's buckets, extended to nine minutes for snapshots.
-            outcomes: [(); 2].map(|()| Histogram::new(doubling(1_000, 20))),
-            clients: Default::default(),
-        });
-        Self(methods.map(Arc::new).collect())
+        let methods = Method::all().iter().map(MethodMetrics::new).map(Arc::new).collect();
+        Self { methods }
     }
 
     /// Records the start of a call, and its client's version.
     pub(crate) fn begin(&self, method: &Method, headers: &HeaderMap) -> CallMetrics {
-        let counts = self.0[method.index].clone();
+        let counts = self.methods[method.index].clone();
         counts.table.started.increment();
+        counts.clients[client_version_index(headers)].increment();
+
+        // The requests of a stream are counted as they arrive, in `on_streamed`.
         if !method.has_request_stream() {
             counts.table.received.increment();
         }
-        let version = headers.get(const { HeaderName::from_static("client-api-version") });
-        let index =
-            version.and_then(|version| CLIENT_VERSIONS.iter().position(|known| version == known));
-        counts.clients[index.unwrap_or(0)].increment();
+
         CallMetrics { counts, begun: Instant::now(), has_ended: false, unsent: 0 }
     }
 
     /// Records one message on a request stream.
     pub(crate) fn on_streamed(&self, path: &str) {
         if let Some(method) = Method::find(path) {
-            self.0[method.index].table.received.increment();
+            self.methods[method.index].table.received.increment();
         }
     }
 
+    /// Adds the metrics of each method, and the sums by the client's version.
     pub(crate) fn add_to(&self, page: &mut Page) {
-        for counts in &self.0 {
+        for counts in &self.methods {
             counts.add_to(page);
         }
+
         for (index, version) in CLIENT_VERSIONS.into_iter().enumerate() {
             for (kind, is_unary) in [("unary", true), ("stream", false)] {
-                let methods = self.0.iter().filter(|counts| counts.method.is_unary() == is_unary);
+                let calls = self
+                    .methods
+                    .iter()
+                    .filter(|counts| counts.method.is_unary() == is_unary)
+                    .map(|counts| counts.clients[index].value())
+                    .sum();
+
                 page.add(
                     "etcd_server_client_requests_total",
                     "The number of calls by the client's version.",
                     &[("type", kind), ("client_api_version", version)],
-                    counter(methods.map(|counts| counts.clients[index].value()).sum()),
+                    counter(calls),
                 );
             }
         }
     }
 }
 
+/// Returns the position of a call's client version in [`CLIENT_VERSIONS`].
+fn client_version_index(headers: &HeaderMap) -> usize {
+    let Some(version) = headers.get(const { HeaderName::from_static("client-api-version") }) else {
+        return 0;
+    };
+    CLIENT_VERSIONS.iter().position(|known| version == known).unwrap_or(0)
+}
+
 impl MethodMetrics {
+    fn new(method: &'static Method) -> Self {
+        // These are etcd's buckets, extended to nine minutes for snapshots.
+        let durations = || Histogram::new(doubling(1_000, 20));
+
+        Self {
+            method,
+            table: MethodTable::default(),
+            handled: Default::default(),
+            successes: durations(),
+            failures: durations(),
+            clients: Default::default(),
+        }
+    }
+
     fn add_to(&self, page: &mut Page) {
         let quorate_proto::Method { service, name, kind } = self.method.schema;
         let labels = [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)];
         page.table(&self.table, &labels);
+
         // Without the zeros, a rate would miss the first error.
-        for ((_, code), count) in CODES.iter().zip(&self.handled) {
+        for (&(_, code), count) in CODES.iter().zip(&self.handled) {
             let help = "The number of gRPC calls completed, by status code.";
             let labels = [&labels[..], &[("grpc_code", code)]].concat();
             page.add("grpc_server_handled_total", help, &labels, count.sample());
         }
-        let find = |list: &[(&str, &'static str)]| {
-            let row = list.iter().find(|(method, _)| *method == name);
-            row.filter(|_| service.starts_with("etcdserverpb.")).map(|(_, text)| *text)
-        };
-        if let Some(label) = find(&REQUEST_TYPES) {
-            for (success, durations) in ["false", "true"].into_iter().zip(&self.outcomes) {
+
+        if service.starts_with("etcdserverpb.") {
+            self.add_etcd_durations(page, name);
+        }
+    }
+
+    /// Adds the further histograms that etcd has for some of its methods.
+    fn add_etcd_durations(&self, page: &mut Page, name: &str) {
+        if let Some(&(_, label)) = REQUEST_TYPES.iter().find(|(method, _)| *method == name) {
+            for (success, durations) in [("false", &self.failures), ("true", &self.successes)] {
                 let help = "The duration of calls on keys, and of grants and revocations.";
                 let labels = [("type", label), ("success", success)];
                 page.add("etcd_server_request_duration_seconds", help, &labels, durations.sample());
             }
         }
-        if let Some(metric) = find(&TIMED) {
+
+        if let Some(&(_, metric)) = TIMED.iter().find(|(method, _)| *method == name) {
             let help = format!("The duration of successful {name} calls.");
-            page.add(metric, &help, &[], self.outcomes[1].sample());
+            page.add(metric, &help, &[], self.successes.sample());
         }
     }
 }
@@ -191,22 +232,35 @@ pub(crate) struct CallMetrics {
 impl CallMetrics {
     /// Counts the messages that begin in a response frame. No encoder splits a message's prefix.
     pub(crate) fn on_data(&mut self, mut data: &[u8]) {
-        while let Some((&[_, length @ ..], rest)) =
-            data.get(self.unsent..).and_then(<[u8]>::split_first_chunk::<5>)
+        // Each pass skips the rest of the current message, and reads the prefix of the next one.
+        while let Some(next) = data.get(self.unsent..)
+            && let Some((prefix, rest)) = next.split_first_chunk::<PREFIX_BYTES>()
         {
+            let [_is_compressed, length @ ..] = *prefix;
             self.counts.table.sent.increment();
-            (data, self.unsent) = (rest, u32::from_be_bytes(length) as usize);
+            self.unsent = u32::from_be_bytes(length) as usize;
+            data = rest;
         }
+
         self.unsent = self.unsent.saturating_sub(data.len());
     }
 
+    /// Records the code and the duration of the call. Only the first end counts.
     pub(crate) fn end(&mut self, code: Code) {
-        if !self.has_ended {
-            self.has_ended = true;
-            self.counts.handled[code_index(code)].increment();
-            let duration = self.begun.elapsed();
-            self.counts.table.handling.record(duration);
-            self.counts.outcomes[usize::from(code == Code::Ok)].record(duration);
+        if self.has_ended {
+            return;
+        }
+        self.has_ended = true;
+
+        let counts = &self.counts;
+        counts.handled[code_index(code)].increment();
+
+        let duration = self.begun.elapsed();
+        counts.table.handling.record(duration);
+        if code == Code::Ok {
+            counts.successes.record(duration);
+        } else {
+            counts.failures.record(duration);
         }
     }
 
@@ -286,7 +340,7 @@ mod tests {
     fn handled(calls: &Calls) -> Vec<(Code, u64)> {
         CODES
             .iter()
-            .zip(&calls.0[FIRST].handled)
+            .zip(&calls.methods[FIRST].handled)
             .map(|((code, _), count)| (*code, count.value()))
             .filter(|(code, count)| *code == Code::Ok || 0 < *count)
             .collect()
@@ -304,17 +358,24 @@ mod tests {
         let calls = Calls::new();
         let data = Ok(Frame::data(Bytes::from_static(b"12345")));
         let mut whole = answer(&calls, vec![data, trailers(Code::Ok)]);
+
         next(&mut whole);
         assert_eq!(handled(&calls), [(Code::Ok, 0)], "the call is still active");
+
         next(&mut whole);
         assert_eq!(handled(&calls), [(Code::Ok, 1)]);
+
         drop(whole);
         assert_eq!(handled(&calls), [(Code::Ok, 1)], "it ends once");
         assert_eq!(TRAFFIC.with(|traffic| traffic.sent_bytes.value()), 5);
+
         next(&mut answer(&calls, vec![trailers(Code::Unavailable)]));
         assert_eq!(handled(&calls), [(Code::Ok, 1), (Code::Unavailable, 1)]);
-        assert_eq!(calls.0[FIRST].table.started.value(), 2);
-        assert_eq!(calls.0[FIRST].table.handling.buckets().1, 2);
+
+        let table = &calls.methods[FIRST].table;
+        let (_, durations) = table.handling.buckets();
+        assert_eq!(table.started.value(), 2);
+        assert_eq!(durations, 2);
     }
 
     #[test]
@@ -324,7 +385,7 @@ mod tests {
         for frame in [&[0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0][..], &[0; 6], &[0, 0, 0, 0, 0, 1, 7]] {
             call.on_data(frame);
         }
-        assert_eq!(calls.0[FIRST].table.sent.value(), 3);
+        assert_eq!(calls.methods[FIRST].table.sent.value(), 3);
     }
 
     #[test]

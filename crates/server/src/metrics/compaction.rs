@@ -13,6 +13,7 @@ pub(crate) struct CompactionTimer {
     pub(crate) metrics: Arc<ServerMetrics>,
     /// The compacted revision as last seen.
     pub(crate) compacted: i64,
+    /// The start of the compaction whose versions are still being freed.
     begun: Option<Instant>,
 }
 
@@ -21,17 +22,23 @@ impl CompactionTimer {
     pub(crate) fn measure(&mut self, compacted: i64, free: impl FnOnce() -> bool) -> bool {
         if self.compacted < compacted {
             self.compacted = compacted;
+            // A compaction that begins before the previous one has ended is measured with it.
             self.begun.get_or_insert_with(Instant::now);
         }
         let Some(begun) = self.begun else { return free() };
-        let (paused, has_more) = (Instant::now(), free());
-        self.metrics.compaction_pauses.record(paused.elapsed());
+
+        let pause_start = Instant::now();
+        let has_more = free();
+        self.metrics.compaction_pauses.record(pause_start.elapsed());
+
         if !has_more {
             self.begun = None;
             self.metrics.compactions.record(begun.elapsed());
+
             let now = UNIX_EPOCH.elapsed().unwrap_or_default();
             self.metrics.compacted_at.set(now.as_secs());
         }
+
         has_more
     }
 }

@@ -5,11 +5,12 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::v1::Load;
 use tokio::time::Instant;
 
@@ -25,12 +26,15 @@ const SAMPLE_WEIGHT: u64 = 32;
 /// The size from which a request is always recorded.
 const LARGE_BYTES: usize = 64 << 10;
 
+/// The number of bytes that weigh as much as one request in the order of the rows.
+const REQUEST_WEIGHT_BYTES: u64 = 4096;
+
+/// The multiplier of Fibonacci hashing, which is 2^64 divided by the golden ratio.
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
 const ROWS_MAX: usize = 1024;
 const NAME_BYTES_MAX: usize = 96;
 const LEVELS_MAX: usize = 3;
-
-/// The tables of prefixes, clients and users.
-type Tables = [HashMap<Bytes, Load>; 3];
 
 /// The load on a member.
 #[derive(Debug)]
@@ -40,76 +44,158 @@ pub(crate) struct LoadMeter {
     periods: Mutex<Periods>,
 }
 
-#[derive(Debug)]
-struct Periods {
-    /// The previous period and the current one, each with its start.
-    both: [(Instant, Tables); 2],
+/// The recent load. Each list begins with its busiest row.
+pub(crate) struct LoadReport {
+    /// The time that the report covers.
+    pub(crate) period: Duration,
+    pub(crate) prefixes: Vec<Load>,
+    pub(crate) clients: Vec<Load>,
+    pub(crate) users: Vec<Load>,
 }
 
 impl LoadMeter {
     pub(crate) fn new() -> Self {
-        let both = [(); 2].map(|()| (Instant::now(), Tables::default()));
-        Self { requests: AtomicU64::new(0), periods: Mutex::new(Periods { both }) }
+        let now = Instant::now();
+        let periods = Periods { previous: Period::new(now), current: Period::new(now) };
+        Self { requests: AtomicU64::new(0), periods: Mutex::new(periods) }
     }
 
     /// Counts a request. If it must be recorded, returns its weight in the sample.
     pub(crate) fn sample(&self, bytes: usize) -> Option<u64> {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
-        if number < EXACT_REQUESTS || LARGE_BYTES <= bytes {
+        if number < EXACT_REQUESTS || bytes >= LARGE_BYTES {
             return Some(1);
         }
+
         // The hash keeps a periodic workload from always selecting the same request.
-        let hash = quorate_codec::fnv1a(number.to_le_bytes()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (hash >> 32).is_multiple_of(SAMPLE_WEIGHT).then_some(SAMPLE_WEIGHT)
+        let hash = quorate_codec::fnv1a(number.to_le_bytes()).wrapping_mul(HASH_MULTIPLIER);
+        let is_selected = (hash >> 32).is_multiple_of(SAMPLE_WEIGHT);
+        is_selected.then_some(SAMPLE_WEIGHT)
     }
 
     /// Adds `load` to the rows of a prefix, a client and a user. Empty names are skipped.
     pub(crate) fn record(&self, now: Instant, names: [&[u8]; 3], load: &Load) {
+        let [prefix, client, user] = names;
+
         let mut periods = self.periods(now);
-        for (table, name) in periods.both[1].1.iter_mut().zip(names).filter(|it| !it.1.is_empty()) {
-            let name = &name[..name.len().min(NAME_BYTES_MAX)];
-            if let Some(row) = table.get_mut(name) {
-                add(row, load);
-                continue;
-            }
-            if table.len() == ROWS_MAX {
-                let kept = busiest(std::mem::take(table)).into_iter().take(ROWS_MAX / 2);
-                table.extend(kept.map(|row| (row.name.clone(), row)));
-            }
-            let name = Bytes::copy_from_slice(name);
-            table.insert(name.clone(), Load { name, ..*load });
-        }
+        periods.current.prefixes.record(prefix, load);
+        periods.current.clients.record(client, load);
+        periods.current.users.record(user, load);
     }
 
-    /// Returns the covered time, and the prefixes, clients and users, the busiest first.
-    pub(crate) fn report(&self, now: Instant) -> (Duration, [Vec<Load>; 3]) {
-        let [(begun, mut sums), (_, current)] = self.periods(now).both.clone();
-        for (sum, table) in sums.iter_mut().zip(current) {
-            for (name, row) in table {
-                sum.entry(name).and_modify(|sum| add(sum, &row)).or_insert(row);
-            }
+    /// Returns the load of the previous period and the current one together.
+    pub(crate) fn report(&self, now: Instant) -> LoadReport {
+        // Requests need the lock, so the rows are merged and sorted in a copy.
+        let Periods { previous, current } = self.periods(now).clone();
+
+        LoadReport {
+            period: now.saturating_duration_since(previous.start),
+            prefixes: previous.prefixes.merge(current.prefixes).into_busiest(),
+            clients: previous.clients.merge(current.clients).into_busiest(),
+            users: previous.users.merge(current.users).into_busiest(),
         }
-        (now.saturating_duration_since(begun), sums.map(busiest))
     }
 
     /// Locks the periods, and begins a new one if it is due.
     fn periods(&self, now: Instant) -> MutexGuard<'_, Periods> {
-        let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
-        let age = now.saturating_duration_since(periods.both[1].0);
-        if PERIOD <= age {
-            let ended = std::mem::replace(&mut periods.both[1], (now, Tables::default()));
-            periods.both[0] =
-                if age < 2 * PERIOD { ended } else { (now - PERIOD, Tables::default()) };
-            self.requests.store(0, Ordering::Relaxed);
+        let mut periods = self.periods.lock();
+        let age = now.saturating_duration_since(periods.current.start);
+        if age < PERIOD {
+            return periods;
         }
+
+        // After a long silence, the ended period is too old to be reported.
+        let ended = mem::replace(&mut periods.current, Period::new(now));
+        periods.previous = if age < 2 * PERIOD { ended } else { Period::new(now - PERIOD) };
+        self.requests.store(0, Ordering::Relaxed);
+
         periods
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Periods {
+    previous: Period,
+    current: Period,
+}
+
+#[derive(Clone, Debug)]
+struct Period {
+    start: Instant,
+    prefixes: Table,
+    clients: Table,
+    users: Table,
+}
+
+impl Period {
+    fn new(start: Instant) -> Self {
+        Self {
+            start,
+            prefixes: Table::default(),
+            clients: Table::default(),
+            users: Table::default(),
+        }
+    }
+}
+
+/// The load by name.
+#[derive(Clone, Debug, Default)]
+struct Table {
+    rows: HashMap<Bytes, Load>,
+}
+
+impl Table {
+    /// Adds `load` to the row `name`, unless that name is empty. Keeps at most [`ROWS_MAX`] rows.
+    fn record(&mut self, name: &[u8], load: &Load) {
+        if name.is_empty() {
+            return;
+        }
+
+        let name = &name[..name.len().min(NAME_BYTES_MAX)];
+        if let Some(row) = self.rows.get_mut(name) {
+            add(row, load);
+            return;
+        }
+
+        // A full table drops half of its rows at once, so that it is rarely sorted.
+        if self.rows.len() == ROWS_MAX {
+            let kept = mem::take(self).into_busiest().into_iter().take(ROWS_MAX / 2);
+            self.rows.extend(kept.map(|row| (row.name.clone(), row)));
+        }
+
+        let name = Bytes::copy_from_slice(name);
+        self.rows.insert(name.clone(), Load { name, ..*load });
+    }
+
+    /// Returns the sum of two tables.
+    fn merge(mut self, other: Self) -> Self {
+        for (name, row) in other.rows {
+            self.rows.entry(name).and_modify(|sum| add(sum, &row)).or_insert(row);
+        }
+        self
+    }
+
+    /// Returns the rows, with the busiest first.
+    fn into_busiest(self) -> Vec<Load> {
+        let mut rows: Vec<_> = self.rows.into_values().collect();
+        rows.sort_by_cached_key(|row| {
+            let weight = row.reads + row.writes + row.bytes / REQUEST_WEIGHT_BYTES;
+            (Reverse(weight), row.name.clone())
+        });
+        rows
     }
 }
 
 /// Returns a key's first levels, each of which ends with `/`. A key without a level is unchanged.
 pub(crate) fn prefix_of(key: &[u8]) -> &[u8] {
-    let ends = key.iter().enumerate().take(NAME_BYTES_MAX).skip(1).filter(|it| *it.1 == b'/');
-    ends.take(LEVELS_MAX).last().map_or(key, |(end, _)| &key[..=end])
+    // A `/` at the start of a key ends no level.
+    let positions = 1..key.len().min(NAME_BYTES_MAX);
+    let slashes = positions.filter(|&position| key[position] == b'/');
+
+    match slashes.take(LEVELS_MAX).last() {
+        Some(slash) => &key[..=slash],
+        None => key,
+    }
 }
 
 fn add(sum: &mut Load, load: &Load) {
@@ -118,32 +204,27 @@ fn add(sum: &mut Load, load: &Load) {
     sum.bytes += load.bytes;
 }
 
-/// Sorts the rows of a table. A request weighs as much as four kibibytes of data.
-fn busiest(table: HashMap<Bytes, Load>) -> Vec<Load> {
-    let mut rows = Vec::from_iter(table.into_values());
-    rows.sort_by_cached_key(|it| {
-        (Reverse(it.reads + it.writes + it.bytes / 4096), it.name.clone())
-    });
-    rows
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_busy_prefix_is_found_among_many_within_bounded_memory() {
-        let (meter, now) = (LoadMeter::new(), Instant::now());
+        let meter = LoadMeter::new();
+        let now = Instant::now();
+
         for number in 0..200_000 {
             let key = if number % 4 == 0 { "/a/b/c/d/e".to_owned() } else { format!("{number}/k") };
             let Some(writes) = meter.sample(0) else { continue };
             let load = Load { writes, ..Load::default() };
             meter.record(now, [prefix_of(key.as_bytes()), b"", b""], &load);
         }
-        let (_, [prefixes, clients, _]) = meter.report(now + PERIOD);
+
+        let LoadReport { prefixes, clients, .. } = meter.report(now + PERIOD);
         assert!(prefixes.len() <= ROWS_MAX && clients.is_empty());
         assert_eq!(prefixes[0].name, "/a/b/c/");
         assert!((45_000..55_000).contains(&prefixes[0].writes), "{:?}", prefixes[0]);
-        assert_eq!(meter.report(now + 2 * PERIOD).1[0], []);
+
+        assert_eq!(meter.report(now + 2 * PERIOD).prefixes, []);
     }
 }

@@ -29,7 +29,8 @@ impl Page {
     /// Adds all rows of a table, with `labels` beside their own.
     pub(crate) fn table(&mut self, table: &impl Table, labels: &[(&str, &str)]) {
         for row in table.rows() {
-            self.add(row.name, row.help, &[labels, row.labels].concat(), row.sample);
+            let labels = [labels, row.labels].concat();
+            self.add(row.name, row.help, &labels, row.sample);
         }
     }
 
@@ -41,34 +42,19 @@ impl Page {
         labels: &[(&str, &str)],
         sample: Sample<'_>,
     ) {
-        let mut metric = Metric::default();
         // Scripts match etcd's text, in which the labels are sorted.
         let mut labels: Vec<_> = labels.iter().map(label).collect();
         labels.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+
+        let mut metric = Metric::default();
         metric.set_label(labels);
-        let kind = match sample {
-            Sample::Counter(value) => {
-                let mut counter = Counter::default();
-                counter.set_value(value);
-                metric.set_counter(counter);
-                MetricType::COUNTER
-            }
-            Sample::Gauge(value) => {
-                let mut gauge = Gauge::default();
-                gauge.set_value(value);
-                metric.set_gauge(gauge);
-                MetricType::GAUGE
-            }
-            Sample::Histogram(durations) => {
-                // etcd has a few histograms in milliseconds.
-                let scale = if name.ends_with("_milliseconds") { 1e3 } else { 1.0 };
-                metric.set_histogram(histogram(durations, scale));
-                MetricType::HISTOGRAM
-            }
-        };
+        let kind = set_value(&mut metric, name, sample);
+
         if let Some(family) = self.families.iter_mut().rfind(|family| family.name() == name) {
-            return family.mut_metric().push(metric);
+            family.mut_metric().push(metric);
+            return;
         }
+
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
         family.set_help(help.to_owned());
@@ -83,6 +69,30 @@ impl Page {
     }
 }
 
+/// Stores a sample in a series of the family `name`, and returns its type.
+fn set_value(metric: &mut Metric, name: &str, sample: Sample<'_>) -> MetricType {
+    match sample {
+        Sample::Counter(value) => {
+            let mut counter = Counter::default();
+            counter.set_value(value);
+            metric.set_counter(counter);
+            MetricType::COUNTER
+        }
+        Sample::Gauge(value) => {
+            let mut gauge = Gauge::default();
+            gauge.set_value(value);
+            metric.set_gauge(gauge);
+            MetricType::GAUGE
+        }
+        Sample::Histogram(durations) => {
+            // etcd has a few histograms in milliseconds.
+            let units_per_second = if name.ends_with("_milliseconds") { 1e3 } else { 1.0 };
+            metric.set_histogram(histogram(durations, units_per_second));
+            MetricType::HISTOGRAM
+        }
+    }
+}
+
 fn label(&(name, value): &(&str, &str)) -> LabelPair {
     let mut pair = LabelPair::default();
     pair.set_name(name.to_owned());
@@ -90,18 +100,20 @@ fn label(&(name, value): &(&str, &str)) -> LabelPair {
     pair
 }
 
-fn histogram(durations: &metrics::Histogram, scale: f64) -> Histogram {
+/// Converts a histogram of durations to the unit of its metric.
+fn histogram(durations: &metrics::Histogram, units_per_second: f64) -> Histogram {
     let (buckets, count) = durations.buckets();
     let buckets = buckets.into_iter().map(|(bound, count)| {
         let mut bucket = Bucket::default();
-        bucket.set_upper_bound(bound.as_secs_f64() * scale);
+        bucket.set_upper_bound(bound.as_secs_f64() * units_per_second);
         bucket.set_cumulative_count(count);
         bucket
     });
+
     let mut histogram = Histogram::default();
     histogram.set_bucket(buckets.collect());
     histogram.set_sample_count(count);
-    histogram.set_sample_sum(durations.sum().as_secs_f64() * scale);
+    histogram.set_sample_sum(durations.sum().as_secs_f64() * units_per_second);
     histogram
 }
 
@@ -126,11 +138,13 @@ mod tests {
         let mut page = Page::default();
         page.gauge("a", "An a.", 7);
         page.add("b_total", "All\nb.", &[("To", "x\"y")], counter(1));
+
         let counts = metrics::Histogram::new([1, 2000].map(Duration::from_millis));
         counts.record(Duration::from_millis(500));
         counts.record(Duration::from_secs(3));
         page.add("c_seconds", "C.", &[], counts.sample());
         page.add("b_total", "All\nb.", &[("To", "z")], counter(2));
+
         let expected = "\
 # HELP a An a.
 # TYPE a gauge

@@ -1,8 +1,8 @@
 //! The results of the checks of `/livez` and `/readyz`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_node::metric_table;
 
 use super::page::Page;
@@ -19,21 +19,38 @@ metric_table! {
     }
 }
 
+/// The identity of a check.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CheckId {
+    probe: &'static str,
+    name: &'static str,
+}
+
 /// The results by probe and check.
 #[derive(Debug, Default)]
-pub(crate) struct Probes(Mutex<BTreeMap<(&'static str, &'static str), Check>>);
+pub(crate) struct Probes {
+    checks: Mutex<BTreeMap<CheckId, Check>>,
+}
 
 impl Probes {
+    /// Records one run of the check `name`.
     pub(crate) fn on_check(&self, probe: &'static str, name: &'static str, is_healthy: bool) {
-        let mut checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let check = checks.entry((probe, name)).or_default();
+        let mut checks = self.checks.lock();
+        let check = checks.entry(CheckId { probe, name }).or_default();
+
         check.is_healthy.set(is_healthy.into());
-        if is_healthy { &check.successes } else { &check.failures }.increment();
+        if is_healthy {
+            check.successes.increment();
+        } else {
+            check.failures.increment();
+        }
     }
 
+    /// Adds the results of the checks that have run.
     pub(crate) fn add_to(&self, page: &mut Page) {
-        for (&(probe, name), check) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            page.table(check, &[("type", probe), ("name", name)]);
+        let checks = self.checks.lock();
+        for (id, check) in checks.iter() {
+            page.table(check, &[("type", id.probe), ("name", id.name)]);
         }
     }
 }

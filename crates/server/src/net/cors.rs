@@ -65,8 +65,13 @@ const FOR_MEMBERS_PAGES: [&str; 5] = ["/cluster", "/status", "/health", "/login"
 const PRIVATE_DOMAINS: [&str; 7] =
     [".localhost", ".local", ".internal", ".svc", ".home.arpa", ".lan", ".test"];
 
+/// The headers in which a browser describes the initiator and the kind of a request.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+
+/// The ports that an origin or a host implies if it names none.
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 
 /// The methods and request headers that the origins in `--cors` may use, and the response headers
 /// that they may read.
@@ -90,30 +95,28 @@ impl Cors {
         request: Request,
         respond: impl FnOnce(Request) -> F,
     ) -> Response {
-        let origin = request.headers().get(header::ORIGIN).cloned();
         let is_preflight = request.method() == Method::OPTIONS;
-        let reader = origin.filter(|origin| self.may_read(origin, request.uri().path()));
+        let allowed_origin = self.allowed_origin(&request).cloned();
+
         let mut response = if is_preflight {
             // Load balancers also use `OPTIONS` as a probe.
             StatusCode::OK.into_response()
         } else {
-            match check(&request, reader.is_some(), |host| self.is_own(host)) {
+            match check(&request, allowed_origin.is_some(), |host| self.is_own(host)) {
                 Ok(()) => respond(request).await,
                 Err(failure) => failure.into_response(),
             }
         };
+
         let index = HeaderValue::from(self.member.node.status().applied_index);
         let headers = response.headers_mut();
         headers.entry(session::INDEX).or_insert(index);
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
+        // The response depends on the origin, so a cache must not reuse it for another one.
         headers.append(header::VARY, HeaderValue::from_static("origin"));
-        if let Some(origin) = reader {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_RESPONSE);
-            if is_preflight {
-                headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, CORS_METHODS);
-                headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_REQUEST);
-            }
+        if let Some(origin) = allowed_origin {
+            add_cors_headers(headers, origin, is_preflight);
         }
         response
     }
@@ -121,16 +124,26 @@ impl Cors {
     /// Returns true unless a gRPC call or a WebSocket comes from a disallowed page.
     pub(super) fn allows<B>(&self, request: &Request<B>) -> bool {
         let Some(origin) = request.headers().get(header::ORIGIN) else { return true };
+
         let is_allowed = self.may_read(origin, request.uri().path());
         check(request, is_allowed, |host| self.is_own(host)).is_ok()
+    }
+
+    /// Returns the `Origin` of a request, if that origin [may read](Self::may_read) the response.
+    fn allowed_origin<'r>(&self, request: &'r Request) -> Option<&'r HeaderValue> {
+        let origin = request.headers().get(header::ORIGIN)?;
+        self.may_read(origin, request.uri().path()).then_some(origin)
     }
 
     /// Returns true if `origin` may read the response: it is listed in `--cors`, or it is another
     /// member's dashboard.
     fn may_read(&self, origin: &HeaderValue, path: &str) -> bool {
-        let is = |known: &str| known.trim_end_matches('/').as_bytes() == origin.as_bytes();
-        self.access.origins.iter().any(|listed| listed == "*" || is(listed))
-            || FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is)
+        let is_origin = |url: &str| url.trim_end_matches('/').as_bytes() == origin.as_bytes();
+
+        if self.access.origins.iter().any(|listed| listed == "*" || is_origin(listed)) {
+            return true;
+        }
+        FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is_origin)
     }
 
     /// Returns true if any member's client URL satisfies `condition`.
@@ -142,55 +155,94 @@ impl Cors {
 
     /// Returns true if a host is a name of a member.
     fn is_own(&self, host: &str) -> bool {
-        let mut hosts = self.access.hosts.iter();
-        hosts.any(|known| known == "*" || known.eq_ignore_ascii_case(host))
-            || self.any_member_url(|url| host_of_url(url).is_some_and(|known| known == host))
+        if self.access.hosts.iter().any(|known| known == "*" || known.eq_ignore_ascii_case(host)) {
+            return true;
+        }
+        self.any_member_url(|url| host_of_url(url).is_some_and(|known| known == host))
+    }
+}
+
+/// Adds the headers that let the pages of `origin` read a response.
+fn add_cors_headers(headers: &mut HeaderMap, origin: HeaderValue, is_preflight: bool) {
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_RESPONSE);
+
+    if is_preflight {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, CORS_METHODS);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_REQUEST);
     }
 }
 
 /// Rejects a request that may come from a disallowed page.
+///
+/// `is_allowed` is true if the request's `Origin` may use this member. `is_own` recognizes the host
+/// names of the members.
 fn check<B>(
     request: &Request<B>,
     is_allowed: bool,
     is_own: impl FnOnce(&str) -> bool,
 ) -> Result<(), ApiError> {
-    let (uri, headers) = (request.uri(), request.headers());
-    if is_probe(uri.path()) {
+    let path = request.uri().path();
+    if is_probe(path) {
         return Ok(());
     }
+
     // With POST and WebSocket, a browser sends `Origin` even to its own origin.
-    if is_gateway_path(uri.path()) && !headers.contains_key(header::ORIGIN) {
+    let origin = request.headers().get(header::ORIGIN);
+    if is_gateway_path(path) && origin.is_none() {
         return Ok(());
     }
-    let host = host_of(request);
-    let name = host.as_ref().map(|host| name_of(host.host()));
+
+    check_host(request, is_own)?;
+    if is_allowed {
+        return Ok(());
+    }
+
+    match origin {
+        Some(origin) if is_cross_origin(request) => Err(foreign_page(origin)),
+        Some(_) => Ok(()),
+        None => check_without_origin(request),
+    }
+}
+
+/// Rejects a possible browser's request for a host that an attacker could own (DNS rebinding).
+fn check_host<B>(request: &Request<B>, is_own: impl FnOnce(&str) -> bool) -> Result<(), ApiError> {
+    let headers = request.headers();
+    let name = host_of(request).map(|host| name_of(host.host()));
     let is_known = match &name {
         Some(name) => is_private(name) || is_own(name),
         // Browsers always send `Host`, so a request without it is safe. An invalid `Host` is
         // treated as unknown. In HTTP/2, the listener has removed an invalid `:authority`.
         None => !headers.contains_key(header::HOST) && request.version() < Version::HTTP_2,
     };
-    let is_loopback = request.extensions().get() == Some(&Via::Loopback);
-    if !is_known && (is_loopback || is_browser(headers)) {
-        return Err(unknown_host(name.as_deref().unwrap_or_default()));
-    }
-    if is_allowed {
+    if is_known {
         return Ok(());
     }
-    if let Some(origin) = headers.get(header::ORIGIN) {
-        return if is_cross_origin(request) { Err(foreign_page(origin)) } else { Ok(()) };
+
+    // A page may hide its browser, so every local client counts as one.
+    let is_loopback = request.extensions().get() == Some(&Via::Loopback);
+    if is_loopback || is_browser(headers) {
+        return Err(unknown_host(name.as_deref().unwrap_or_default()));
     }
-    let has = |name: &HeaderName, value: &str| headers.get(name).is_some_and(|v| v == value);
-    let is_foreign = has(&FETCH_SITE, "cross-site") || has(&FETCH_SITE, "same-site");
+    Ok(())
+}
+
+/// Rejects a request without `Origin` that a page may have triggered, such as for an image.
+fn check_without_origin<B>(request: &Request<B>) -> Result<(), ApiError> {
+    let headers = request.headers();
+
     // Following a link is harmless, because the linking page never sees the response.
-    if is_foreign && !has(&FETCH_MODE, "navigate") {
+    let site = headers.get(FETCH_SITE);
+    let is_foreign = site.is_some_and(|site| site == "cross-site" || site == "same-site");
+    if is_foreign && !is_navigation(headers) {
         return Err(foreign_page(&HeaderValue::from_static("another site")));
     }
+
     // `GET /message/…` is the only GET request that changes data, so a browser must add an
     // idempotency key or session header. A cross-origin page cannot add such a header without CORS
     // permission.
-    let takes = uri.path().starts_with("/message/") && request.method() == Method::GET;
-    if takes && is_browser(headers) && !idempotency::has_request_id(headers) {
+    let is_take = request.uri().path().starts_with("/message/") && request.method() == Method::GET;
+    if is_take && is_browser(headers) && !idempotency::has_request_id(headers) {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "this request consumes a message, and a browser may send it without its user's \
@@ -200,18 +252,33 @@ fn check<B>(
     Ok(())
 }
 
+/// Returns true if a browser requests a new page, for example because its user followed a link.
+fn is_navigation(headers: &HeaderMap) -> bool {
+    headers.get(FETCH_MODE).is_some_and(|mode| mode == "navigate")
+}
+
+/// Returns the requested host and port, from the URI or else from a valid `Host`.
 fn host_of<B>(request: &Request<B>) -> Option<Authority> {
-    let header = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
-    request.uri().authority().cloned().or_else(header)
+    if let Some(authority) = request.uri().authority() {
+        return Some(authority.clone());
+    }
+
+    let host = request.headers().get(header::HOST)?;
+    Authority::try_from(host.as_bytes()).ok()
 }
 
 /// Returns true if a request has an `Origin` other than the requested host.
 pub(super) fn is_cross_origin<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
+
     // Anyone on the network can forge a page that was loaded in clear text.
-    let is_weaker = request.extensions().get::<OverTls>().is_some()
-        && !origin.as_bytes().starts_with(b"https://");
-    is_weaker || !host_of(request).is_some_and(|host| is_same_origin(origin, &host))
+    let is_over_tls = request.extensions().get::<OverTls>().is_some();
+    if is_over_tls && !origin.as_bytes().starts_with(b"https://") {
+        return true;
+    }
+
+    let Some(host) = host_of(request) else { return true };
+    !is_same_origin(origin, &host)
 }
 
 fn unknown_host(name: &str) -> ApiError {
@@ -240,34 +307,40 @@ fn foreign_page(origin: &HeaderValue) -> ApiError {
 /// not treated as a browser. It is recognized by `Sec-Fetch-Mode` without `Sec-Fetch-Site`, a
 /// combination that no page can produce.
 fn is_browser(headers: &HeaderMap) -> bool {
-    let is_node = headers.contains_key(FETCH_MODE) && !headers.contains_key(FETCH_SITE);
+    let is_node_js = headers.contains_key(FETCH_MODE) && !headers.contains_key(FETCH_SITE);
+    if is_node_js {
+        return false;
+    }
+
     let marks = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE, FETCH_SITE];
+    if marks.iter().any(|mark| headers.contains_key(mark)) {
+        return true;
+    }
+
     let agent = headers.get(header::USER_AGENT);
-    !is_node
-        && (marks.iter().any(|mark| headers.contains_key(mark))
-            || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/")))
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
 }
 
 /// Returns true if an attacker cannot control `name` through the public DNS.
 fn is_private(name: &str) -> bool {
     let address = name.trim_start_matches('[').trim_end_matches(']');
-    address.parse::<IpAddr>().is_ok()
-        || !name.contains('.')
-        || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain))
+    if address.parse::<IpAddr>().is_ok() {
+        return true;
+    }
+    !name.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain))
 }
 
 /// Returns true if `origin` matches the requested host. The scheme may differ, because a proxy may
 /// terminate TLS.
 fn is_same_origin(origin: &HeaderValue, host: &Authority) -> bool {
-    let origin: Option<Uri> = Uri::try_from(origin.as_bytes()).ok();
-    let (Some(scheme), Some(page)) =
-        (origin.as_ref().and_then(Uri::scheme_str), origin.as_ref().and_then(Uri::authority))
-    else {
-        return false;
-    };
-    let usual = if scheme == "https" { 443 } else { 80 };
-    let port = |authority: &Authority| authority.port_u16().unwrap_or(usual);
-    name_of(page.host()) == name_of(host.host()) && port(page) == port(host)
+    let Ok(origin) = Uri::try_from(origin.as_bytes()) else { return false };
+    let Some(scheme) = origin.scheme_str() else { return false };
+    let Some(page) = origin.authority() else { return false };
+
+    let default_port = if scheme == "https" { HTTPS_PORT } else { HTTP_PORT };
+    let page_port = page.port_u16().unwrap_or(default_port);
+    let host_port = host.port_u16().unwrap_or(default_port);
+    name_of(page.host()) == name_of(host.host()) && page_port == host_port
 }
 
 /// Normalizes a host name for comparison.
@@ -297,9 +370,12 @@ mod tests {
             request = request.header(*name, *value);
         }
         let request = request.body(Body::empty()).unwrap();
+
         let is_own = |host: &str| host == "quorate.example.com";
-        let checked = check(&request, false, is_own);
-        checked.map_or_else(|failure| failure.into_response().status().as_u16(), |()| OK)
+        match check(&request, false, is_own) {
+            Ok(()) => OK,
+            Err(failure) => failure.into_response().status().as_u16(),
+        }
     }
 
     const BROWSER: (&str, &str) = ("accept-language", "de");
@@ -317,8 +393,10 @@ mod tests {
                 assert_eq!(status(via, "GET /kv/k", &[("host", host), BROWSER]), OK, "{host}");
             }
         }
+
         assert_eq!(status(Via::Network, "PUT /kv", &[("host", "lb.example.org:2379")]), OK);
         assert_eq!(status(Via::Loopback, "GET /kv/k", &[]), OK, "HTTP/1.0");
+
         let node = [("host", "a.example.org"), BROWSER, ("sec-fetch-mode", "cors")];
         assert_eq!(status(Via::Network, "GET /kv/k", &node), OK, "Node.js");
     }
@@ -335,9 +413,11 @@ mod tests {
                 assert_eq!(status(Via::Network, call, marks), 421, "{call} {marks:?}");
             }
         }
+
         for host in ["a b", "", "a,b:1:2"] {
             assert_eq!(status(Via::Network, "GET /kv/k", &[("host", host), BROWSER]), 421);
         }
+
         let filtered = Request::get("/kv/k").version(Version::HTTP_2).header(BROWSER.0, BROWSER.1);
         assert!(check(&filtered.body(()).unwrap(), false, |_| false).is_err(), "no :authority");
         assert_eq!(status(Via::Loopback, "GET /livez", &[host, BROWSER]), OK, "a probe");
@@ -352,6 +432,7 @@ mod tests {
                 assert_eq!(found, 403, "{origin} {call}");
             }
         }
+
         for (host, origin) in [
             ("localhost:2379", "http://localhost:2379"),
             ("LocalHost:2379", "http://localhost:2379"),
@@ -370,11 +451,14 @@ mod tests {
     fn a_cross_site_image_cannot_consume_a_message() {
         let picture = [("host", "10.0.0.1:2379"), ("user-agent", "Mozilla/5.0"), BROWSER];
         assert_eq!(status(Via::Network, "GET /message/t", &picture), 403);
+
         let mut on_purpose = picture.to_vec();
         on_purpose.push(("idempotency-key", "k"));
         assert_eq!(status(Via::Network, "GET /message/t", &on_purpose), OK);
+
         let foreign = [("host", "localhost:2379"), ("sec-fetch-site", "cross-site")];
         assert_eq!(status(Via::Loopback, "GET /watch", &foreign), 403);
+
         let link = [foreign[0], foreign[1], ("sec-fetch-mode", "navigate")];
         assert_eq!(status(Via::Loopback, "GET /", &link), OK, "it shows the dashboard");
     }

@@ -15,6 +15,9 @@ use crate::gateway::from_json;
 use crate::gateway::to_json::Converter;
 use crate::limits::lists::Lists;
 
+/// The size of the pieces in which [`to_json`] feeds a message. It is small, to split many fields.
+const PIECE_BYTES: usize = 7;
+
 /// Returns a backup in etcd's format.
 pub fn export(content: &Content, info: BackupInfo) -> io::Result<Vec<u8>> {
     let mut file = Vec::new();
@@ -37,7 +40,8 @@ pub fn from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Vec<u8>>
 pub fn to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Option<String> {
     let mut json = Vec::new();
     let mut converter = Converter::new(descriptor.clone(), message.len(), &mut json);
-    for mut piece in message.chunks(7) {
+
+    for mut piece in message.chunks(PIECE_BYTES) {
         converter.convert(&mut piece, &mut json, usize::MAX)?;
     }
     String::from_utf8(json).ok()

@@ -25,31 +25,48 @@ impl Route {
     /// Returns the rows of the tables of methods and routes.
     pub fn all() -> Vec<Self> {
         let mut all = Vec::new();
+
         for row in Method::all() {
-            let (verb, method) = ("POST", Some(row.schema.name));
-            let request_bytes_max = sizes::message(row.size, REQUEST_BYTES_MAX);
             all.push(Self {
-                verb,
+                verb: "POST",
                 path: row.path.clone(),
-                method,
+                method: Some(row.schema.name),
                 is_grpc: true,
-                request_bytes_max,
+                request_bytes_max: sizes::message(row.size, REQUEST_BYTES_MAX),
             });
-            let request_bytes_max = sizes::gateway_body(REQUEST_BYTES_MAX);
-            for path in row.gateway_paths.iter().map(|path| format!("/v3/{path}")) {
-                all.push(Self { verb, path, method, is_grpc: false, request_bytes_max });
+
+            for path in row.gateway_paths {
+                all.push(Self::gateway(path, row.schema.name));
             }
         }
-        let request_bytes_max = sizes::rest_body(REQUEST_BYTES_MAX);
-        for (verb, path) in routes::TABLE.iter().filter_map(|(name, _)| name.split_once(' ')) {
-            all.push(Self {
-                verb,
-                path: path.into(),
-                method: None,
-                is_grpc: false,
-                request_bytes_max,
-            });
+
+        for (name, _) in routes::TABLE {
+            if let Some((verb, path)) = name.split_once(' ') {
+                all.push(Self::http(verb, path));
+            }
         }
         all
+    }
+
+    /// Returns the gateway's route to a gRPC method. `path` is relative to `/v3/`.
+    fn gateway(path: &str, method: &'static str) -> Self {
+        Self {
+            verb: "POST",
+            path: format!("/v3/{path}"),
+            method: Some(method),
+            is_grpc: false,
+            request_bytes_max: sizes::gateway_body(REQUEST_BYTES_MAX),
+        }
+    }
+
+    /// Returns a route that no gRPC method serves.
+    fn http(verb: &'static str, path: &str) -> Self {
+        Self {
+            verb,
+            path: path.into(),
+            method: None,
+            is_grpc: false,
+            request_bytes_max: sizes::rest_body(REQUEST_BYTES_MAX),
+        }
     }
 }

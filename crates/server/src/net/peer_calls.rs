@@ -12,25 +12,32 @@ use crate::member::auth::barrier::NO_USERS_CALL;
 use crate::member::clock::CLOCK_CALL;
 use crate::status::cluster::{STATUS_CALL, own_status};
 
+/// Answers the calls of other members, each in its own task, until the node stops.
 pub(crate) async fn run(member: Arc<LocalMember>) {
     let mut calls = member.node.accept_calls();
-    while let Some(PeerCall { request, mut reply }) = calls.recv().await {
-        let member = member.clone();
-        tokio::spawn(async move {
-            let answer = tokio::select! {
-                answer = answer(&member, request) => answer,
-                () = reply.closed() => None,
-            };
-            if let Some(answer) = answer {
-                reply.send(answer).ok();
-            }
-        });
+    while let Some(call) = calls.recv().await {
+        tokio::spawn(serve(member.clone(), call));
     }
 }
 
+/// Answers one call, unless the caller stops waiting first.
+async fn serve(member: Arc<LocalMember>, call: PeerCall) {
+    let PeerCall { request, mut reply } = call;
+    let answer = tokio::select! {
+        answer = answer(&member, request) => answer,
+        () = reply.closed() => None,
+    };
+
+    if let Some(answer) = answer {
+        reply.send(answer).ok();
+    }
+}
+
+/// Passes a request to the handler of its kind. Returns `None` if that handler has no answer.
 async fn answer(member: &LocalMember, request: Bytes) -> Option<Bytes> {
     if request == STATUS_CALL {
-        return Some(own_status(member).await.ok()?.get().to_owned().into());
+        let status = own_status(member).await.ok()?;
+        return Some(status.get().to_owned().into());
     }
     if request == CLOCK_CALL {
         return Some(member.clock.answer());
@@ -41,5 +48,6 @@ async fn answer(member: &LocalMember, request: Bytes) -> Option<Bytes> {
     if let Some(claim) = request.strip_prefix(WITHDRAW_CALL) {
         return locks::withdraw_for_peer(member, claim).await;
     }
+
     member.lease_timers.answer_peer(request).await
 }

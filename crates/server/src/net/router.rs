@@ -28,7 +28,7 @@ use crate::gateway::{self, Gateway, Route, is_gateway_path};
 use crate::grpc::{no_method, no_service};
 use crate::limits::account::{Account, Lifetime};
 use crate::limits::budget::Owner;
-use crate::limits::connections::{Call, Connection, READ_TIME_MAX};
+use crate::limits::connections::{Call, Connection};
 use crate::limits::delivery::{CallBody, Delivery, Outgoing};
 use crate::limits::sizes;
 use crate::member::LocalMember;
@@ -194,8 +194,7 @@ impl Router {
         Box::pin(traced(trace, response).map_ok(move |response| {
             let is_anonymous = call.connection.is_anonymous();
             match is_probe || is_anonymous && response.size_hint().exact().is_some() {
-                true => response
-                    .map(|body| Body::new(CallBody::new(body, call).with_deadline(READ_TIME_MAX))),
+                true => response.map(|body| Body::new(CallBody::new(body, call).uncharged())),
                 false => with_call(response, call),
             }
         }))

@@ -29,6 +29,7 @@ struct Body {
 }
 
 impl ApiError {
+    /// Creates an error with a message. A long message loses its middle.
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self { status, error: Some(shortened(error.into())), header: None }
     }
@@ -95,8 +96,10 @@ fn shortened(text: String) -> String {
     if text.len() <= 2 * KEPT_BYTES {
         return text;
     }
+
     let start = &text[..text.floor_char_boundary(KEPT_BYTES)];
-    format!("{start}…{}", &text[text.ceil_char_boundary(text.len() - KEPT_BYTES)..])
+    let end = &text[text.ceil_char_boundary(text.len() - KEPT_BYTES)..];
+    format!("{start}…{end}")
 }
 
 impl IntoResponse for ApiError {
@@ -105,6 +108,7 @@ impl IntoResponse for ApiError {
             Some(error) => with_status(self.status, &Body { error }),
             None => exact(self.status, &()),
         };
+
         response.headers_mut().extend(self.header);
         response
     }
@@ -112,53 +116,53 @@ impl IntoResponse for ApiError {
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
-        let status = match error {
-            Error::Store(error) => return error.into(),
-            Error::Queue(error) => return error.into(),
-            Error::Auth(error) => return error.into(),
-            Error::Session(error) => return Self::of_session(error),
-            Error::Saved(error) => return (*error).into(),
+        match error {
+            Error::Store(error) => error.into(),
+            Error::Queue(error) => error.into(),
+            Error::Auth(error) => error.into(),
+            Error::Session(error) => Self::of_session(error),
+            Error::Saved(cause) => (*cause).into(),
+
+            // These errors get a text for REST clients, which also names the fix.
             Error::QuotaExceeded => {
                 let text = format!(
                     "{error}: nothing was changed; delete data and compact the history, or raise \
                      the quota"
                 );
-                return Self::new(StatusCode::INSUFFICIENT_STORAGE, text);
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
             }
             Error::DiskFull => {
-                return Self::unavailable("the disk is full: nothing was changed; free some space");
+                Self::unavailable("the disk is full: nothing was changed; free some space")
             }
             Error::TooLarge | Error::MessageTooLarge { .. } => {
-                let text = "the request is too large; --max-request-bytes is the limit";
-                return Self::too_large(text);
+                Self::too_large("the request is too large; --max-request-bytes is the limit")
             }
-            Error::TooManyRequests | Error::StreamOverloaded => return Self::too_many_requests(),
-            Error::TimedOut => {
-                return Self::unavailable(
-                    "timed out: the cluster may have no leader. The change may still be applied. \
-                     Retry with an Idempotency-Key header to avoid applying it twice.",
-                );
-            }
-            Error::Stopped => return Self::unavailable("this member has stopped; try another one"),
+            Error::TooManyRequests | Error::StreamOverloaded => Self::too_many_requests(),
+            Error::TimedOut => Self::unavailable(
+                "timed out: the cluster may have no leader. The change may still be applied. \
+                 Retry with an Idempotency-Key header to avoid applying it twice.",
+            ),
+            Error::Stopped => Self::unavailable("this member has stopped; try another one"),
             Error::CannotSign => {
                 let text = "this member cannot sign tokens; add priv-key to --auth-token";
-                return Self::new(StatusCode::CONFLICT, text);
+                Self::new(StatusCode::CONFLICT, text)
             }
+
+            // The remaining errors keep their own text.
             Error::NoLeader
             | Error::CannotServe(_)
             | Error::Draining(_)
             | Error::SnapshotAborted
-            | Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Error::TooSlow { .. } => StatusCode::REQUEST_TIMEOUT,
-            Error::Invalid(_) => StatusCode::BAD_REQUEST,
-            Error::NotFound(_) => StatusCode::NOT_FOUND,
-            Error::Conflict(_) => StatusCode::CONFLICT,
-            Error::Exhausted(_) => StatusCode::TOO_MANY_REQUESTS,
+            | Error::Unavailable(_) => Self::unavailable(error.to_string()),
+            Error::TooSlow { .. } => Self::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
+            Error::Invalid(_) => Self::bad_request(error.to_string()),
+            Error::NotFound(_) => Self::not_found(error.to_string()),
+            Error::Conflict(_) => Self::new(StatusCode::CONFLICT, error.to_string()),
+            Error::Exhausted(_) => Self::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
             Error::Mismatch | Error::Unsupported(_) | Error::Other(_) => {
-                StatusCode::INTERNAL_SERVER_ERROR
+                Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
             }
-        };
-        Self::new(status, error.to_string())
+        }
     }
 }
 
@@ -167,19 +171,23 @@ impl ApiError {
     /// These report the same texts as gRPC, except for the quota and for denials.
     pub(crate) fn with_grpc_text(error: Error) -> Self {
         use Error::{DiskFull, Session, Stopped, TimedOut, TooManyRequests};
+
         let text = error.to_string();
         if matches!(error, Error::TooLarge) {
-            Self::bad_request(text)
-        } else if matches!(error, DiskFull | Session(_) | Stopped | TimedOut | TooManyRequests) {
-            Self { error: Some(text), ..error.into() }
-        } else {
-            error.into()
+            return Self::bad_request(text);
         }
+
+        // The usual conversion supplies the status and the header, but rewords these errors.
+        let is_reworded =
+            matches!(error, DiskFull | Session(_) | Stopped | TimedOut | TooManyRequests);
+        let converted = Self::from(error);
+        if is_reworded { Self { error: Some(text), ..converted } } else { converted }
     }
 
     /// Converts a session error, and names its kind in a header for session clients.
     fn of_session(error: SessionError) -> Self {
         let outcome = HeaderValue::from_static(session::outcome(&error));
+
         let failure = match error {
             SessionError::Reused { .. } => Self::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
@@ -195,8 +203,9 @@ impl ApiError {
             | SessionError::Expired { .. }
             | SessionError::Full => Self::new(StatusCode::CONFLICT, error.to_string()),
         };
-        let outcome = (HeaderName::from_static(session::OUTCOME), outcome);
-        Self { header: Some(outcome), ..failure }
+
+        let header = (HeaderName::from_static(session::OUTCOME), outcome);
+        Self { header: Some(header), ..failure }
     }
 }
 
@@ -205,16 +214,20 @@ impl From<quorate_auth::Error> for ApiError {
         use quorate_auth::Error::{
             AuthFailed, InvalidToken, NoPasswordUser, OldRevision, PermissionDenied, UserEmpty,
         };
+
         if error == PermissionDenied {
             let fix = "ask an administrator for a role that allows this request \
                        (docs/operating/users.md)";
             return Self::new(StatusCode::FORBIDDEN, format!("{error}; {fix}"));
         }
-        if ![AuthFailed, InvalidToken, NoPasswordUser, OldRevision, UserEmpty].contains(&error) {
-            return Self::new(StatusCode::CONFLICT, error.to_string());
+
+        let credential_errors = [AuthFailed, InvalidToken, NoPasswordUser, OldRevision, UserEmpty];
+        if credential_errors.contains(&error) {
+            let text = format!("{error}; send a valid password, or a new token from POST /login");
+            return Self::unauthorized(text);
         }
-        let text = format!("{error}; send a valid password, or a new token from POST /login");
-        Self::unauthorized(text)
+
+        Self::new(StatusCode::CONFLICT, error.to_string())
     }
 }
 
@@ -230,6 +243,7 @@ impl From<quorate_store::Error> for ApiError {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
         };
+
         Self::new(status, error.to_string())
     }
 }
@@ -237,6 +251,7 @@ impl From<quorate_store::Error> for ApiError {
 impl From<quorate_queue::Error> for ApiError {
     fn from(error: quorate_queue::Error) -> Self {
         use quorate_queue::Error;
+
         let status = match (error, error.code()) {
             (Error::MessageTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
@@ -248,6 +263,7 @@ impl From<quorate_queue::Error> for ApiError {
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
+
         Self::new(status, error.to_string())
     }
 }
@@ -269,7 +285,8 @@ mod tests {
             (Error::TooLarge, StatusCode::BAD_REQUEST, "etcdserver: request is too large"),
         ] {
             let error = ApiError::with_grpc_text(error);
-            assert_eq!((error.status, error.text()), (status, text.to_owned()));
+            assert_eq!(error.status, status);
+            assert_eq!(error.text(), text);
         }
     }
 
@@ -282,7 +299,8 @@ mod tests {
             (Error::QuotaExceeded, StatusCode::INSUFFICIENT_STORAGE),
         ] {
             let error = ApiError::from(Error::Saved(Box::new(cause)));
-            assert_eq!((error.status, error.header), (status, None));
+            assert_eq!(error.status, status);
+            assert_eq!(error.header, None);
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::limits::delivery::with_flight;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
 
+/// The body of `POST /executeCommand`.
 #[derive(Deserialize)]
 struct Line {
     command: String,
@@ -26,15 +27,18 @@ struct Line {
 pub(super) async fn run(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let command: Command = request::json::<Line>(&body, EXAMPLE)?.command.parse()?;
+    // The command has its own copy of the text, and may wait for a long time.
     drop(body);
+
     let target = LocalTarget { web: &web, session };
     let result = match execute(&command, &target).await? {
         Outcome::Done => "OK".to_owned(),
         Outcome::Text(text) => text,
         Outcome::Failed(failure) => return Err(failure.into()),
     };
+
     let body = response::fields(StatusCode::OK, |json| {
-        json.name("result").value(Value(Form::Text, result.into()));
+        json.name("result").value(Value::new(Form::Text, result.into()));
     });
     Ok(body.line(&web.member))
 }
@@ -64,19 +68,26 @@ impl Target for LocalTarget<'_> {
     async fn set(&self, key: &str, value: &str) -> Result<(), ApiError> {
         let value = Bytes::copy_from_slice(value.as_bytes());
         let put = PutRequest { key: key.to_owned().into(), value, ..PutRequest::default() };
-        Ok(api::kv::put(&self.web.member, self.session, put).await.map(drop)?)
+
+        api::kv::put(&self.web.member, self.session, put).await?;
+        Ok(())
     }
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, ApiError> {
-        let find = || async { Ok(kv::find(self.web, key).await?.map(|pair| pair.value)) };
-        // The command copies the value.
-        let bytes = |value: &Option<Bytes>| with_flight(value.as_ref().map_or(0, Bytes::len));
-        self.web.member.delivery().build(find, bytes).await
+        let find_value = || async {
+            let pair = kv::find(self.web, key).await?;
+            Ok(pair.map(|pair| pair.value))
+        };
+
+        // The command copies the value, so the response needs a charge for it.
+        let charge = |value: &Option<Bytes>| with_flight(value.as_ref().map_or(0, Bytes::len));
+        self.web.member.delivery().build(find_value, charge).await
     }
 
     async fn delete(&self, key: &str) -> Result<bool, ApiError> {
-        let removed = api::kv::delete_range(&self.web.member, self.session, kv::delete_one(key));
-        Ok(removed.await?.deleted > 0)
+        let request = kv::delete_one(key);
+        let removed = api::kv::delete_range(&self.web.member, self.session, request).await?;
+        Ok(removed.deleted > 0)
     }
 
     async fn create(&self, topic: &str) -> Result<bool, ApiError> {
@@ -90,6 +101,8 @@ impl Target for LocalTarget<'_> {
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
         let request = TakeRequest { topic: topic.to_owned(), max: 1, ack_within_ms: 0 };
         let taken = api::queue::take(&self.web.member, self.session, request).await;
-        Ok(queue::message_of(taken)?.map(|message| message.body))
+
+        let message = queue::message_of(taken)?;
+        Ok(message.map(|message| message.body))
     }
 }

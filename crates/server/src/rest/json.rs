@@ -14,6 +14,7 @@ use crate::common::json::{STEP_BYTES, escaped_len, push_base64, push_escaped};
 pub(crate) struct Json {
     /// The encoded start of the unread text.
     head: Vec<u8>,
+    /// The parts that follow the head, in order.
     rest: VecDeque<Part>,
     /// True if the current object has a field.
     needs_comma: bool,
@@ -21,10 +22,25 @@ pub(crate) struct Json {
     is_lines: bool,
 }
 
+/// A section of the text that has not reached the head yet.
 enum Part {
+    /// Text that only waits for an earlier part.
     Encoded(Vec<u8>),
+    /// A value that is too long to encode in one step.
     Value(Value),
+    /// The elements of a list that are not written yet.
     List(Elements),
+}
+
+impl Part {
+    /// Returns the length of the part's JSON. That of a list is unknown until it is written.
+    fn encoded_len(&self) -> Option<usize> {
+        match self {
+            Self::Encoded(text) => Some(text.len()),
+            Self::Value(value) => value.encoded_len(),
+            Self::List(_) => None,
+        }
+    }
 }
 
 /// A function that writes the next element of a list. It returns false at the end.
@@ -32,7 +48,11 @@ type Elements = Box<dyn FnMut(&mut Json) -> bool + Send>;
 
 /// A key, a value or a message in a response.
 #[derive(Clone, Debug)]
-pub(crate) struct Value(pub(crate) Form, pub(crate) Bytes);
+pub(crate) struct Value {
+    form: Form,
+    /// The bytes that are not encoded yet.
+    bytes: Bytes,
+}
 
 /// The representation of bytes in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,25 +63,48 @@ pub(crate) enum Form {
     JsonLine,
     /// The bytes are UTF-8, and are sent as a string.
     Text,
+    /// The bytes are sent as a string in base64, with padding.
     Base64,
+    /// The bytes are sent as a string in the URL alphabet of base64, without padding.
     Base64Url,
 }
 
 impl Value {
+    pub(crate) fn new(form: Form, bytes: Bytes) -> Self {
+        Self { form, bytes }
+    }
+
     /// Removes the next step from the value, and encodes it.
     fn encode_step(&mut self, json: &mut Vec<u8>) {
-        let step = &self.1[..self.1.len().min(STEP_BYTES)];
-        match self.0 {
+        let length = self.bytes.len().min(STEP_BYTES);
+        let step = &self.bytes[..length];
+
+        match self.form {
             Form::Json => json.extend_from_slice(step),
-            Form::JsonLine => {
-                json.extend(step.iter().map(|&it| if b"\n\r".contains(&it) { b' ' } else { it }));
-            }
+            Form::JsonLine => json.extend(step.iter().copied().map(line_break_to_space)),
             Form::Text => push_escaped(json, step),
             Form::Base64 => push_base64(json, &STANDARD, step),
             Form::Base64Url => push_base64(json, &URL_SAFE_NO_PAD, step),
         }
-        self.1.advance(step.len());
+
+        self.bytes.advance(length);
     }
+
+    /// Returns the length of the value's JSON without quotes, or `None` on overflow.
+    fn encoded_len(&self) -> Option<usize> {
+        match self.form {
+            Form::Json | Form::JsonLine => Some(self.bytes.len()),
+            Form::Text => Some(escaped_len(&self.bytes)),
+            Form::Base64 | Form::Base64Url => {
+                let has_padding = self.form == Form::Base64;
+                base64::encoded_len(self.bytes.len(), has_padding)
+            }
+        }
+    }
+}
+
+fn line_break_to_space(byte: u8) -> u8 {
+    if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }
 }
 
 impl Json {
@@ -78,16 +121,20 @@ impl Json {
 
     /// Writes an object with the fields that `fields` writes.
     pub(crate) fn object(&mut self, fields: impl FnOnce(&mut Self)) -> &mut Self {
-        self.raw("{").needs_comma = false;
+        self.raw("{");
+        self.needs_comma = false;
         fields(self);
+
+        // The object may be the value of a field, so the enclosing object is no longer empty.
         self.needs_comma = true;
         self.raw("}")
     }
 
     /// Writes the name of a field. Its value must follow.
     pub(crate) fn name(&mut self, name: &str) -> &mut Self {
-        let open = if std::mem::replace(&mut self.needs_comma, true) { ",\"" } else { "\"" };
-        self.raw(open).raw(name).raw("\":")
+        let opening = if self.needs_comma { ",\"" } else { "\"" };
+        self.needs_comma = true;
+        self.raw(opening).raw(name).raw("\":")
     }
 
     /// Writes a short value at once.
@@ -111,19 +158,26 @@ impl Json {
 
     /// Writes a value of any size.
     pub(crate) fn value(&mut self, value: Value) -> &mut Self {
-        let quote = if matches!(value.0, Form::Json | Form::JsonLine) { "" } else { "\"" };
+        let quote = match value.form {
+            Form::Json | Form::JsonLine => "",
+            Form::Text | Form::Base64 | Form::Base64Url => "\"",
+        };
         self.raw(quote).unquoted(value).raw(quote)
     }
 
     /// Writes a value, or a part of a string.
     pub(crate) fn unquoted(&mut self, mut value: Value) -> &mut Self {
-        if self.is_lines && value.0 == Form::Json {
-            value.0 = Form::JsonLine;
+        if self.is_lines && value.form == Form::Json {
+            value.form = Form::JsonLine;
         }
-        match value.1.len() <= STEP_BYTES {
-            true => value.encode_step(self.tail()),
-            false => self.rest.push_back(Part::Value(value)),
+
+        // A long value stays shared with the store until its piece is read.
+        if value.bytes.len() <= STEP_BYTES {
+            value.encode_step(self.tail());
+        } else {
+            self.rest.push_back(Part::Value(value));
         }
+
         self
     }
 
@@ -133,9 +187,12 @@ impl Json {
         elements: Vec<T>,
         write: impl Fn(&mut Self, T) + Send + 'static,
     ) -> &mut Self {
-        let elements = elements.into_iter().enumerate();
-        self.raw("[").each(elements, move |json, (index, element)| {
-            write(json.raw(if index == 0 { "" } else { "," }), element);
+        self.raw("[");
+        self.each(elements.into_iter().enumerate(), move |json, (index, element)| {
+            if index > 0 {
+                json.raw(",");
+            }
+            write(json, element);
         });
         self.raw("]")
     }
@@ -146,38 +203,48 @@ impl Json {
         mut elements: I,
         write: impl Fn(&mut Self, I::Item) + Send + 'static,
     ) {
-        let next = move |json: &mut Self| elements.next().map(|it| write(json, it)).is_some();
-        self.rest.push_back(Part::List(Box::new(next)));
+        let write_next = move |json: &mut Self| {
+            let Some(element) = elements.next() else { return false };
+            write(json, element);
+            true
+        };
+
+        self.rest.push_back(Part::List(Box::new(write_next)));
     }
 
-    /// Returns the next piece, which ends once it has `bytes_max` bytes.
+    /// Returns the next piece, which ends once it has `bytes_max` bytes. Returns `None` at the end
+    /// of the text.
     pub(crate) fn next_piece(&mut self, bytes_max: usize) -> Option<Bytes> {
         self.fill(bytes_max);
+
         // A buffer that has doubled may be half empty, and its client may never read it.
         self.head.shrink_to_fit();
-        (!self.head.is_empty()).then(|| take(&mut self.head).into())
+        if self.head.is_empty() {
+            return None;
+        }
+
+        Some(take(&mut self.head).into())
     }
 
     /// Returns the length of the text, unless it has a list that ends after the first `bytes_max`.
     pub(crate) fn length(&mut self, bytes_max: usize) -> Option<usize> {
+        // Only writing a list reveals its length.
         self.fill(bytes_max);
-        let length = |part: &Part| match part {
-            Part::Encoded(text) => Some(text.len()),
-            Part::Value(Value(Form::Json | Form::JsonLine, bytes)) => Some(bytes.len()),
-            Part::Value(Value(Form::Text, bytes)) => Some(escaped_len(bytes)),
-            Part::Value(Value(form @ (Form::Base64 | Form::Base64Url), bytes)) => {
-                base64::encoded_len(bytes.len(), *form == Form::Base64)
-            }
-            Part::List(_) => None,
-        };
-        Some(self.head.len() + self.rest.iter().map(length).sum::<Option<usize>>()?)
+
+        let mut length = self.head.len();
+        for part in &self.rest {
+            length += part.encoded_len()?;
+        }
+        Some(length)
     }
 
     /// Returns the buffer at the end of the text.
     fn tail(&mut self) -> &mut Vec<u8> {
+        // New text must not overtake a part that is not encoded yet.
         if matches!(self.rest.back(), Some(Part::Value(_) | Part::List(_))) {
             self.rest.push_back(Part::Encoded(Vec::new()));
         }
+
         match self.rest.back_mut() {
             Some(Part::Encoded(text)) => text,
             Some(Part::Value(_) | Part::List(_)) | None => &mut self.head,
@@ -191,23 +258,39 @@ impl Json {
         {
             match part {
                 Part::Encoded(text) => self.head.extend(text),
-                Part::Value(mut value) => {
-                    while self.head.len() < bytes_max && !value.1.is_empty() {
-                        value.encode_step(&mut self.head);
-                    }
-                    if !value.1.is_empty() {
-                        self.rest.push_front(Part::Value(value));
-                    }
-                }
-                Part::List(mut next) => {
-                    let (later, mut has_more) = (take(&mut self.rest), true);
-                    while has_more && self.rest.is_empty() && self.head.len() < bytes_max {
-                        has_more = next(self);
-                    }
-                    self.rest.extend(has_more.then_some(Part::List(next)).into_iter().chain(later));
-                }
+                Part::Value(value) => self.fill_from_value(value, bytes_max),
+                Part::List(elements) => self.fill_from_list(elements, bytes_max),
             }
         }
+    }
+
+    /// Encodes a value until the head has `bytes_max` bytes. Its remainder becomes the first part.
+    fn fill_from_value(&mut self, mut value: Value, bytes_max: usize) {
+        while self.head.len() < bytes_max && !value.bytes.is_empty() {
+            value.encode_step(&mut self.head);
+        }
+
+        if !value.bytes.is_empty() {
+            self.rest.push_front(Part::Value(value));
+        }
+    }
+
+    /// Writes the elements of a list until the head has `bytes_max` bytes, or until an element
+    /// adds parts of its own.
+    fn fill_from_list(&mut self, mut write_next: Elements, bytes_max: usize) {
+        // An element writes to the end of the text, so the parts after the list must be absent.
+        let later_parts = take(&mut self.rest);
+
+        let mut has_more = true;
+        while has_more && self.rest.is_empty() && self.head.len() < bytes_max {
+            has_more = write_next(self);
+        }
+
+        // The parts of the last element precede the remainder of the list.
+        if has_more {
+            self.rest.push_back(Part::List(write_next));
+        }
+        self.rest.extend(later_parts);
     }
 }
 
@@ -217,6 +300,8 @@ impl Json {
     pub(crate) fn text_of(write: impl FnOnce(&mut Self) -> &mut Self) -> String {
         let mut json = Self::default();
         write(&mut json);
-        String::from_utf8(json.next_piece(usize::MAX).unwrap().into()).unwrap()
+
+        let text = json.next_piece(usize::MAX).unwrap();
+        String::from_utf8(text.into()).unwrap()
     }
 }

@@ -25,9 +25,10 @@ pub(super) struct LeaseId(pub(super) i64);
 impl LeaseId {
     /// Converts the `lease` field of a key, in which 0 means no lease.
     pub(super) fn of(id: i64) -> Option<Self> {
-        (id != 0).then_some(Self(id))
+        if id == 0 { None } else { Some(Self(id)) }
     }
 
+    /// Parses the id in a request's path.
     fn of_path(PathTail(text): PathTail) -> Result<Self, ApiError> {
         text.try_into().map_err(ApiError::bad_request)
     }
@@ -37,9 +38,16 @@ impl TryFrom<String> for LeaseId {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let id = u64::from_str_radix(&text, 16).ok().filter(|_| !text.starts_with('+'));
-        id.and_then(|id| Self::of(id.cast_signed()))
-            .ok_or("the lease id is invalid; use the hexadecimal id from POST /lease")
+        const INVALID: &str = "the lease id is invalid; use the hexadecimal id from POST /lease";
+
+        // The parser would accept a plus sign.
+        if text.starts_with('+') {
+            return Err(INVALID);
+        }
+
+        // A negative id is printed in two's complement, which only an unsigned type can parse.
+        let id = u64::from_str_radix(&text, 16).map_err(|_| INVALID)?;
+        Self::of(id.cast_signed()).ok_or(INVALID)
     }
 }
 
@@ -58,10 +66,11 @@ impl TryFrom<i64> for Ttl {
     type Error = &'static str;
 
     fn try_from(seconds: i64) -> Result<Self, Self::Error> {
-        (seconds > 0).then_some(Self(seconds)).ok_or("the ttl must be at least 1 second")
+        if seconds > 0 { Ok(Self(seconds)) } else { Err("the ttl must be at least 1 second") }
     }
 }
 
+/// The body of `POST /lease`.
 #[derive(Deserialize)]
 struct NewLease {
     ttl: Ttl,
@@ -78,9 +87,12 @@ struct Granted {
 pub(super) async fn grant(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
-    let lease = leases::grant(&web.member, session, LeaseGrantRequest { ttl, id: 0 })
-        .await
-        .map_err(ApiError::with_grpc_text)?;
+
+    // With the id 0, the cluster chooses one.
+    let request = LeaseGrantRequest { ttl, id: 0 };
+    let lease =
+        leases::grant(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
+
     let granted = Granted { lease: LeaseId(lease.id), ttl: lease.ttl };
     Ok(response::ok(&granted))
 }
@@ -88,10 +100,14 @@ pub(super) async fn grant(web: Web, request: Request) -> Reply {
 /// Handles `POST /lease/ID/keep-alive`.
 pub(super) async fn keep_alive(web: Web, id: PathTail) -> Reply {
     let lease = LeaseId::of_path(id)?;
-    match leases::keep_alive(&web.member, lease.0).await.map_err(ApiError::with_grpc_text)? {
-        ..=0 => Err(quorate_store::Error::LeaseNotFound.into()),
-        ttl => Ok(response::ok(&Granted { lease, ttl })),
+
+    // The time to live of a missing lease is 0.
+    let ttl = leases::keep_alive(&web.member, lease.0).await.map_err(ApiError::with_grpc_text)?;
+    if ttl <= 0 {
+        return Err(quorate_store::Error::LeaseNotFound.into());
     }
+
+    Ok(response::ok(&Granted { lease, ttl }))
 }
 
 /// The query parameters of `GET /lease/ID`.
@@ -106,14 +122,20 @@ struct Params {
 pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
     let Params { keys } = query(&uri)?;
+
     let request = LeaseTimeToLiveRequest { id: lease.0, keys };
     let found =
         leases::time_to_live(&web.member, request).await.map_err(ApiError::with_grpc_text)?;
+    // The time to live of a missing lease is -1.
     if found.ttl < 0 {
         return Err(quorate_store::Error::LeaseNotFound.into());
     }
+
     let body = response::fields(StatusCode::OK, |json| {
-        json.field("lease", lease).field("ttl", found.ttl).field("granted_ttl", found.granted_ttl);
+        json.field("lease", lease);
+        json.field("ttl", found.ttl);
+        json.field("granted_ttl", found.granted_ttl);
+
         if keys {
             json.name("keys").array(found.keys, |json, key| {
                 json.object(|json| {
@@ -129,6 +151,7 @@ pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
 pub(super) async fn list(web: Web) -> Reply {
     let found =
         leases::list(&web.member, LeaseLeasesRequest {}).await.map_err(ApiError::with_grpc_text)?;
+
     let body = response::fields(StatusCode::OK, |json| {
         json.name("leases").array(found.leases, |json, lease| {
             json.short(LeaseId(lease.id));
@@ -140,7 +163,9 @@ pub(super) async fn list(web: Web) -> Reply {
 /// Handles `DELETE /lease/ID`.
 pub(super) async fn revoke(web: Web, id: PathTail, headers: HeaderMap) -> Reply {
     let session = idempotency::session(&headers)?;
-    let request = LeaseRevokeRequest { id: LeaseId::of_path(id)?.0 };
+    let LeaseId(id) = LeaseId::of_path(id)?;
+
+    let request = LeaseRevokeRequest { id };
     leases::revoke(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
     Ok(response::ok(&()))
 }

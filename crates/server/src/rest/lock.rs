@@ -8,7 +8,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_state::locks::key;
+use quorate_state::locks::key as claim_key;
 use serde::Deserialize;
 
 use super::error::ApiError;
@@ -27,7 +27,7 @@ struct Params {
 }
 
 /// Returns the response with a key that held the lock at `revision`.
-fn holder(web: &Web, pair: KeyValue, revision: i64, encoding: Encoding) -> Response {
+fn holder_response(web: &Web, pair: KeyValue, revision: i64, encoding: Encoding) -> Response {
     let body = response::fields(StatusCode::OK, |json| {
         write_pair(json, pair.key, Some(pair.value), encoding)
             .optional("lease", LeaseId::of(pair.lease))
@@ -39,37 +39,48 @@ fn holder(web: &Web, pair: KeyValue, revision: i64, encoding: Encoding) -> Respo
 
 /// Handles `POST /lock/NAME`.
 pub(super) async fn acquire(web: Web, PathTail(name): PathTail, request: Request) -> Reply {
-    let Params { lease } = query(request.uri())?;
+    let Params { lease: LeaseId(lease) } = query(request.uri())?;
     let wait = request::wait(request.uri())?;
     let Parsed { encoding, body, .. } = Parsed::of(&web, request).await?;
+
+    // The body is optional. Without it, the claim has an empty value.
     let value = if body.is_empty() { body } else { kv::value_of(&body, encoding)? };
-    let held = elections::try_lock(&web.member, name.as_bytes(), lease.0, value, wait).await;
-    match held.map_err(ApiError::with_grpc_text)? {
-        Some((revision, pair)) => Ok(holder(&web, pair, revision, encoding)),
-        None => Err(ApiError::new(
+
+    let held = elections::try_lock(&web.member, name.as_bytes(), lease, value, wait)
+        .await
+        .map_err(ApiError::with_grpc_text)?;
+    let Some((revision, pair)) = held else {
+        return Err(ApiError::new(
             StatusCode::LOCKED,
             "another lease holds the lock; repeat the request, or leave the queue with DELETE",
-        )),
-    }
+        ));
+    };
+
+    Ok(holder_response(&web, pair, revision, encoding))
 }
 
 /// Handles `GET /lock/NAME`.
 pub(super) async fn show(web: Web, PathTail(name): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
+
     let (revision, pair) =
         locks::holder(&web.member, name.as_bytes()).await.map_err(ApiError::with_grpc_text)?;
     let pair = pair.ok_or_else(|| ApiError::not_found("the lock has no holder"))?;
-    Ok(holder(&web, pair, revision, encoding))
+
+    Ok(holder_response(&web, pair, revision, encoding))
 }
 
 /// Handles `DELETE /lock/NAME`.
 pub(super) async fn release(web: Web, PathTail(name): PathTail, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
-    let Params { lease } = query(request.uri())?;
-    let key = key(name.as_bytes(), lease.0);
+    let Params { lease: LeaseId(lease) } = query(request.uri())?;
+
+    let key = claim_key(name.as_bytes(), lease);
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-    match api::kv::delete_range(&web.member, session, delete).await?.deleted {
-        0 => Err(ApiError::not_found("the lease neither holds the lock nor waits for it")),
-        _ => Ok(response::ok(&())),
+    let removed = api::kv::delete_range(&web.member, session, delete).await?;
+    if removed.deleted == 0 {
+        return Err(ApiError::not_found("the lease neither holds the lock nor waits for it"));
     }
+
+    Ok(response::ok(&()))
 }

@@ -18,6 +18,7 @@ use crate::rest::{Reply, Web, request, response};
 
 const EXAMPLE: &str = r#"{"name":"root","password":"…"}"#;
 
+/// The body of `POST /login`.
 #[derive(Deserialize)]
 struct Login {
     name: String,
@@ -29,6 +30,7 @@ pub(crate) async fn show(web: Web) -> Reply {
     let identity = web.member.authorize(Access::AnyUser).await?;
     let user = identity.as_ref().map(|identity| &*identity.user);
     let is_admin = web.member.is_allowed(Access::Admin);
+
     let body = json!({ "success": true, "user": user, "is_admin": is_admin });
     Ok(response::json(StatusCode::OK, &body))
 }
@@ -36,21 +38,26 @@ pub(crate) async fn show(web: Web) -> Reply {
 /// Handles `POST /login`.
 pub(crate) async fn log_in(web: Web, request: Request) -> Reply {
     let body = request::read(request, LOGIN_BYTES_MAX).await?;
+
     // The parser's own error may quote the password.
     let Login { name, password } = request::json(&body, EXAMPLE)
         .map_err(|_| request::bad_json(&"expected a name and a password as strings", EXAMPLE))?;
+
     let request = AuthenticateRequest { name, password };
-    let token = users::authenticate(&web.member, request).await.map_err(failure)?.token;
+    let token = users::authenticate(&web.member, request).await.map_err(login_error)?.token;
+
+    // No cache may keep the token.
     let response = response::json(StatusCode::OK, &json!({ "success": true, "token": token }));
     Ok(([(header::CACHE_CONTROL, "no-store")], response).into_response())
 }
 
 /// Converts the error of a login, without revealing whether the user has a password.
-fn failure(error: Error) -> ApiError {
-    match error.is(Denial::AuthFailed) || error.is(Denial::NoPasswordUser) {
-        true => ApiError::unauthorized("the user name or the password is wrong"),
-        false => ApiError::with_grpc_text(error),
+fn login_error(error: Error) -> ApiError {
+    if error.is(Denial::AuthFailed) || error.is(Denial::NoPasswordUser) {
+        return ApiError::unauthorized("the user name or the password is wrong");
     }
+
+    ApiError::with_grpc_text(error)
 }
 
 /// Handles `POST /logout`.
@@ -58,5 +65,6 @@ pub(crate) async fn log_out(web: Web, headers: HeaderMap) -> Reply {
     if let Some(Credentials::Token(token)) = Credentials::of(&headers) {
         users::log_out(&web.member, token).await.map_err(ApiError::with_grpc_text)?;
     }
+
     Ok(response::ok(&()))
 }

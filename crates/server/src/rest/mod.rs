@@ -32,12 +32,14 @@ use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get, post, put};
+use bytes::Bytes;
+use quorate_replica::sessions::RequestHeader;
 
-use error::ApiError;
-use kv::{listing, watch};
-use request::{encoding, idempotency};
-use response::Reply;
-
+use self::error::ApiError;
+use self::kv::{listing, watch};
+use self::request::encoding::Encoding;
+use self::request::idempotency;
+use self::response::Reply;
 use crate::limits::sizes;
 use crate::member::LocalMember;
 
@@ -61,9 +63,11 @@ impl FromRequestParts<Self> for Web {
 pub(crate) fn routes(member: &Arc<LocalMember>) -> Vec<(&'static str, MethodRouter)> {
     let body_max = sizes::rest_body(member.request_bytes_max);
     let web = Web { member: member.clone(), body_max };
+
     table().into_iter().map(|(path, methods)| (path, methods.with_state(web.clone()))).collect()
 }
 
+/// Returns the routes without their state, so that a test can compare them with [`OPENAPI`].
 pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
     vec![
         ("/topic", put(queue::create_topic).get(queue::list_topics)),
@@ -92,26 +96,28 @@ impl<S: Send + Sync> FromRequestParts<S> for PathTail {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let Path(tail) =
-            Path::<String>::from_request_parts(parts, state).await.map_err(|error| {
-                let text = error.body_text();
-                ApiError::bad_request(format!("{text}; the path must be percent-encoded UTF-8"))
-            })?;
-        Ok(Self(tail))
+        match Path::<String>::from_request_parts(parts, state).await {
+            Ok(Path(tail)) => Ok(Self(tail)),
+            Err(rejection) => {
+                let cause = rejection.body_text();
+                let error = format!("{cause}; the path must be percent-encoded UTF-8");
+                Err(ApiError::bad_request(error))
+            }
+        }
     }
 }
 
 /// The common parts of a write request, in the order in which they are validated.
 struct Parsed {
-    session: Option<quorate_replica::sessions::RequestHeader>,
-    encoding: encoding::Encoding,
-    body: bytes::Bytes,
+    session: Option<RequestHeader>,
+    encoding: Encoding,
+    body: Bytes,
 }
 
 impl Parsed {
     async fn of(web: &Web, request: Request) -> Result<Self, ApiError> {
         let session = idempotency::session(request.headers())?;
-        let encoding = encoding::Encoding::of(request.uri())?;
+        let encoding = Encoding::of(request.uri())?;
         let body = request::read(request, web.body_max).await?;
         Ok(Self { session, encoding, body })
     }

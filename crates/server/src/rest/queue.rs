@@ -4,6 +4,8 @@
 //!
 //! A take may wait for a message (`?wait_ms=`), as over gRPC: see [`crate::api::queue`].
 
+use std::time::Duration;
+
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
@@ -29,6 +31,7 @@ const TOPIC_EXAMPLE: &str = r#"{"topic":"jobs"}"#;
 const ACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1}"#;
 const MESSAGE_EXAMPLE: &str = r#"{"topic":"jobs","message":"first"}, or any JSON as the message"#;
 
+/// The body of `PUT /topic`.
 #[derive(Deserialize)]
 struct NewTopic {
     topic: String,
@@ -38,15 +41,19 @@ struct NewTopic {
 pub(super) async fn create_topic(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewTopic { topic } = request::json(&body, TOPIC_EXAMPLE)?;
-    match create(&web, session, topic).await? {
-        true => Ok(response::exact(StatusCode::OK, &())),
-        false => Err(ApiError::bare(StatusCode::CONFLICT)),
+
+    let is_created = create(&web, session, topic).await?;
+    if !is_created {
+        return Err(ApiError::bare(StatusCode::CONFLICT));
     }
+
+    Ok(response::exact(StatusCode::OK, &()))
 }
 
 /// Handles `GET /topic`.
 pub(super) async fn list_topics(web: Web) -> Reply {
     let listed = queue::list_topics(&web.member, ListTopicsRequest::default()).await?;
+
     let body = response::fields(StatusCode::OK, |json| {
         json.name("topics").array(listed.topics, |json, topic| {
             json.short(topic.name);
@@ -55,6 +62,7 @@ pub(super) async fn list_topics(web: Web) -> Reply {
     Ok(body.exact(&web.member))
 }
 
+/// The response to `GET /topic/T`.
 #[derive(Serialize)]
 struct Shown<'a> {
     topic: &'a str,
@@ -64,6 +72,7 @@ struct Shown<'a> {
 /// Handles `GET /topic/T`.
 pub(super) async fn show_topic(web: Web, PathTail(topic): PathTail) -> Reply {
     let request = LenRequest { topic: topic.clone(), serializable: false };
+
     match queue::length(&web.member, request).await {
         Ok(LenResponse { length }) => {
             let shown = Shown { topic: &topic, length };
@@ -76,6 +85,7 @@ pub(super) async fn show_topic(web: Web, PathTail(topic): PathTail) -> Reply {
     }
 }
 
+/// The body of `PUT /message`.
 #[derive(Deserialize)]
 struct NewMessage {
     topic: String,
@@ -87,10 +97,13 @@ pub(super) async fn append_message(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewMessage { topic, message } = request::json(&body, MESSAGE_EXAMPLE)?;
     let message = Bytes::copy_from_slice(message.get().as_bytes());
-    match append(&web, session, topic, message).await? {
-        true => Ok(response::exact(StatusCode::OK, &())),
-        false => Err(ApiError::bare(StatusCode::NOT_FOUND)),
+
+    let is_appended = append(&web, session, topic, message).await?;
+    if !is_appended {
+        return Err(ApiError::bare(StatusCode::NOT_FOUND));
     }
+
+    Ok(response::exact(StatusCode::OK, &()))
 }
 
 /// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
@@ -98,32 +111,51 @@ pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: R
     if request.method() != Method::GET {
         return Err(ApiError::get_only());
     }
+
     let session = idempotency::session(request.headers())?;
     let wait = request::wait(request.uri())?;
     let TakeParams { ack_within_ms } = query(request.uri())?;
+
     // In the command, 0 means a plain take, which could lose the message.
     if ack_within_ms == Some(0) {
         return Err(AckTime.into());
     }
-    let (max, within_ms) = (1, ack_within_ms.unwrap_or(0));
-    let taken = if wait.is_zero() {
-        let request = TakeRequest { topic, max, ack_within_ms: within_ms };
-        message_of(queue::take(&web.member, session, request).await)?
-    } else {
-        let wait_ms = wait.as_millis().try_into().expect("the wait is limited");
-        let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms: within_ms };
-        message_of(queue::take_wait(&web.member, session, request).await)
-            .map_err(ApiError::with_grpc_text)?
-    };
+
+    let take = TakeRequest { topic, max: 1, ack_within_ms: ack_within_ms.unwrap_or(0) };
+    let taken = take_one(&web, session, take, wait).await?;
     let message = taken.ok_or(ApiError::bare(StatusCode::NOT_FOUND))?;
+
     let body = response::fields(StatusCode::OK, |json| {
         json.name("message").value(shown_message(message.body));
+
+        // The response to a plain take must not gain fields, because clients compare its bytes.
         if ack_within_ms.is_some() {
             json.field("delivery", message.delivery);
             json.field("delivery_count", message.delivery_count);
         }
     });
     Ok(body.exact(&web.member))
+}
+
+/// Takes a message, and waits up to `wait` for one. Returns `None` if the topic is empty or
+/// missing.
+async fn take_one(
+    web: &Web,
+    session: Option<RequestHeader>,
+    request: TakeRequest,
+    wait: Duration,
+) -> Result<Option<Message>, ApiError> {
+    if wait.is_zero() {
+        let taken = queue::take(&web.member, session, request).await;
+        return Ok(message_of(taken)?);
+    }
+
+    let TakeRequest { topic, max, ack_within_ms } = request;
+    let wait_ms = wait.as_millis().try_into().expect("the wait is limited");
+    let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms };
+
+    let taken = queue::take_wait(&web.member, session, request).await;
+    message_of(taken).map_err(ApiError::with_grpc_text)
 }
 
 /// The query parameters of `GET /message/T`.
@@ -133,6 +165,7 @@ struct TakeParams {
     ack_within_ms: Option<u64>,
 }
 
+/// The body of `POST /ack`.
 #[derive(Deserialize)]
 struct Ack {
     topic: String,
@@ -143,15 +176,18 @@ struct Ack {
 pub(super) async fn ack_message(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let Ack { topic, delivery } = request::json(&body, ACK_EXAMPLE)?;
+
     let request = AckRequest { topic, deliveries: vec![delivery] };
-    let acked = queue::ack(&web.member, session, request).await;
-    if acked.map_err(ApiError::with_grpc_text)?.unknown.is_empty() {
-        return Ok(response::ok(&()));
+    let acked =
+        queue::ack(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
+    if !acked.unknown.is_empty() {
+        return Err(ApiError::not_found(format!(
+            "delivery {delivery} is not in flight in this topic; acknowledge each delivery once, \
+             before ack_within_ms has passed"
+        )));
     }
-    Err(ApiError::not_found(format!(
-        "delivery {delivery} is not in flight in this topic; acknowledge each delivery once, \
-         before ack_within_ms has passed"
-    )))
+
+    Ok(response::ok(&()))
 }
 
 /// Creates a topic. Returns false if the topic already exists.
@@ -172,15 +208,21 @@ pub(super) async fn append(
     message: Bytes,
 ) -> Result<bool, ApiError> {
     let request = AppendRequest { topic, messages: vec![message] };
-    Ok(unless(NotFound, queue::append(&web.member, session, request).await)?.is_some())
+    let appended = queue::append(&web.member, session, request).await;
+    Ok(unless(NotFound, appended)?.is_some())
 }
 
 /// Returns the message of a take, or `None` if the topic is empty or missing.
 pub(super) fn message_of(taken: Result<TakeResponse, Error>) -> Result<Option<Message>, Error> {
-    Ok(unless(NotFound, taken)?.and_then(|taken| taken.messages.into_iter().next()))
+    let Some(taken) = unless(NotFound, taken)? else { return Ok(None) };
+    Ok(taken.messages.into_iter().next())
 }
 
 /// Turns an `expected` error into `None`.
 fn unless<T>(expected: quorate_queue::Error, result: Result<T, Error>) -> Result<Option<T>, Error> {
-    result.map(Some).or_else(|error| if error.is(expected) { Ok(None) } else { Err(error) })
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.is(expected) => Ok(None),
+        Err(error) => Err(error),
+    }
 }

@@ -59,15 +59,20 @@ fn bytes_of(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).expect("a response serializes to JSON")
 }
 
+/// Returns a response whose body is already encoded as JSON.
 pub(crate) fn of_bytes(status: StatusCode, bytes: impl Into<Body>) -> Response {
-    let json = HeaderValue::from_static("application/json");
-    (status, [(header::CONTENT_TYPE, json)], bytes.into()).into_response()
+    let content_type = HeaderValue::from_static("application/json");
+    (status, [(header::CONTENT_TYPE, content_type)], bytes.into()).into_response()
 }
 
 /// Begins a response of any size. Its body has the field `success`, followed by those of `write`.
 pub(crate) fn fields(status: StatusCode, write: impl FnOnce(&mut Json)) -> Fields {
     let mut json = Json::default();
-    json.object(|json| write(json.field("success", status.is_success())));
+    json.object(|json| {
+        json.field("success", status.is_success());
+        write(json);
+    });
+
     Fields { status, json }
 }
 
@@ -87,20 +92,36 @@ impl Fields {
     /// Returns the response without a newline, like [`exact`].
     pub(crate) fn exact(self, member: &LocalMember) -> Response {
         let Self { status, mut json } = self;
+
+        // A short response needs no charge, and is sent as one piece.
         let length = json.length(PREPAID_BYTES);
         if length.is_some_and(|length| length <= PREPAID_BYTES) {
-            return of_bytes(status, json.next_piece(PREPAID_BYTES).unwrap_or_default());
+            let text = json.next_piece(PREPAID_BYTES).unwrap_or_default();
+            return of_bytes(status, text);
         }
-        // A call that has reserved its list must not give it up to wait.
-        let (delivery, bytes) = (member.delivery(), length.unwrap_or(usize::MAX).min(FLIGHT_BYTES));
-        let fits = delivery.try_reserve(bytes) || 0 < delivery.held();
-        let turn = OptionFuture::from((!fits).then(|| delivery.reserve(bytes)));
-        let pieces = from_fn(move || json.next_piece(PIECE_BYTES)).map(Ok::<_, Infallible>);
-        let pieces = turn.map(|_| stream::iter(pieces)).flatten_stream();
-        let mut response = of_bytes(status, Body::from_stream(pieces));
-        response.headers_mut().extend(length.map(|length| (header::CONTENT_LENGTH, length.into())));
+
+        let mut response = of_bytes(status, streamed_body(member, json, length));
+        if let Some(length) = length {
+            response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+        }
         response
     }
+}
+
+/// Returns a body that waits for the memory of its pieces, and then encodes them one at a time.
+fn streamed_body(member: &LocalMember, mut json: Json, length: Option<usize>) -> Body {
+    // Only a few pieces exist at a time, however long the text is.
+    let bytes = length.unwrap_or(usize::MAX).min(FLIGHT_BYTES);
+
+    // Waiting releases the call's charge, so a call that has reserved its list must not wait.
+    let delivery = member.delivery();
+    let is_reserved = delivery.try_reserve(bytes);
+    let must_wait = !is_reserved && delivery.held() == 0;
+    let reservation = if must_wait { Some(delivery.reserve(bytes)) } else { None };
+
+    let pieces = from_fn(move || json.next_piece(PIECE_BYTES)).map(Ok::<_, Infallible>);
+    let pieces_once_reserved = OptionFuture::from(reservation).map(|_| stream::iter(pieces));
+    Body::from_stream(pieces_once_reserved.flatten_stream())
 }
 
 #[cfg(test)]
@@ -113,13 +134,15 @@ mod tests {
         struct Fields {
             message: Box<serde_json::value::RawValue>,
         }
+
         let fields = Fields { message: serde_json::from_str("[1, 2]").unwrap() };
         for (response, expected) in [
             (ok(&()), "{\"success\":true}\n"),
             (exact(StatusCode::NOT_FOUND, &()), r#"{"success":false}"#),
             (exact(StatusCode::OK, &fields), r#"{"success":true,"message":[1, 2]}"#),
         ] {
-            assert_eq!(axum::body::to_bytes(response.into_body(), 100).await.unwrap(), expected);
+            let body = axum::body::to_bytes(response.into_body(), 100).await.unwrap();
+            assert_eq!(body, expected);
         }
     }
 }

@@ -16,12 +16,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_node::{Change, NodeId};
-
 use quorate_state::{REVISION_BUMP, bump_at};
 use tokio::time::sleep;
 
 use super::ServerConfig;
 use crate::backup::restored::Restored;
+use crate::common::Error;
 use crate::common::data_dir::{ORIGINAL, PARTIAL, files, is_vacant, wal_files};
 use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::member::LocalMember;
@@ -29,6 +29,12 @@ use crate::member::LocalMember;
 /// The advice for a member that finds the remains of other data.
 const WITHOUT_REMAINS: &str = "If other members have the data, start with --initial-cluster-state \
                                existing. To start an empty cluster, move those files away";
+
+/// The number of further comparisons after which a bump proceeds without the cluster's time.
+const CLOCK_COMPARISONS_MAX: u32 = 10;
+
+/// The pause between two attempts to bump the revision.
+const BUMP_PAUSE: Duration = Duration::from_millis(200);
 
 /// The reason why an empty or restored data directory does not start.
 #[derive(Debug, thiserror::Error)]
@@ -96,32 +102,23 @@ impl FirstStart {
         check_remains(config)?;
 
         let path = files(&config.data_dir).join(Restored::FILE);
-        let Restored { name, id, cluster: restored, revision_max } = match Restored::read(&path) {
-            Ok(found) => found,
+        let restored = match Restored::read(&path) {
+            Ok(restored) => restored,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(FirstStartError::Unreadable { path, error }),
         };
-        if name != config.name && restored.member(&config.name).is_some() {
-            return Err(FirstStartError::OtherMember { name: config.name.clone(), restored: name });
-        }
-        let missing = missing(&restored, &config.cluster, &config.name);
-        if !missing.is_empty() && !config.keep_restored_members {
-            let (missing, restored) = (missing.join(", "), restored.list());
-            return Err(FirstStartError::MembersMissing { missing, restored });
-        }
-        let own = config.cluster.member(&config.name);
-        let urls = own.map_or(&config.advertise_peer_urls, |own| &own.peer_urls);
-        let adopted_urls = if let [only] = &restored.members[..] {
-            (only.peer_urls != *urls && urls.iter().all(|url| is_specific(url)))
-                .then(|| urls.clone())
+        check_members(config, &restored)?;
+
+        // Only a single member can change its URLs by itself. Several must first reach each other.
+        let adopted_urls = if let [only] = &restored.cluster.members[..] {
+            urls_to_adopt(config, only)
         } else {
-            warn_of_other_urls(&restored, &config.cluster);
-            if let Some(own) = own.filter(|own| own.id != id) {
-                warn_of_other_id(id, own.id);
-            }
+            warn_of_other_urls(&restored.cluster, &config.cluster);
+            warn_of_other_id(config, restored.id);
             None
         };
-        Ok(Some(Self { path, adopted_urls, revision_max }))
+
+        Ok(Some(Self { path, adopted_urls, revision_max: restored.revision_max }))
     }
 
     /// Returns the highest revision that the restore has seen in any archive.
@@ -131,19 +128,25 @@ impl FirstStart {
 
     /// Adopts the URLs and removes the file. The member must have caught up.
     pub(crate) async fn finish(self, member: &LocalMember) {
-        if let Some(urls) = self.adopted_urls
-            && let Err(error) =
-                member.node.change(Change::Update { id: NodeId::new(member.id), urls }).await
-        {
-            tracing::warn!(%error, "cannot adopt the peer URLs; the next start tries again");
-            return;
+        if let Some(urls) = self.adopted_urls {
+            let update = Change::Update { id: NodeId::new(member.id), urls };
+            if let Err(error) = member.node.change(update).await {
+                tracing::warn!(%error, "cannot adopt the peer URLs; the next start tries again");
+                return;
+            }
         }
-        let directory = self.path.parent().unwrap_or(Path::new("."));
-        let removed = fs::remove_file(&self.path).and_then(|()| File::open(directory)?.sync_all());
-        if let Err(error) = removed {
+
+        if let Err(error) = remove_durably(&self.path) {
             tracing::warn!(%error, "cannot remove {}; remove it manually", self.path.display());
         }
     }
+}
+
+fn remove_durably(file: &Path) -> io::Result<()> {
+    fs::remove_file(file)?;
+
+    let directory = file.parent().unwrap_or(Path::new("."));
+    File::open(directory)?.sync_all()
 }
 
 /// Fails if the member would found an empty cluster, although other files show that data exists.
@@ -159,23 +162,74 @@ fn check_remains(config: &ServerConfig) -> Result<(), FirstStartError> {
         return Err(FirstStartError::UnfinishedRestore(partial));
     }
 
-    let database = Some(data_dir.join(ORIGINAL)).filter(|path| path.exists());
-    let log = wal_files(&config.etcd_wal_dir).unwrap_or_default().pop();
-    database.or(log).map_or(Ok(()), |path| Err(FirstStartError::EtcdRemains(path)))
+    let database = data_dir.join(ORIGINAL);
+    if database.exists() {
+        return Err(FirstStartError::EtcdRemains(database));
+    }
+
+    if let Some(log) = wal_files(&config.etcd_wal_dir).unwrap_or_default().pop() {
+        return Err(FirstStartError::EtcdRemains(log));
+    }
+    Ok(())
 }
 
-/// Returns the names of the other configured members that the restore lacks. A restored member
-/// matches by its name or by a URL.
+/// Fails if the directory was restored for another member, or without some configured members.
+fn check_members(config: &ServerConfig, restored: &Restored) -> Result<(), FirstStartError> {
+    // A new name is allowed, unless it belongs to another member of the restore.
+    if restored.name != config.name && restored.cluster.member(&config.name).is_some() {
+        return Err(FirstStartError::OtherMember {
+            name: config.name.clone(),
+            restored: restored.name.clone(),
+        });
+    }
+
+    let missing = missing(&restored.cluster, &config.cluster, &config.name);
+    if !missing.is_empty() && !config.keep_restored_members {
+        return Err(FirstStartError::MembersMissing {
+            missing: missing.join(", "),
+            restored: restored.cluster.list(),
+        });
+    }
+
+    Ok(())
+}
+
+/// Returns the names of the other configured members that the restore lacks.
 fn missing<'a>(restored: &Cluster, configured: &'a Cluster, own: &str) -> Vec<&'a str> {
+    // A single member cannot form separate clusters, whatever its name.
     if restored.members.len() == 1 && configured.members.len() == 1 {
         return Vec::new();
     }
-    let is_restored = |member: &InitialMember| {
-        let mut urls = restored.members.iter().flat_map(|known| &known.peer_urls);
-        restored.member(&member.name).is_some() || urls.any(|url| member.peer_urls.contains(url))
+
+    configured
+        .members
+        .iter()
+        .filter(|member| member.name != own && !is_restored(restored, member))
+        .map(|member| member.name.as_str())
+        .collect()
+}
+
+/// Returns whether the restore has a member with the name or with a URL of `configured`.
+fn is_restored(restored: &Cluster, configured: &InitialMember) -> bool {
+    restored.members.iter().any(|known| {
+        known.name == configured.name
+            || known.peer_urls.iter().any(|url| configured.peer_urls.contains(url))
+    })
+}
+
+/// Returns the configured peer URLs, if they must replace those of the only restored member.
+fn urls_to_adopt(config: &ServerConfig, restored: &InitialMember) -> Option<Vec<String>> {
+    let urls = match config.cluster.member(&config.name) {
+        Some(own) => &own.peer_urls,
+        None => &config.advertise_peer_urls,
     };
-    let missing = configured.members.iter().filter(|it| it.name != own && !is_restored(it));
-    missing.map(|member| member.name.as_str()).collect()
+
+    if has_moved(restored, urls) { Some(urls.clone()) } else { None }
+}
+
+/// Returns whether the configured `urls` of a restored member are usable, and differ from its own.
+fn has_moved(restored: &InitialMember, urls: &[String]) -> bool {
+    restored.peer_urls != urls && urls.iter().all(|url| is_specific(url))
 }
 
 /// Returns false for a wildcard address, which the settings take from a listener by default.
@@ -183,20 +237,26 @@ fn is_specific(url: &str) -> bool {
     !url.contains("//0.0.0.0:") && !url.contains("//[::]:")
 }
 
-fn warn_of_other_id(restored: u64, configured: u64) {
-    tracing::warn!(
-        "this member was restored with the id {restored:x}, but its settings yield \
-         {configured:x}; use the --initial-cluster-token and the peer URLs of the restore. \
-         Otherwise, if the member loses its disk, it rejoins only with --initial-cluster-state \
-         existing"
-    );
+/// Warns if the settings yield another id for this member than the `restored` one.
+fn warn_of_other_id(config: &ServerConfig, restored: u64) {
+    let Some(own) = config.cluster.member(&config.name) else { return };
+    let configured = own.id;
+
+    if configured != restored {
+        tracing::warn!(
+            "this member was restored with the id {restored:x}, but its settings yield \
+             {configured:x}; use the --initial-cluster-token and the peer URLs of the restore. \
+             Otherwise, if the member loses its disk, it rejoins only with --initial-cluster-state \
+             existing"
+        );
+    }
 }
 
+/// Warns of each member whose configured URLs are ignored in favour of those of the restore.
 fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
     for InitialMember { name, peer_urls, .. } in &configured.members {
         if let Some(known) = restored.member(name)
-            && known.peer_urls != *peer_urls
-            && peer_urls.iter().all(|url| is_specific(url))
+            && has_moved(known, peer_urls)
         {
             tracing::warn!(
                 "{name} was restored with the peer URL {}, so its setting {} is ignored; if the \
@@ -211,44 +271,51 @@ fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
 /// Raises the revision of a restored cluster, before any client can see the old one. Returns false
 /// if the member stops first.
 pub(super) async fn bump_revision(member: &LocalMember, revision_max: Option<i64>) -> bool {
-    /// The number of further comparisons after which a member proceeds without the cluster's time.
-    const COMPARISONS_MAX: u32 = 10;
-    const PAUSE: Duration = Duration::from_millis(200);
-
     for attempt in 0.. {
-        match member.node.stale_read(|machine| machine.state.awaits_bump()).await {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(_) => return false,
+        let awaits_bump = member.node.stale_read(|machine| machine.state.awaits_bump()).await;
+        let Ok(awaits_bump) = awaits_bump else { return false };
+        if !awaits_bump {
+            break;
         }
 
-        if member.clock.now().is_none() && attempt < COMPARISONS_MAX {
-            sleep(PAUSE).await;
+        // The new revision is derived from the time, so the cluster's time is worth a short wait.
+        if member.clock.now().is_none() && attempt < CLOCK_COMPARISONS_MAX {
+            sleep(BUMP_PAUSE).await;
             member.compare_clocks().await;
             continue;
         }
 
-        // If two members disagree, the later clock is the safe one for this restore.
-        let time = member.clock.now();
-        let bump = bump_at(time.unwrap_or_else(|| member.clock.latest_wall()), revision_max);
-        let before = member.reader.revision();
-        if member.propose_as_system(bump).await.is_err() {
-            sleep(PAUSE).await;
-            continue;
-        }
-
-        let revision = member.reader.revision();
-        if time.is_none() || revision == before + REVISION_BUMP {
-            tracing::warn!(
-                revision,
-                "a clock is wrong, so this restore and another one may use the same revisions; \
-                 correct the clocks, and restore again before clients connect"
-            );
-        } else {
-            tracing::info!(revision, "raised the revision above those before the restore");
+        if propose_bump(member, revision_max).await.is_err() {
+            sleep(BUMP_PAUSE).await;
         }
     }
+
     true
+}
+
+/// Proposes to raise the revision, and logs the result if the proposal is applied.
+async fn propose_bump(member: &LocalMember, revision_max: Option<i64>) -> Result<(), Error> {
+    // If two members disagree, the later clock is the safe one for this restore.
+    let cluster_time = member.clock.now();
+    let time = cluster_time.unwrap_or_else(|| member.clock.latest_wall());
+
+    let before = member.reader.revision();
+    member.propose_as_system(bump_at(time, revision_max)).await?;
+    let revision = member.reader.revision();
+
+    // Apply adds this fixed distance if the clock yields no revision above the current one.
+    let is_clock_behind = revision == before + REVISION_BUMP;
+    if cluster_time.is_none() || is_clock_behind {
+        tracing::warn!(
+            revision,
+            "a clock is wrong, so this restore and another one may use the same revisions; \
+             correct the clocks, and restore again before clients connect"
+        );
+    } else {
+        tracing::info!(revision, "raised the revision above those before the restore");
+    }
+
+    Ok(())
 }
 
 #[cfg(test)]
@@ -257,7 +324,9 @@ mod tests {
 
     #[test]
     fn only_other_members_that_the_restore_lacks_are_missing() {
-        let (one, two) = ("default=http://localhost:1", "a=http://a:1,b=http://b:1");
+        let one = "default=http://localhost:1";
+        let two = "a=http://a:1,b=http://b:1";
+
         for (restored, configured, expected) in [
             (one, "a=http://a:1", ""),
             (one, "x=http://x:1", ""),
@@ -268,7 +337,8 @@ mod tests {
             (two, "a=http://a:1,renamed=http://b:1", ""),
             (two, "a=http://a:1,c=http://c:1", "c"),
         ] {
-            let [known, given] = [restored, configured].map(|it| Cluster::parse(it, "t").unwrap());
+            let known = Cluster::parse(restored, "t").unwrap();
+            let given = Cluster::parse(configured, "t").unwrap();
             assert_eq!(missing(&known, &given, "a").join(" "), expected, "{restored} {configured}");
         }
     }

@@ -14,33 +14,64 @@ use crate::member::availability::{LEADERLESS, STOPPING};
 /// Clients choose their member by that service, so it fails only while the member drains.
 pub(super) async fn report(member: Arc<LocalMember>, health: HealthReporter) {
     let mut changes = member.availability.subscribe();
-    let (mut before, mut has_warned) = (Availability::default(), false);
+    let mut before = Availability::default();
+    let mut log = AvailabilityLog::default();
+
     loop {
         let now = *changes.borrow_and_update();
+
         if now.is_draining() != before.is_draining() {
             let status =
                 if now.is_draining() { ServingStatus::NotServing } else { ServingStatus::Serving };
             health.set_service_status("", status).await;
         }
-        match now {
-            // The node and the command log these states in more detail.
-            STOPPING | LEADERLESS => {}
-            _ if now == before => {}
-            Availability::Impaired(Impairment::CatchingUp) if !member.caught_up.initialized() => {}
-            Availability::Serving if !std::mem::take(&mut has_warned) => {}
-            Availability::Serving => tracing::info!("this member can serve again"),
-            Availability::Impaired(reason) => {
-                has_warned = true;
-                tracing::warn!("this member cannot serve, because {reason}; its clients stay");
-            }
-            Availability::Draining(reason) => {
-                has_warned = true;
-                tracing::warn!("this member cannot serve, because {reason}; its clients must move");
-            }
+
+        if now != before && is_worth_logging(&member, now) {
+            log.on_change(now);
         }
+
         before = now;
         if changes.changed().await.is_err() {
             return;
+        }
+    }
+}
+
+fn is_worth_logging(member: &LocalMember, availability: Availability) -> bool {
+    // The node and the command log these states in more detail.
+    if matches!(availability, STOPPING | LEADERLESS) {
+        return false;
+    }
+
+    // Every member catches up when it starts.
+    let is_catching_up = availability == Availability::Impaired(Impairment::CatchingUp);
+    let is_starting = is_catching_up && !member.caught_up.initialized();
+    !is_starting
+}
+
+/// The log of the availability. It reports a recovery only if it has warned of the problem.
+#[derive(Default)]
+struct AvailabilityLog {
+    has_warned: bool,
+}
+
+impl AvailabilityLog {
+    fn on_change(&mut self, availability: Availability) {
+        match availability {
+            Availability::Serving => {
+                if self.has_warned {
+                    tracing::info!("this member can serve again");
+                }
+                self.has_warned = false;
+            }
+            Availability::Impaired(reason) => {
+                tracing::warn!("this member cannot serve, because {reason}; its clients stay");
+                self.has_warned = true;
+            }
+            Availability::Draining(reason) => {
+                tracing::warn!("this member cannot serve, because {reason}; its clients must move");
+                self.has_warned = true;
+            }
         }
     }
 }

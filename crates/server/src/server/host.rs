@@ -37,12 +37,14 @@ impl Host {
     pub fn detect(members: usize) -> Result<Self, ServerError> {
         let members = members.max(1) as u64;
         let memory = Memory::detect().map_err(ServerError::MemoryLimit)?;
-        let descriptors = getrlimit(Resource::Nofile).current;
-        let descriptors = descriptors.and_then(|limit| limit.try_into().ok());
+
+        let limit = getrlimit(Resource::Nofile).current;
+        let descriptors = limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
 
         Ok(Self {
             memory: memory.divided_by(members),
-            connections: ConnectionTables::new(memory, descriptors.unwrap_or(usize::MAX)),
+            // All members share these tables, so they are sized for the whole process.
+            connections: ConnectionTables::new(memory, descriptors),
             platform: Platform::Process { members },
         })
     }
@@ -69,6 +71,7 @@ impl Host {
         }
     }
 
+    /// Starts a node on the disk and the peer network of this host.
     pub(super) async fn start_node(
         &self,
         config: NodeConfig,

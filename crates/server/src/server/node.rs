@@ -20,11 +20,18 @@ pub(super) async fn prepare_data_dir(config: &ServerConfig) -> Result<(), Server
         // A refused start must leave no directory, because scripts take one for data.
         config.cluster.require(&config.name)?;
     }
-    let (path, wal_dir) = (config.data_dir.clone(), config.etcd_wal_dir.clone());
-    let failed = |error| StartError::DataDir { path: config.data_dir.display().to_string(), error };
-    data_dir::create(&path).and_then(|()| data_dir::resume(&path)).map_err(failed)?;
-    let imported = spawn_blocking(move || import_directory(&path, &wal_dir)).await;
-    if let Some(imported) = imported.map_err(|error| failed(io::Error::other(error)))??
+
+    let path = config.data_dir.clone();
+    let unusable =
+        |error| StartError::DataDir { path: config.data_dir.display().to_string(), error };
+    data_dir::create(&path).map_err(unusable)?;
+    data_dir::resume(&path).map_err(unusable)?;
+
+    let wal_dir = config.etcd_wal_dir.clone();
+    let import = spawn_blocking(move || import_directory(&path, &wal_dir));
+    let imported = import.await.map_err(|error| unusable(io::Error::other(error)))??;
+
+    if let Some(imported) = imported
         && imported.members.len() < config.cluster.members.len()
     {
         tracing::warn!(
@@ -33,6 +40,7 @@ pub(super) async fn prepare_data_dir(config: &ServerConfig) -> Result<(), Server
             imported.list()
         );
     }
+
     Ok(())
 }
 
@@ -43,11 +51,8 @@ pub(super) async fn node_config(
     memory: Memory,
 ) -> Result<NodeConfig, ServerError> {
     let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
-    let members = config.cluster.members.iter();
-    let others = members.filter(|other| other.name != config.name && other.id != id.value());
-    let peers = others
-        .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
-        .collect();
+    let peers = initial_peers(config, id);
+
     Ok(NodeConfig {
         cluster,
         token: config.cluster.token,
@@ -74,6 +79,20 @@ pub(super) async fn node_config(
     })
 }
 
+/// Returns the other members of `--initial-cluster`.
+fn initial_peers(config: &ServerConfig, own_id: NodeId) -> Vec<Peer> {
+    // A member that has joined has another id than the settings yield, so its name counts too.
+    let is_own = |member: &InitialMember| member.name == config.name || member.id == own_id.value();
+
+    config
+        .cluster
+        .members
+        .iter()
+        .filter(|member| !is_own(member))
+        .map(|member| Peer { id: NodeId::new(member.id), urls: member.peer_urls.clone() })
+        .collect()
+}
+
 /// The identity of a starting member.
 struct Identity {
     /// The id that the cluster was founded with.
@@ -82,6 +101,7 @@ struct Identity {
     /// True if this member is a founding member, and `--initial-cluster` matches the cluster's
     /// original membership.
     founds: bool,
+    /// The answer of the cluster, if this member has just joined it.
     joined: Option<Joined>,
 }
 
@@ -89,46 +109,75 @@ impl Identity {
     /// Reads the identity from the data directory. If the directory is empty, derives the identity
     /// from the settings, or requests it from the cluster to join.
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
-        let Cluster { id: cluster, members, .. } = &config.cluster;
-        let initial = config.cluster.member(&config.name);
-        if let Some(stored @ StoredIdentity { cluster: owned, member }) =
-            StoredIdentity::load(&files(&config.data_dir), (!config.joins).then_some(*cluster))?
-        {
+        let directory = files(&config.data_dir);
+        let founded_cluster = if config.joins { None } else { Some(config.cluster.id) };
+
+        if let Some(stored) = StoredIdentity::load(&directory, founded_cluster)? {
             if config.joins && !config.force_new_cluster {
                 check_not_superseded(config, stored).await.map_err(StartError::Join)?;
             }
-            let owns_directory =
-                |initial: &InitialMember| owned == *cluster && initial.id == member.value();
-            // If the directory belongs to another member of `--initial-cluster`, keep the
-            // configured id. The replica then detects the mismatch and refuses to start.
-            let member = match initial {
-                Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
-                Some(_) | None => member,
-            };
-            let founds = initial.is_some_and(owns_directory);
-            return Ok(Self { cluster: owned, member, founds, joined: None });
+            return Ok(Self::of_stored(config, stored));
         }
+
         let initial = config.cluster.require(&config.name)?;
-        let mut urls = quorate_node::rejoin_urls(&files(&config.data_dir));
-        if !config.joins && urls.is_empty() {
-            let member = NodeId::new(initial.id);
-            return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
+
+        // A founder joins instead if an existing cluster has called it during an earlier start.
+        let rejoin_urls = quorate_node::rejoin_urls(&directory);
+        if config.joins || !rejoin_urls.is_empty() {
+            return Self::join(config, rejoin_urls).await;
         }
-        if let Some(url) = urls.first() {
+
+        let member = NodeId::new(initial.id);
+        Ok(Self { cluster: config.cluster.id, member, founds: true, joined: None })
+    }
+
+    /// Returns the identity of a member whose data directory has one.
+    fn of_stored(config: &ServerConfig, stored: StoredIdentity) -> Self {
+        let Cluster { id: configured_cluster, members, .. } = &config.cluster;
+        let owns_directory = |initial: &InitialMember| {
+            stored.cluster == *configured_cluster && stored.member.value() == initial.id
+        };
+
+        // If the directory belongs to another member of `--initial-cluster`, keep the
+        // configured id. The replica then detects the mismatch and refuses to start.
+        let initial = config.cluster.member(&config.name);
+        let member = match initial {
+            Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
+            Some(_) | None => stored.member,
+        };
+
+        let founds = initial.is_some_and(owns_directory);
+        Self { cluster: stored.cluster, member, founds, joined: None }
+    }
+
+    /// Requests the identity from a running cluster, at `rejoin_urls` and at the configured URLs.
+    async fn join(config: &ServerConfig, rejoin_urls: Vec<String>) -> Result<Self, ServerError> {
+        if let Some(url) = rejoin_urls.first() {
             tracing::warn!(
                 "joining the cluster that called this member from {url}; to found a new cluster \
                  instead, stop that cluster and empty the data directory"
             );
         }
+
+        let mut urls = rejoin_urls;
         urls.extend(initial_urls(config));
-        let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
-        let joined = Joined::find(&urls, own, config.timing, tls, config.peer_local_address).await;
-        let joined = joined.map_err(StartError::Join)?;
-        let (cluster, member) = (joined.cluster, joined.member);
-        Ok(Self { cluster, member, founds: false, joined: Some(joined) })
+
+        let own_urls = &config.advertise_peer_urls;
+        let tls = config.peer_tls.as_ref();
+        let joined = Joined::find(&urls, own_urls, config.timing, tls, config.peer_local_address)
+            .await
+            .map_err(StartError::Join)?;
+
+        Ok(Self {
+            cluster: joined.cluster,
+            member: joined.member,
+            founds: false,
+            joined: Some(joined),
+        })
     }
 }
 
+/// Returns the peer URLs of all members in `--initial-cluster`.
 fn initial_urls(config: &ServerConfig) -> Vec<String> {
     config.cluster.members.iter().flat_map(|member| member.peer_urls.clone()).collect()
 }
@@ -139,12 +188,17 @@ async fn check_not_superseded(
     config: &ServerConfig,
     stored: StoredIdentity,
 ) -> Result<(), JoinError> {
-    let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
-    let (urls, local) = (initial_urls(config), config.peer_local_address);
-    let Some(url) = stored.find_other(&urls, own, config.timing, tls, local).await else {
-        return Ok(());
-    };
+    let urls = initial_urls(config);
+    let own_urls = &config.advertise_peer_urls;
+    let tls = config.peer_tls.as_ref();
+
+    let other = stored.find_other(&urls, own_urls, config.timing, tls, config.peer_local_address);
+    let Some(url) = other.await else { return Ok(()) };
+
+    // This start fails even if the marker cannot be written.
     let error = JoinError::Superseded { url };
-    fs::write(files(&config.data_dir).join(SUPERSEDED), format!("{error}\n")).ok();
+    let marker = files(&config.data_dir).join(SUPERSEDED);
+    fs::write(marker, format!("{error}\n")).ok();
+
     Err(error)
 }

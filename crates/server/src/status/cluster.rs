@@ -34,10 +34,18 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The lifetime of a cached response.
 const AGE_MAX: Duration = Duration::from_millis(100);
 
-/// The last response and its creation time. The lock is held during a refresh, so concurrent
-/// requests share the result.
+/// The cache of the last response.
 #[derive(Debug, Default)]
-pub(crate) struct Cache(Mutex<Option<(Instant, Bytes)>>);
+pub(crate) struct Cache {
+    /// The lock is held during a refresh, so concurrent requests share the result.
+    latest: Mutex<Option<CachedBody>>,
+}
+
+#[derive(Debug)]
+struct CachedBody {
+    bytes: Bytes,
+    created_at: Instant,
+}
 
 /// The response body.
 #[derive(Serialize)]
@@ -49,6 +57,7 @@ struct Body {
     members: Vec<Row>,
 }
 
+/// One member, with its status or the reason why that is missing.
 #[derive(Serialize)]
 struct Row {
     id: String,
@@ -67,48 +76,64 @@ pub(crate) async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, 
     super::respond(&shared.member, &shared.cluster_bytes, || cached(&shared)).await
 }
 
+/// Returns the cached body, and refreshes it first if it is older than [`AGE_MAX`].
 async fn cached(shared: &Shared) -> Result<Bytes, ApiError> {
-    let mut last = shared.cluster.0.lock().await;
-    Ok(match &*last {
-        Some((made_at, bytes)) if made_at.elapsed() < AGE_MAX => bytes.clone(),
-        Some(_) | None => {
-            let bytes = Bytes::from(response::line_of(&gather(&shared.member).await?));
-            *last = Some((Instant::now(), bytes.clone()));
-            bytes
-        }
-    })
+    let mut latest = shared.cluster.latest.lock().await;
+    if let Some(cached) = &*latest
+        && cached.created_at.elapsed() < AGE_MAX
+    {
+        return Ok(cached.bytes.clone());
+    }
+
+    let body = gather(&shared.member).await?;
+    let bytes = Bytes::from(response::line_of(&body));
+
+    *latest = Some(CachedBody { bytes: bytes.clone(), created_at: Instant::now() });
+    Ok(bytes)
 }
 
+/// Collects the statuses of all members. Fails only if the membership cannot be read.
 async fn gather(member: &Arc<LocalMember>) -> Result<Body, ApiError> {
-    let members = member
+    let records = member
         .members()
         .await
         .map_err(|error| ApiError::unavailable(format!("cannot read the membership: {error}")))?;
+
+    // The fetches run concurrently, so that the timeouts of unreachable members do not add up.
     let mut fetches = JoinSet::new();
-    for record in members {
+    for record in records {
         let member = member.clone();
         fetches.spawn(async move {
-            let status = match record.id == member.id {
-                true => own_status(&member).await,
-                false => fetch_status(&member, record.id).await,
+            let status = if record.id == member.id {
+                own_status(&member).await
+            } else {
+                fetch_status(&member, record.id).await
             };
             row(record, status)
         });
     }
+
+    // The rows arrive in the order of their completion.
     let mut members = fetches.join_all().await;
-    members.sort_unstable_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    members.sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
+
     Ok(Body { cluster: hex_id(member.cluster), collected_by: hex_id(member.id), members })
 }
 
+/// Returns this member's unredacted status as JSON, or the text of the error.
 pub(crate) async fn own_status(member: &LocalMember) -> Result<Box<RawValue>, String> {
-    let body = super::body(member).await.map_err(|failure| failure.text())?;
+    let body = super::body(member).await.map_err(ApiError::text)?;
     Ok(to_raw_value(&body).expect("a status can be written as JSON"))
 }
 
+/// Requests the status of another member. Fails after [`FETCH_TIMEOUT`].
 async fn fetch_status(member: &LocalMember, id: u64) -> Result<Box<RawValue>, String> {
-    let reply = timeout(FETCH_TIMEOUT, member.node.call_large(id, STATUS_CALL)).await;
-    let reply = reply.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))?;
-    let body = reply.map_err(|error| error.to_string())?;
+    let body = match timeout(FETCH_TIMEOUT, member.node.call_large(id, STATUS_CALL)).await {
+        Ok(Ok(body)) => body,
+        Ok(Err(error)) => return Err(error.to_string()),
+        Err(_) => return Err(format!("no response within {FETCH_TIMEOUT:?}")),
+    };
+
     serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))
 }
 

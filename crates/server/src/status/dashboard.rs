@@ -5,22 +5,37 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 
+const HTML: &str = "text/html; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const SVG: &str = "image/svg+xml";
 
-/// The path, the type and the content of each file.
-const ASSETS: [(&str, &str, &str); 12] = [
-    ("/", "text/html; charset=utf-8", include_str!("assets/index.html")),
-    ("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
-    ("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
-    ("/dashboard/model.js", JAVASCRIPT, include_str!("assets/model.js")),
-    ("/dashboard/charts.js", JAVASCRIPT, include_str!("assets/charts.js")),
-    ("/dashboard/api.js", JAVASCRIPT, include_str!("assets/api.js")),
-    ("/dashboard/view.js", JAVASCRIPT, include_str!("assets/view.js")),
-    ("/dashboard/console.js", JAVASCRIPT, include_str!("assets/console.js")),
-    ("/dashboard/keys.js", JAVASCRIPT, include_str!("assets/keys.js")),
-    ("/dashboard/editor.js", JAVASCRIPT, include_str!("assets/editor.js")),
-    ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
-    ("/dashboard/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+/// A file of the dashboard.
+struct Asset {
+    path: &'static str,
+    content_type: &'static str,
+    text: &'static str,
+}
+
+impl Asset {
+    const fn new(path: &'static str, content_type: &'static str, text: &'static str) -> Self {
+        Self { path, content_type, text }
+    }
+}
+
+const ASSETS: [Asset; 12] = [
+    Asset::new("/", HTML, include_str!("assets/index.html")),
+    Asset::new("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
+    Asset::new("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
+    Asset::new("/dashboard/model.js", JAVASCRIPT, include_str!("assets/model.js")),
+    Asset::new("/dashboard/charts.js", JAVASCRIPT, include_str!("assets/charts.js")),
+    Asset::new("/dashboard/api.js", JAVASCRIPT, include_str!("assets/api.js")),
+    Asset::new("/dashboard/view.js", JAVASCRIPT, include_str!("assets/view.js")),
+    Asset::new("/dashboard/console.js", JAVASCRIPT, include_str!("assets/console.js")),
+    Asset::new("/dashboard/keys.js", JAVASCRIPT, include_str!("assets/keys.js")),
+    Asset::new("/dashboard/editor.js", JAVASCRIPT, include_str!("assets/editor.js")),
+    Asset::new("/dashboard/style.css", CSS, include_str!("assets/style.css")),
+    Asset::new("/dashboard/icon.svg", SVG, include_str!("assets/icon.svg")),
 ];
 
 /// The content security policy. The page may load only its own assets, and may not be framed. It
@@ -32,22 +47,28 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.
 pub(crate) fn routes() -> [(&'static str, MethodRouter); ASSETS.len()] {
-    ASSETS.map(|(path, kind, text)| (path, get(async move || response(kind, text))))
+    ASSETS.map(|Asset { path, content_type, text }| {
+        let handler = async move || response(content_type, text);
+        (path, get(handler))
+    })
 }
 
+/// Returns true if the path is that of a file of the dashboard.
 pub(crate) fn is_asset(path: &str) -> bool {
-    ASSETS.iter().any(|(known, ..)| *known == path)
+    ASSETS.iter().any(|asset| asset.path == path)
 }
 
-fn response(kind: &'static str, text: &'static str) -> Response {
+/// Returns a file with the headers that restrict the browser.
+fn response(content_type: &'static str, text: &'static str) -> Response {
     let headers: [(HeaderName, &'static str); 5] = [
-        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_TYPE, content_type),
         // Browsers must not reuse a cached file, because an upgrade of the binary may change it.
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
     ];
+
     let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
     (headers, text).into_response()
 }
@@ -59,7 +80,7 @@ mod tests {
     use super::*;
 
     fn text(path: &str) -> &'static str {
-        ASSETS.iter().find(|(known, ..)| *known == path).unwrap().2
+        ASSETS.iter().find(|asset| asset.path == path).unwrap().text
     }
 
     /// Returns the quoted file names in `text`, without their directories.
@@ -71,8 +92,8 @@ mod tests {
 
     #[test]
     fn embedded_and_referenced_assets_match() {
-        let used: BTreeSet<_> = ASSETS.iter().flat_map(|(.., text)| named(text)).collect();
-        let there = ASSETS.iter().filter_map(|(path, ..)| path.strip_prefix("/dashboard/"));
+        let used: BTreeSet<_> = ASSETS.iter().flat_map(|asset| named(asset.text)).collect();
+        let there = ASSETS.iter().filter_map(|asset| asset.path.strip_prefix("/dashboard/"));
         assert_eq!(used, there.collect());
     }
 
@@ -80,18 +101,19 @@ mod tests {
     /// the page must not use them.
     #[test]
     fn nothing_is_inline_or_from_elsewhere() {
-        for (path, _, text) in ASSETS {
+        for Asset { path, text, .. } in ASSETS {
             for bad in [" style=", "<style", " onclick=", "javascript:", "//cdn", "https://"] {
                 assert!(!text.contains(bad), "{bad} is in {path}");
             }
         }
+
         assert_eq!(text("/").matches("<script").count(), 1);
     }
 
     /// Keys and values are untrusted, and some browsers lack trusted types.
     #[test]
     fn no_text_becomes_markup() {
-        for (path, _, text) in ASSETS {
+        for Asset { path, text, .. } in ASSETS {
             for bad in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write"] {
                 assert!(!text.contains(bad), "{bad} is in {path}");
             }
@@ -100,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small() {
-        let bytes: usize = ASSETS.iter().map(|(.., text)| text.len()).sum();
+        let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
         assert!(bytes < 110_000, "{bytes} bytes");
     }
 }

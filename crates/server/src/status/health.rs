@@ -11,7 +11,6 @@ use serde_json::json;
 use super::Shared;
 use crate::API_VERSION;
 use crate::member::LocalMember;
-use crate::metrics::ServerMetrics;
 use crate::rest::error::ApiError;
 
 /// Handles `GET /version`, which reports the API version in etcd's format.
@@ -29,6 +28,12 @@ fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
     pairs.any(|pair| pair.split_once('=') == Some((name, value)))
 }
 
+/// Returns true if the query string has the parameter `verbose`, with any value or none.
+fn is_verbose(uri: &Uri) -> bool {
+    let mut pairs = uri.query().unwrap_or_default().split('&');
+    pairs.any(|pair| pair.split('=').next() == Some("verbose"))
+}
+
 /// Handles `GET /health`. A healthy member is running, accepts writes, and can reach a quorum.
 ///
 /// As in etcd, `?exclude=NOSPACE` ignores that alarm, and `?serializable=true` skips the quorum
@@ -36,40 +41,59 @@ fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
 /// that have no leader, which could prevent an election.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     let member = &shared.member;
-    let answer = |code: StatusCode, health: &str, reason: &str| {
-        let ServerMetrics { health_successes, health_failures, .. } = &*member.metrics;
-        if code.is_success() { health_successes } else { health_failures }.increment();
-        (code, Json(json!({ "health": health, "reason": reason }))).into_response()
-    };
-    let unhealthy = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
-    if let Some(reason) = failure(&shared.member, Condition::Running).await {
-        return unhealthy(&reason);
+
+    match health_failure(member, &uri).await {
+        None => {
+            member.metrics.health_successes.increment();
+            let body = Json(json!({ "health": "true", "reason": "" }));
+            (StatusCode::OK, body).into_response()
+        }
+        Some(reason) => {
+            member.metrics.health_failures.increment();
+            let body = Json(json!({ "health": "false", "reason": reason }));
+            (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+        }
     }
+}
+
+/// Returns the first reason why `GET /health` fails, or `None` if the member is healthy.
+async fn health_failure(member: &LocalMember, uri: &Uri) -> Option<String> {
+    if let Some(reason) = running_failure(member) {
+        return Some(reason);
+    }
+
     let status = member.node.status();
-    if (status.rejects_writes || member.quota.has_alarm()) && !has_param(&uri, "exclude", "NOSPACE")
-    {
-        return unhealthy("ALARM NOSPACE");
+    let has_alarm = status.rejects_writes || member.quota.has_alarm();
+    if has_alarm && !has_param(uri, "exclude", "NOSPACE") {
+        return Some("ALARM NOSPACE".to_owned());
     }
-    if has_param(&uri, "serializable", "true") {
-        return answer(StatusCode::OK, "true", "");
+
+    // The remaining checks depend on the other members.
+    if has_param(uri, "serializable", "true") {
+        return None;
     }
     if status.leader.is_none() {
-        return unhealthy("RAFT NO LEADER");
+        return Some("RAFT NO LEADER".to_owned());
     }
-    // The alarm above covers a full disk, unless that is excluded and the clients stay.
+
+    // The alarm above covers a full disk. If the caller excludes that alarm, a full disk counts
+    // only once the member sends its clients away.
     if member.availability() != Availability::Impaired(Impairment::DiskFull)
         && let Some(reason) = member.certain_problem()
     {
-        return unhealthy(&reason);
+        return Some(reason);
     }
+
     if let Err(error) = member.linearize().await {
-        return unhealthy(&error.to_string());
+        return Some(error.to_string());
     }
+
     // The read may have revealed that this member is about to become a voter.
     if member.node.status().awaits_vote {
-        return unhealthy(&Impairment::AwaitingVote.to_string());
+        return Some(Impairment::AwaitingVote.to_string());
     }
-    answer(StatusCode::OK, "true", "")
+
+    None
 }
 
 /// Handles `GET /metrics`, regardless of the member's state.
@@ -77,8 +101,19 @@ pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     super::metrics::answer(&shared.member, &shared.scrapes).await
 }
 
-/// The name of a check, and the reason if it failed.
-type Check = (&'static str, Option<String>);
+/// A condition of a probe, under the name by which a request selects or excludes it.
+#[derive(Clone, Copy)]
+struct Check {
+    name: &'static str,
+    condition: Condition,
+}
+
+/// The result of one check.
+struct Outcome {
+    name: &'static str,
+    /// The reason why the check failed, or `None` if it passed.
+    failure: Option<String>,
+}
 
 /// A condition that a probe requires.
 #[derive(Clone, Copy, Debug)]
@@ -92,81 +127,144 @@ enum Condition {
     Serving,
 }
 
+/// The checks of `/livez`. The name is that of etcd's only check.
+const LIVE: [Check; 1] = [Check { name: "serializable_read", condition: Condition::Running }];
+
 /// The checks of `/readyz`. The first four have etcd's names.
-const READY: [(&str, Condition); 6] = [
-    ("data_corruption", Condition::Intact),
-    ("serializable_read", Condition::CaughtUp),
-    ("linearizable_read", Condition::Quorum),
-    ("non_learner", Condition::Voter),
-    ("space", Condition::DiskSpace),
-    ("serving", Condition::Serving),
+const READY: [Check; 6] = [
+    Check { name: "data_corruption", condition: Condition::Intact },
+    Check { name: "serializable_read", condition: Condition::CaughtUp },
+    Check { name: "linearizable_read", condition: Condition::Quorum },
+    Check { name: "non_learner", condition: Condition::Voter },
+    Check { name: "space", condition: Condition::DiskSpace },
+    Check { name: "serving", condition: Condition::Serving },
 ];
 
 /// Handles `GET /livez`, which fails only if a restart would help: the member has stopped, or its
 /// driver thread is stuck.
 pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
-    run(&shared.member, &uri, "livez", &[("serializable_read", Condition::Running)]).await
+    run_probe(&shared.member, &uri, "livez", &LIVE).await
 }
 
 /// Handles `GET /readyz`. It ignores the quota, because clients must reach a member to delete keys.
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
-    run(&shared.member, &uri, "readyz", &READY).await
+    run_probe(&shared.member, &uri, "readyz", &READY).await
 }
 
 /// Runs the check that the path names, or else all checks that are not excluded.
-async fn run(
+async fn run_probe(
     member: &LocalMember,
     uri: &Uri,
-    kind: &'static str,
-    all: &[(&'static str, Condition)],
+    probe: &'static str,
+    checks: &[Check],
 ) -> Response {
-    let only = uri.path().split('/').nth(2);
-    let mut checks = Vec::new();
-    for &(name, condition) in all {
-        if only.map_or_else(|| !has_param(uri, "exclude", name), |only| only == name) {
-            let failure = failure(member, condition).await;
-            member.probes.on_check(kind, name, failure.is_none());
-            checks.push((name, failure));
+    // The path is either `/PROBE` or `/PROBE/CHECK`.
+    let requested = uri.path().split('/').nth(2);
+
+    let mut outcomes = Vec::new();
+    for &Check { name, condition } in checks {
+        let is_selected = match requested {
+            Some(requested) => requested == name,
+            None => !has_param(uri, "exclude", name),
+        };
+        if !is_selected {
+            continue;
         }
+
+        let failure = failure(member, condition).await;
+        member.probes.on_check(probe, name, failure.is_none());
+        outcomes.push(Outcome { name, failure });
     }
-    if only.is_some() && checks.is_empty() {
+
+    if requested.is_some() && outcomes.is_empty() {
         let advice = "the check does not exist; /livez?verbose and /readyz?verbose list all checks";
         return ApiError::not_found(advice).into_response();
     }
-    probe(uri, &checks)
+
+    probe_response(uri, &outcomes)
 }
 
-/// Returns the reason why a condition does not hold.
+/// Returns the reason why a condition does not hold, or `None` if it holds.
 async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
-    let (status, halted) = (member.node.status(), member.node.halted());
-    let stopped = halted.as_ref().map(Halted::to_string);
-    let fail_if = |fails: bool, reason: &str| fails.then(|| reason.to_owned());
     match condition {
-        Condition::Running => {
-            let is_stuck = member.availability().impairment() == Some(Impairment::Unresponsive);
-            stopped.or_else(|| member.problem().filter(|_| is_stuck))
-        }
+        Condition::Running => running_failure(member),
+        Condition::Intact => intact_failure(member),
+        Condition::CaughtUp => caught_up_failure(member),
+        Condition::Quorum => quorum_failure(member).await,
+        Condition::Voter => voter_failure(member),
+        Condition::DiskSpace => disk_space_failure(member),
         Condition::Serving => member.certain_problem(),
-        // A member that detects damage or a diverged state stops, instead of raising an alarm.
-        Condition::Intact => stopped.filter(|_| matches!(halted, Some(Halted::Failed(_)))),
-        Condition::CaughtUp => stopped
-            .or(fail_if(member.caught_up.get().is_none(), "the log is still being applied"))
-            .or(fail_if(*member.quota.is_loading.borrow(), "a snapshot is being loaded")),
-        Condition::Quorum if status.leader.is_none() => Some(no_leader(member)),
-        // The read would wait until it times out.
-        Condition::Quorum if member.certain_problem().is_some() => member.certain_problem(),
-        Condition::Quorum => {
-            let error = member.linearize().await.err()?;
-            Some(error.to_string())
-        }
-        Condition::Voter if status.awaits_vote => Some(Impairment::AwaitingVote.to_string()),
-        Condition::Voter => {
-            fail_if(status.member_kind != MemberKind::Voter, "the member is not a voter")
-        }
-        Condition::DiskSpace => {
-            fail_if(status.rejects_writes, "a disk is full, so writes are rejected")
-        }
     }
+}
+
+/// Returns a reason if the member has stopped, or if its driver thread is stuck.
+fn running_failure(member: &LocalMember) -> Option<String> {
+    if let Some(halted) = member.node.halted() {
+        return Some(halted.to_string());
+    }
+
+    let is_stuck = member.availability().impairment() == Some(Impairment::Unresponsive);
+    if is_stuck { member.problem() } else { None }
+}
+
+/// Returns a reason if the member has failed. A member that detects damage or a diverged state
+/// stops, instead of raising an alarm.
+fn intact_failure(member: &LocalMember) -> Option<String> {
+    let halted = member.node.halted()?;
+    if matches!(halted, Halted::Failed(_)) { Some(halted.to_string()) } else { None }
+}
+
+/// Returns a reason if the member cannot serve reads from its local state.
+fn caught_up_failure(member: &LocalMember) -> Option<String> {
+    if let Some(halted) = member.node.halted() {
+        return Some(halted.to_string());
+    }
+    if !member.caught_up.initialized() {
+        return Some("the log is still being applied".to_owned());
+    }
+    if *member.quota.is_loading.borrow() {
+        return Some("a snapshot is being loaded".to_owned());
+    }
+
+    None
+}
+
+/// Returns a reason if the member cannot serve a linearizable read.
+async fn quorum_failure(member: &LocalMember) -> Option<String> {
+    // In these two cases, the read would wait until it times out.
+    if member.node.status().leader.is_none() {
+        return Some(no_leader(member));
+    }
+    if let Some(problem) = member.certain_problem() {
+        return Some(problem);
+    }
+
+    match member.linearize().await {
+        Ok(()) => None,
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+/// Returns a reason if the member's vote does not count.
+fn voter_failure(member: &LocalMember) -> Option<String> {
+    let status = member.node.status();
+    if status.awaits_vote {
+        return Some(Impairment::AwaitingVote.to_string());
+    }
+    if status.member_kind != MemberKind::Voter {
+        return Some("the member is not a voter".to_owned());
+    }
+
+    None
+}
+
+/// Returns a reason if a full disk prevents writes.
+fn disk_space_failure(member: &LocalMember) -> Option<String> {
+    if member.node.status().rejects_writes {
+        return Some("a disk is full, so writes are rejected".to_owned());
+    }
+
+    None
 }
 
 /// Returns why there is no leader, if that is known.
@@ -175,37 +273,46 @@ fn no_leader(member: &LocalMember) -> String {
     if missing.is_empty() {
         return "no leader is known".to_owned();
     }
-    let missing: Vec<_> = missing.iter().map(|id| member.names.of(*id)).collect();
-    let missing = missing.join(", ");
+
+    let names: Vec<_> = missing.iter().map(|id| member.names.of(*id)).collect();
+    let missing = names.join(", ");
     format!("waiting for {missing}: a new cluster starts once all initial members are running")
 }
 
 /// Formats the result like etcd and Kubernetes. Lists the individual checks if one fails, or with
 /// `?verbose`.
-fn probe(uri: &Uri, checks: &[Check]) -> Response {
-    let line = |(name, wrong): &Check| match wrong {
+fn probe_response(uri: &Uri, outcomes: &[Outcome]) -> Response {
+    let is_healthy = outcomes.iter().all(|outcome| outcome.failure.is_none());
+
+    let mut text = String::new();
+    if !is_healthy || is_verbose(uri) {
+        text.extend(outcomes.iter().map(outcome_line));
+    }
+    if is_healthy {
+        text.push_str("ok\n");
+    }
+
+    let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
+}
+
+fn outcome_line(Outcome { name, failure }: &Outcome) -> String {
+    match failure {
         None => format!("[+]{name} ok\n"),
         Some(reason) => format!("[-]{name} failed: {reason}\n"),
-    };
-    let lines: String = checks.iter().map(line).collect();
-    let is_healthy = checks.iter().all(|(_, wrong)| wrong.is_none());
-    let is_verbose = uri.query().is_some_and(|query| {
-        query.split('&').any(|pair| pair.split('=').next() == Some("verbose"))
-    });
-    let (status, text) = match (is_healthy, is_verbose) {
-        (true, false) => (StatusCode::OK, "ok\n".to_owned()),
-        (true, true) => (StatusCode::OK, lines + "ok\n"),
-        (false, _) => (StatusCode::SERVICE_UNAVAILABLE, lines),
-    };
-    (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    async fn render(uri: &'static str, checks: &[Check]) -> (u16, String) {
-        let response = probe(&Uri::from_static(uri), checks);
+    fn passed(name: &'static str) -> Outcome {
+        Outcome { name, failure: None }
+    }
+
+    async fn render(uri: &'static str, outcomes: &[Outcome]) -> (u16, String) {
+        let response = probe_response(&Uri::from_static(uri), outcomes);
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), 1000).await.unwrap();
         (status, String::from_utf8(body.into()).unwrap())
@@ -213,12 +320,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_probe_lists_failed_checks() {
-        let healthy = [("running", None), ("leader", None)];
+        let healthy = [passed("running"), passed("leader")];
         assert_eq!(render("/readyz", &healthy).await, (200, "ok\n".into()));
+
         let lines = "[+]running ok\n[+]leader ok\nok\n".to_owned();
         assert_eq!(render("/readyz?verbose", &healthy).await, (200, lines.clone()));
         assert_eq!(render("/readyz?a=b&verbose=true", &healthy).await, (200, lines));
-        let unhealthy = [("running", None), ("leader", Some("no leader is known".to_owned()))];
+
+        let failure = Some("no leader is known".to_owned());
+        let unhealthy = [passed("running"), Outcome { name: "leader", failure }];
         let lines = "[+]running ok\n[-]leader failed: no leader is known\n".to_owned();
         assert_eq!(render("/readyz", &unhealthy).await, (503, lines));
     }

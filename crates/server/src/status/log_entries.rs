@@ -4,11 +4,17 @@ use bytes::Bytes;
 use quorate_node::{EntryDetail, EntryKind};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use quorate_proto::lessor::Expiry;
+use quorate_proto::v1::AppendRequest;
 use quorate_state::Operation;
 use serde::Serialize;
 
 /// The maximum number of characters shown for a key.
 const KEY_CHARS_MAX: usize = 40;
+
+/// The number of bytes that certainly contain one character more than are shown. A character has
+/// at most 4 bytes in UTF-8.
+const KEY_BYTES_MAX: usize = 4 * (KEY_CHARS_MAX + 1);
 
 /// A log entry in the status response.
 #[derive(Debug, Serialize)]
@@ -19,55 +25,57 @@ pub(crate) struct Entry {
     entry: String,
 }
 
+/// Converts an entry of the log to its form in the status.
 pub(crate) fn shown(detail: &EntryDetail) -> Entry {
     Entry {
         index: detail.index,
         term: detail.term,
         committed: detail.is_committed,
-        entry: described(detail.kind, &detail.body),
+        entry: describe(detail.kind, &detail.body),
     }
 }
 
-fn described(kind: EntryKind, body: &Bytes) -> String {
+fn describe(kind: EntryKind, body: &Bytes) -> String {
     match kind {
         EntryKind::NoOp => "new term (no-op)".to_owned(),
         EntryKind::Membership => "membership change".to_owned(),
         EntryKind::Check => "consistency check".to_owned(),
-        EntryKind::Command => quorate_state::Entry::decode(body)
-            .ok()
-            .and_then(|entry| operation(&entry.operation))
-            .unwrap_or_else(|| "unknown command".to_owned()),
+        EntryKind::Command => {
+            describe_command(body).unwrap_or_else(|| "unknown command".to_owned())
+        }
     }
 }
 
-fn operation(operation: &Operation) -> Option<String> {
-    let topic = |topic: &str| key(topic.as_bytes());
-    Some(match operation {
-        Operation::Put(put) => format!("put {}", key(&put.key)),
-        Operation::DeleteRange(delete) => removal(delete),
-        Operation::Txn(txn) => transaction(txn),
+/// Describes the operation of a command. Returns `None` if the command cannot be decoded.
+fn describe_command(body: &Bytes) -> Option<String> {
+    let entry = quorate_state::Entry::decode(body).ok()?;
+
+    let description = match &entry.operation {
+        Operation::Put(put) => format!("put {}", quote(&put.key)),
+        Operation::DeleteRange(delete) => describe_delete(delete),
+        Operation::Txn(txn) => describe_txn(txn),
         Operation::Compact(compact) => format!("compact to revision {}", compact.revision),
+
         Operation::LeaseGrant(grant) => format!("grant a lease for {} s", grant.ttl),
         Operation::NewLease(new) => format!("grant a lease for {} s", new.ttl),
-        Operation::LeasedTxn(new) => format!("{}, for {} s", transaction(&new.txn), new.ttl),
+        Operation::LeasedTxn(new) => format!("{}, for {} s", describe_txn(&new.txn), new.ttl),
         Operation::LeaseRevoke(revoke) => format!("revoke lease {:x}", revoke.id),
-        Operation::Expire(expiry) => match &expiry.leases[..] {
-            [] => format!("record the remaining time of {} leases", expiry.checkpoints.len()),
-            [lease] => format!("expire lease {:x}", lease.id),
-            leases => format!("expire {} leases", leases.len()),
-        },
-        Operation::CreateTopic(create) => format!("create topic {}", topic(&create.topic)),
-        Operation::DeleteTopic(delete) => format!("delete topic {}", topic(&delete.topic)),
-        Operation::Append(append) => match append.messages.len() {
-            1 => format!("append to {}", topic(&append.topic)),
-            count => format!("append {count} to {}", topic(&append.topic)),
-        },
+        Operation::Expire(expiry) => describe_expiry(expiry),
+
+        Operation::CreateTopic(create) => format!("create topic {}", quote(&create.topic)),
+        Operation::DeleteTopic(delete) => format!("delete topic {}", quote(&delete.topic)),
+        Operation::Append(append) => describe_append(append),
         Operation::Take(take) | Operation::TakeWait(take) => {
-            format!("take from {}", topic(&take.topic))
+            format!("take from {}", quote(&take.topic))
         }
-        Operation::Ack(ack) => format!("ack {} in {}", ack.deliveries.len(), topic(&ack.topic)),
+        Operation::Ack(ack) => format!("ack {} in {}", ack.deliveries.len(), quote(&ack.topic)),
         Operation::Redeliver(due) => format!("redeliver {}", due.deliveries.len()),
-        Operation::Auth(command) => of_auth(&command.try_into().ok()?),
+
+        Operation::Auth(encoded) => {
+            let command: quorate_auth::Command = encoded.try_into().ok()?;
+            describe_auth(&command)
+        }
+
         Operation::Publish(_) => "member info".into(),
         Operation::RaiseAlarm(_) | Operation::ActivateAlarm(_) => "raise the alarm NOSPACE".into(),
         Operation::ClearAlarm(_) | Operation::DeactivateAlarm(_) => {
@@ -79,58 +87,97 @@ fn operation(operation: &Operation) -> Option<String> {
         Operation::BackupSettings(_) => "record a member's backup settings".into(),
         Operation::BackupProgress(_) => "record the progress of the backup".into(),
         Operation::BumpRevision(_) => "raise the revision after a restore".into(),
-    })
-}
-
-fn of_auth(command: &quorate_auth::Command) -> String {
-    use quorate_auth::Command;
-    let (action, name) = match command {
-        Command::Enable | Command::Bootstrap { .. } => return "enable authentication".to_owned(),
-        Command::Disable => return "disable authentication".to_owned(),
-        Command::Logout { .. } => return "log out".to_owned(),
-        Command::ResetRoot { .. } => return "reset the password of root".to_owned(),
-        Command::Authenticate { user, .. } => ("log in as", user),
-        Command::UserAdd { user, .. } => ("add user", user),
-        Command::UserDelete { user } => ("delete user", user),
-        Command::UserChangePassword { user, .. } => ("change the password of", user),
-        Command::UserGrantRole { user, .. } => ("grant a role to", user),
-        Command::UserRevokeRole { user, .. } => ("revoke a role from", user),
-        Command::RoleAdd { role } => ("add role", role),
-        Command::RoleDelete { role } => ("delete role", role),
-        Command::RoleGrantPermission { role, .. } => ("grant a permission to", role),
-        Command::RoleRevokePermission { role, .. } => ("revoke a permission from", role),
     };
-    format!("{action} {}", key(name.as_bytes()))
+
+    Some(description)
 }
 
-fn removal(delete: &DeleteRangeRequest) -> String {
-    match delete.range_end.is_empty() {
-        true => format!("delete {}", key(&delete.key)),
-        false => format!("delete range from {}", key(&delete.key)),
+/// Describes a change of the users or roles. It shows names, but never a password's hash.
+fn describe_auth(command: &quorate_auth::Command) -> String {
+    use quorate_auth::Command;
+
+    match command {
+        Command::Enable | Command::Bootstrap { .. } => "enable authentication".to_owned(),
+        Command::Disable => "disable authentication".to_owned(),
+        Command::ResetRoot { .. } => "reset the password of root".to_owned(),
+
+        Command::Authenticate { user, .. } => format!("log in as {}", quote(user)),
+        Command::Logout { .. } => "log out".to_owned(),
+
+        Command::UserAdd { user, .. } => format!("add user {}", quote(user)),
+        Command::UserDelete { user } => format!("delete user {}", quote(user)),
+        Command::UserChangePassword { user, .. } => {
+            format!("change the password of {}", quote(user))
+        }
+        Command::UserGrantRole { user, .. } => {
+            format!("grant a role to {}", quote(user))
+        }
+        Command::UserRevokeRole { user, .. } => {
+            format!("revoke a role from {}", quote(user))
+        }
+
+        Command::RoleAdd { role } => format!("add role {}", quote(role)),
+        Command::RoleDelete { role } => format!("delete role {}", quote(role)),
+        Command::RoleGrantPermission { role, .. } => {
+            format!("grant a permission to {}", quote(role))
+        }
+        Command::RoleRevokePermission { role, .. } => {
+            format!("revoke a permission from {}", quote(role))
+        }
+    }
+}
+
+fn describe_delete(delete: &DeleteRangeRequest) -> String {
+    if delete.range_end.is_empty() {
+        format!("delete {}", quote(&delete.key))
+    } else {
+        format!("delete range from {}", quote(&delete.key))
+    }
+}
+
+fn describe_expiry(expiry: &Expiry) -> String {
+    match &expiry.leases[..] {
+        [] => format!("record the remaining time of {} leases", expiry.checkpoints.len()),
+        [lease] => format!("expire lease {:x}", lease.id),
+        leases => format!("expire {} leases", leases.len()),
+    }
+}
+
+fn describe_append(append: &AppendRequest) -> String {
+    match append.messages.len() {
+        1 => format!("append to {}", quote(&append.topic)),
+        count => format!("append {count} to {}", quote(&append.topic)),
     }
 }
 
 /// Describes a transaction. If it has no conditions and begins with a put, the description shows
 /// that put's key. Otherwise it shows the size of the transaction.
-fn transaction(txn: &TxnRequest) -> String {
-    let first = |op: &RequestOp| {
-        let Some(Request::RequestPut(put)) = &op.request else { return None };
-        Some(key(&put.key))
-    };
+fn describe_txn(txn: &TxnRequest) -> String {
     let is_plain = txn.compare.is_empty() && txn.failure.is_empty();
-    match (&txn.success[..], txn.success.first().and_then(first)) {
-        ([_], Some(key)) if is_plain => format!("put {key}"),
-        (ops, Some(key)) if is_plain => format!("put {key} and {} more", ops.len() - 1),
-        (ops, _) => {
-            let (conditions, others) = (txn.compare.len(), txn.failure.len());
-            format!("transaction: {conditions} conditions, {} or {others} operations", ops.len())
-        }
+    if is_plain
+        && let Some(RequestOp { request: Some(Request::RequestPut(put)) }) = txn.success.first()
+    {
+        let key = quote(&put.key);
+        return match txn.success.len() - 1 {
+            0 => format!("put {key}"),
+            others => format!("put {key} and {others} more"),
+        };
     }
+
+    format!(
+        "transaction: {} conditions, {} or {} operations",
+        txn.compare.len(),
+        txn.success.len(),
+        txn.failure.len(),
+    )
 }
 
-/// Quotes a key, and truncates it if it is long.
-fn key(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * (KEY_CHARS_MAX + 1))]);
+/// Quotes a key or a name, and truncates it if it is long.
+fn quote(key: impl AsRef<[u8]>) -> String {
+    // A key can be very long, so only its start is decoded.
+    let key = key.as_ref();
+    let text = String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_MAX)]);
+
     match text.char_indices().nth(KEY_CHARS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
         None => format!("{text:?}"),
@@ -142,15 +189,15 @@ mod tests {
     use quorate_proto::etcdserverpb::{
         CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     };
-    use quorate_proto::lessor::{ExpiredLease, Expiry};
-    use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+    use quorate_proto::lessor::ExpiredLease;
+    use quorate_proto::v1::{CreateTopicRequest, TakeRequest};
     use quorate_replica::sessions::{ClientId, RequestHeader};
     use quorate_state::{Entry, Principal};
 
     use super::*;
 
     fn render(operation: Operation) -> String {
-        described(EntryKind::Command, &Entry::from(operation).encode())
+        describe(EntryKind::Command, &Entry::from(operation).encode())
     }
 
     fn put(key: &str) -> PutRequest {
@@ -160,6 +207,7 @@ mod tests {
     #[test]
     fn commands_are_summarized() {
         assert_eq!(render(Operation::Put(put("y"))), "put \"y\"");
+
         let delete = |range_end: &'static str| DeleteRangeRequest {
             key: "y".into(),
             range_end: range_end.into(),
@@ -167,6 +215,7 @@ mod tests {
         };
         assert_eq!(render(Operation::DeleteRange(delete(""))), "delete \"y\"");
         assert_eq!(render(Operation::DeleteRange(delete("z"))), "delete range from \"y\"");
+
         let op = |key| RequestOp { request: Some(Request::RequestPut(put(key))) };
         let mut txn = TxnRequest { success: vec![op("a")], ..TxnRequest::default() };
         assert_eq!(render(Operation::Txn(txn.clone())), "put \"a\"");
@@ -175,17 +224,22 @@ mod tests {
         txn.failure.push(op("d"));
         let expected = "transaction: 0 conditions, 3 or 1 operations";
         assert_eq!(render(Operation::Txn(txn)), expected);
+
         let compact = CompactionRequest { revision: 5, physical: false };
         assert_eq!(render(Operation::Compact(compact)), "compact to revision 5");
+
         let create = Operation::CreateTopic(CreateTopicRequest { topic: "t".into() });
         assert_eq!(render(create), "create topic \"t\"");
+
         let mut append = AppendRequest { topic: "t".into(), messages: vec!["m".into()] };
         assert_eq!(render(Operation::Append(append.clone())), "append to \"t\"");
         append.messages.push("n".into());
         assert_eq!(render(Operation::Append(append)), "append 2 to \"t\"");
+
         let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
         assert_eq!(render(Operation::Take(take.clone())), "take from \"t\"");
         assert_eq!(render(Operation::TakeWait(take)), "take from \"t\"");
+
         let long = render(Operation::Put(put(&"ключ".repeat(20))));
         assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
     }
@@ -195,7 +249,7 @@ mod tests {
         let password_hash = Some(quorate_auth::PasswordHash::from_bcrypt(&b"$2".repeat(30)));
         let add = quorate_auth::Command::UserAdd { user: "u".into(), password_hash };
         let body = Entry { principal: Principal::System, ..Entry::new(add) }.encode();
-        assert_eq!(described(EntryKind::Command, &body), "add user \"u\"");
+        assert_eq!(describe(EntryKind::Command, &body), "add user \"u\"");
     }
 
     #[test]
@@ -204,6 +258,7 @@ mod tests {
         let expire = |count| {
             Operation::Expire(Expiry { term: 1, leases: vec![lease; count], checkpoints: vec![] })
         };
+
         for (command, expected) in [
             (Operation::LeaseGrant(LeaseGrantRequest { ttl: 30, id: 0 }), "grant a lease for 30 s"),
             (Operation::LeaseRevoke(LeaseRevokeRequest { id: 0x1f }), "revoke lease 1f"),
@@ -219,11 +274,13 @@ mod tests {
         let session =
             RequestHeader { client: ClientId::new(1), sequence: 1, acknowledged: 0, since: None };
         let body = Entry { session: Some(session), ..Entry::new(put("y")) }.encode();
-        assert_eq!(described(EntryKind::Command, &body), "put \"y\"");
+        assert_eq!(describe(EntryKind::Command, &body), "put \"y\"");
+
         for noise in [&b""[..], b"\xff", b"\x7f", b"\xfe"] {
             let body = Bytes::copy_from_slice(noise);
-            assert_eq!(described(EntryKind::Command, &body), "unknown command", "{noise:?}");
+            assert_eq!(describe(EntryKind::Command, &body), "unknown command", "{noise:?}");
         }
-        assert_eq!(described(EntryKind::NoOp, &Bytes::new()), "new term (no-op)");
+
+        assert_eq!(describe(EntryKind::NoOp, &Bytes::new()), "new term (no-op)");
     }
 }

@@ -20,7 +20,8 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
 use quorate_node::{
-    Availability, MemberKind, NodeId, PeerDetail, ReplicationState, RoleName, TimerDetail,
+    Availability, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState, RoleName,
+    TimerDetail,
 };
 use quorate_state::Cause;
 use serde::Serialize;
@@ -56,12 +57,19 @@ pub(crate) struct Shared {
 
 /// Returns every path with its handlers, except those of the dashboard.
 pub(crate) fn routes(member: &Arc<LocalMember>) -> [(&'static str, MethodRouter); 9] {
-    let (cluster, scrapes, status_bytes, cluster_bytes) = Default::default();
-    let member = member.clone();
-    let shared = Arc::new(Shared { member, cluster, scrapes, status_bytes, cluster_bytes });
+    let shared = Arc::new(Shared {
+        member: member.clone(),
+        cluster: cluster::Cache::default(),
+        scrapes: Scrapes::default(),
+        status_bytes: AtomicUsize::new(0),
+        cluster_bytes: AtomicUsize::new(0),
+    });
+
     table().map(|(path, methods)| (path, methods.with_state(shared.clone())))
 }
 
+/// Returns the routes without their state, so that a test can compare them with the OpenAPI
+/// document.
 pub(crate) fn table() -> [(&'static str, MethodRouter<Arc<Shared>>); 9] {
     [
         ("/status", get(show)),
@@ -144,7 +152,11 @@ struct Peer {
 
 /// Handles `GET /status`, which needs no leader.
 async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
-    let build = || async { Ok(response::line_of(&body(&shared.member).await?).into()) };
+    let build = || async {
+        let status = body(&shared.member).await?;
+        Ok(Bytes::from(response::line_of(&status)))
+    };
+
     respond(&shared.member, &shared.status_bytes, build).await
 }
 
@@ -154,31 +166,31 @@ async fn respond<F: Future<Output = Result<Bytes, ApiError>>>(
     previous_bytes: &AtomicUsize,
     build: impl Fn() -> F,
 ) -> Result<Response, ApiError> {
-    let (delivery, estimate) = (member.delivery(), previous_bytes.load(Ordering::Relaxed));
+    // Reserving first keeps the waiting calls from each holding a status without a charge.
+    let delivery = member.delivery();
+    let estimate = previous_bytes.load(Ordering::Relaxed);
     delivery.reserve(estimate).await;
+
     let measure = |body: &Bytes| {
         previous_bytes.store(body.len(), Ordering::Relaxed);
         body.len()
     };
-    redaction::redact(member, delivery.build(build, measure).await?).await
+    let body = delivery.build(build, measure).await?;
+
+    redaction::redact(member, body).await
 }
 
-/// Collects this member's status.
+/// Collects this member's status. Fails if the member has stopped, or its driver does not respond.
 pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
-    let detail = match timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await {
-        Ok(detail) => detail.map_err(Error::from)?,
-        Err(_) => return Err(ApiError::unavailable("the member is busy; retry later")),
-    };
-    if member.node.halted().is_some() {
-        return Err(Error::Stopped.into());
-    }
-    let names = names(member);
-    let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
+    let detail = node_detail(member).await?;
+    let peers = peers(member, &detail.peers);
     let watches = member.reader.watch_status();
-    let is_hidden = redaction::may_lack_permissions(member, &detail.entries);
-    let entries = if is_hidden { &[] } else { &detail.entries[..] };
+    let log = visible_log(member, &detail);
+
+    // A restarted member has an old state until it has caught up, so it reports none of it.
     let is_current = member.caught_up.initialized();
     let is_leader = detail.role == RoleName::Leader;
+
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
@@ -186,8 +198,9 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         name: member.name.clone(),
         cluster: hex_id(member.cluster),
         is_learner: detail.member_kind != MemberKind::Voter,
-        leader: detail.leader.map(NodeId::value).map(hex_id),
-        voted_for: detail.voted_for.map(NodeId::value).map(hex_id),
+        leader: detail.leader.map(|leader| hex_id(leader.value())),
+        voted_for: detail.voted_for.map(|candidate| hex_id(candidate.value())),
+
         commit_index: detail.commit_index,
         applied_index: detail.applied_index,
         durable_index: detail.durable_index,
@@ -196,7 +209,8 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         snapshot_index: detail.snapshot_index,
         election_timer: detail.election_timer.map(timer),
         peers,
-        log: entries.iter().map(log_entries::shown).collect(),
+        log,
+
         topics: if is_current { topics(member) } else { Vec::new() },
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
@@ -204,15 +218,13 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         leases: is_current.then(|| member.reader.lease_status().leases),
         revision: is_current.then(|| member.reader.revision()),
         auth_revision: member.auth_revision(),
+
         version: env!("CARGO_PKG_VERSION"),
         cluster_version: member.node.status().cluster_version.to_string(),
         upgrade: crate::api::cluster::describe_upgrade(member),
         etcd_version: API_VERSION,
-        availability: match member.availability() {
-            Availability::Serving => "serving",
-            Availability::Impaired(_) => "impaired",
-            Availability::Draining(_) => "draining",
-        },
+
+        availability: availability_name(member.availability()),
         backup: member.backup.status(&member.name, is_leader),
         clock_offset_ms: member.clock.deviation_ms(),
         controls_url: member.controls_url.clone(),
@@ -221,35 +233,82 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
     })
 }
 
+/// Queries the driver thread for the state of Raft. Fails after [`DRIVER_TIMEOUT`].
+async fn node_detail(member: &LocalMember) -> Result<NodeDetail, ApiError> {
+    let Ok(detail) = timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await else {
+        return Err(ApiError::unavailable("the member is busy; retry later"));
+    };
+    let detail = detail.map_err(Error::from)?;
+
+    if member.node.halted().is_some() {
+        return Err(Error::Stopped.into());
+    }
+
+    Ok(detail)
+}
+
+/// Describes the recent log entries, unless this member cannot yet decide who may see them.
+fn visible_log(member: &LocalMember, detail: &NodeDetail) -> Vec<Entry> {
+    if redaction::may_lack_permissions(member, &detail.entries) {
+        return Vec::new();
+    }
+
+    detail.entries.iter().map(log_entries::shown).collect()
+}
+
 /// Returns the reasons why the cluster is not healthy, as far as this member knows. Each sentence
 /// names its member, so that a dashboard can merge the lists of all members.
 fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
-    let (name, availability) = (&member.name, member.availability());
-    let own = availability.impairment().map(|it| format!("{name} cannot serve, because {it}."));
-    let mut problems = Vec::from_iter(own);
+    let name = &member.name;
+    let mut problems = Vec::new();
+
+    let availability = member.availability();
+    if let Some(impairment) = availability.impairment() {
+        problems.push(format!("{name} cannot serve, because {impairment}."));
+    }
+
     // A draining member may have missed the end of an alarm.
     if !availability.is_draining() {
-        problems.extend(member.quota.alarms().iter().map(|(id, cause)| {
-            let name = member.names.of(NodeId::new(id));
-            match cause {
-                Cause::Quota(_) => {
-                    format!("Alarm NOSPACE: {name} exceeds its quota; delete keys and compact.")
-                }
-                Cause::Operator => format!("Alarm NOSPACE: an operator raised it for {name}."),
-            }
-        }));
+        for (id, cause) in member.quota.alarms().iter() {
+            problems.push(describe_alarm(member, NodeId::new(id), cause));
+        }
     }
-    problems.extend(member.security.expiry_warnings().iter().map(|it| format!("{name}: {it}.")));
-    problems.extend(member.clock.warning().map(|it| format!("{name}: {it}.")));
 
-    let failure = member.backup.problems().into_iter().find(|it| it.is_failure(is_leader));
-    problems.extend(failure.map(|it| format!("The backup is failing. {}", it.describe(name))));
+    for warning in member.security.expiry_warnings() {
+        problems.push(format!("{name}: {warning}."));
+    }
+    if let Some(warning) = member.clock.warning() {
+        problems.push(format!("{name}: {warning}."));
+    }
+
+    let backup_problems = member.backup.problems();
+    if let Some(failure) = backup_problems.iter().find(|problem| problem.is_failure(is_leader)) {
+        problems.push(format!("The backup is failing. {}", failure.describe(name)));
+    }
+
     problems
+}
+
+/// Describes the alarm of the member `id`.
+fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause) -> String {
+    let name = member.names.of(id);
+
+    match cause {
+        Cause::Quota(_) => {
+            format!("Alarm NOSPACE: {name} exceeds its quota; delete keys and compact.")
+        }
+        Cause::Operator => format!("Alarm NOSPACE: an operator raised it for {name}."),
+    }
 }
 
 fn topics(member: &LocalMember) -> Vec<Topic> {
     let topics = member.topics.topics().into_iter();
     topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
+}
+
+fn peers(member: &LocalMember, details: &[PeerDetail]) -> Vec<Peer> {
+    let names = names(member);
+    details.iter().map(|detail| peer(detail, &names)).collect()
 }
 
 /// Returns the published member names by id.
@@ -267,6 +326,14 @@ fn role(role: RoleName) -> &'static str {
     }
 }
 
+fn availability_name(availability: Availability) -> &'static str {
+    match availability {
+        Availability::Serving => "serving",
+        Availability::Impaired(_) => "impaired",
+        Availability::Draining(_) => "draining",
+    }
+}
+
 fn timer(timer: TimerDetail) -> Timer {
     Timer { elapsed_ms: millis(timer.elapsed), limit_ms: millis(timer.limit) }
 }
@@ -277,6 +344,7 @@ fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
         ReplicationState::Replicating => "replicate",
         ReplicationState::Snapshot => "snapshot",
     };
+
     Peer {
         id: hex_id(peer.id.value()),
         name: names.get(&peer.id.value()).cloned(),

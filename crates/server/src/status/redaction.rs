@@ -14,7 +14,7 @@ use crate::rest::error::ApiError;
 use crate::rest::response;
 
 /// The fields of the backup's status that every user may see.
-const BACKUP: [&str; 8] = [
+const PUBLIC_BACKUP_FIELDS: [&str; 8] = [
     "is_encrypted",
     "is_uploader",
     "age_ms",
@@ -28,54 +28,80 @@ const BACKUP: [&str; 8] = [
 /// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
 pub(crate) async fn redact(member: &LocalMember, body: Bytes) -> Result<Response, ApiError> {
     member.authorize_read(Access::AnyUser).await?;
+
     let mut json: Value = serde_json::from_slice(&body)
         .map_err(|_| ApiError::unavailable("a member sent an invalid status; check its log"))?;
+
+    // The body of `/cluster` has one status for each member, and that of `/status` is one itself.
     let removed = match json.get_mut("members").and_then(Value::as_array_mut) {
-        Some(rows) => rows.iter_mut().map(|row| remove(member, &mut row["status"])).sum(),
-        None => remove(member, &mut json),
+        Some(rows) => rows.iter_mut().map(|row| remove_private(member, &mut row["status"])).sum(),
+        None => remove_private(member, &mut json),
     };
+
+    // An unchanged body keeps its bytes, which it may share with the cache.
     let body = if removed == 0 { body } else { response::line_of(&json).into() };
     member.delivery().shrink_to(body.len());
     Ok(response::of_bytes(StatusCode::OK, body))
 }
 
 /// Returns true if a member that has not caught up may hold data whose permissions it lacks.
-/// Without a leader it receives no data, so its disk shows whether it has users.
 pub(crate) fn may_lack_permissions(member: &LocalMember, entries: &[EntryDetail]) -> bool {
-    !member.caught_up.initialized()
-        && (member.expects_users
-            || member.node.status().leader.is_some()
-            || entries.iter().any(involves_users))
+    if member.caught_up.initialized() {
+        return false;
+    }
+    if member.expects_users || member.node.status().leader.is_some() {
+        return true;
+    }
+
+    // Without a leader the member receives no data, so its disk shows whether it has users.
+    entries.iter().any(involves_users)
 }
 
 /// Returns true if an entry has a user as its caller, or changes the users and roles.
 fn involves_users(detail: &EntryDetail) -> bool {
-    detail.kind == EntryKind::Command
-        && Entry::decode(&detail.body).is_ok_and(|entry| {
-            matches!(entry.principal, Principal::User(_))
-                || matches!(entry.operation, Operation::Auth(_))
-        })
+    if detail.kind != EntryKind::Command {
+        return false;
+    }
+
+    let Ok(entry) = Entry::decode(&detail.body) else { return false };
+    matches!(entry.principal, Principal::User(_)) || matches!(entry.operation, Operation::Auth(_))
 }
 
 /// Removes the parts of one status that the caller may not see, and returns their number.
-fn remove(member: &LocalMember, status: &mut Value) -> usize {
+fn remove_private(member: &LocalMember, status: &mut Value) -> usize {
     // A member that is behind cannot decide who may see newer data.
     let is_current = status["auth_revision"].as_u64() <= member.auth_revision();
-    let mut filter = |list: &str, access: fn(&Value) -> Access<'_>| {
-        let Some(Value::Array(items)) = status.get_mut(list) else { return 0 };
-        items.extract_if(.., |item| !(is_current && member.is_allowed(access(item)))).count()
-    };
-    let mut removed = filter("log", |_| Access::Admin)
-        + filter("topics", |item| item["topic"].as_str().map_or(Access::Admin, Access::ReadTopic));
+    let may_see = |access: Access<'_>| is_current && member.is_allowed(access);
+
+    let mut removed = 0;
+    if let Some(Value::Array(entries)) = status.get_mut("log") {
+        removed += entries.extract_if(.., |_| !may_see(Access::Admin)).count();
+    }
+
+    if let Some(Value::Array(topics)) = status.get_mut("topics") {
+        removed += topics.extract_if(.., |topic| !may_see(topic_access(topic))).count();
+    }
 
     if let Some(Value::Object(backup)) = status.get_mut("backup")
-        && !(is_current && member.is_allowed(Access::Admin))
+        && !may_see(Access::Admin)
     {
         // The list names the public fields, so that a new one is private.
-        for (_, value) in backup.iter_mut().filter(|(name, _)| !BACKUP.contains(&name.as_str())) {
-            *value = Value::Null;
-            removed += 1;
+        for (name, value) in backup {
+            if !PUBLIC_BACKUP_FIELDS.contains(&name.as_str()) {
+                *value = Value::Null;
+                removed += 1;
+            }
         }
     }
+
     removed
+}
+
+/// Returns the access that an element of `topics` requires. Without a name, only an administrator
+/// may see it.
+fn topic_access(topic: &Value) -> Access<'_> {
+    match topic["topic"].as_str() {
+        Some(name) => Access::ReadTopic(name),
+        None => Access::Admin,
+    }
 }

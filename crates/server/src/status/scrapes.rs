@@ -21,13 +21,16 @@ const PAGES_MAX: usize = 4;
 /// The age up to which a page is recent.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
+/// The state that all scrapes of a member share.
 #[derive(Debug, Default)]
 pub(crate) struct Scrapes {
+    /// The latest page. The lock is held while the next one is rendered.
     latest: Arc<Mutex<Option<Page>>>,
     /// The counter of the pages in memory, each of which holds a clone.
     pages: Arc<()>,
 }
 
+/// A rendered page, with the times at which its rendering began and ended.
 #[derive(Debug)]
 struct Page {
     text: Bytes,
@@ -43,22 +46,37 @@ impl Scrapes {
     ) -> Result<Bytes, String> {
         let arrived = Instant::now();
         let mut latest = self.latest.clone().lock_owned().await;
-        let is_crowded = PAGES_MAX < Arc::strong_count(&self.pages);
-        let is_usable =
-            |page: &&Page| arrived < page.begun || is_crowded && page.ended.elapsed() < AGE_MAX;
-        if let Some(page) = latest.as_ref().filter(is_usable) {
+        if let Some(page) = &*latest
+            && self.can_reuse(page, arrived)
+        {
             return Ok(page.text.clone());
         }
-        let counted = self.pages.clone();
+
         // The task owns the lock, so a cancelled scrape cannot start a second rendering.
+        let counter = self.pages.clone();
         let task = spawn_blocking(move || {
             let begun = Instant::now();
             let rendered = contain(render).ok_or("the metrics cannot be rendered; see the log")?;
-            let text = Bytes::from_owner(Guarded(rendered?.into(), counted));
+
+            // The page counts until the last response that shares it is dropped.
+            let text = Bytes::from_owner(Guarded(rendered?.into(), counter));
             *latest = Some(Page { text: text.clone(), begun, ended: Instant::now() });
             Ok(text)
         });
+
         task.await.map_err(|error| error.to_string())?
+    }
+
+    /// Returns true if `page` may answer a scrape that arrived at the given time.
+    fn can_reuse(&self, page: &Page, arrived: Instant) -> bool {
+        // Such a page is as fresh as one that was rendered for this scrape.
+        if arrived < page.begun {
+            return true;
+        }
+
+        // One of the references is the counter itself.
+        let pages_in_memory = Arc::strong_count(&self.pages) - 1;
+        pages_in_memory >= PAGES_MAX && page.ended.elapsed() < AGE_MAX
     }
 }
 
@@ -73,12 +91,15 @@ mod tests {
         for number in 0..2 * PAGES_MAX {
             assert_eq!(scrape(number).await.unwrap(), number.to_string());
         }
-        let (begun, mut unread) = (Instant::now(), Vec::new());
+
+        let begun = Instant::now();
+        let mut unread = Vec::new();
         for number in 0..1000 {
             unread.push(scrape(number).await.unwrap());
         }
         unread.dedup();
         assert!(unread.len() as u64 <= PAGES_MAX as u64 + begun.elapsed().as_secs());
+
         drop(unread);
         assert_eq!(scrape(1000).await.unwrap(), "1000");
     }

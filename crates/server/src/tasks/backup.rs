@@ -30,6 +30,8 @@ use crate::common::diagnostics::{contain, contain_thread};
 use crate::member::LocalMember;
 use crate::member::auth::tokens::random;
 
+const THREAD_NAME: &str = "quorate-backup";
+
 /// The pause before a member repeats a step of its own that has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -50,27 +52,33 @@ pub(crate) fn start(member: &Arc<LocalMember>, scratch: PathBuf) -> io::Result<(
     let Some(config) = member.backup.archive().cloned() else { return Ok(()) };
     let member = member.clone();
 
-    let mut builder = Builder::new_current_thread();
-    builder.enable_all().thread_name("quorate-backup").on_thread_start(contain_thread);
-
-    thread::Builder::new().name("quorate-backup".into()).spawn(move || {
-        let runtime = match builder.build() {
-            Ok(runtime) => runtime,
-            Err(error) => return fail(&member, &format!("it cannot start: {error}")),
-        };
-
-        let runner = Runner { member: &member, config: &config, scratch: &scratch };
-        while contain(|| runtime.block_on(runner.run())).is_none() {
-            fail(&member, "the client of the target has panicked; check the AWS_… variables");
-            runtime.block_on(async { timeout(FAILURE_PAUSE, member.node.stopped()).await.ok() });
-        }
-
-        // A write to a stuck file system must not delay the exit.
-        runtime.shutdown_background();
+    thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
+        run_thread(Runner { member: &member, config: &config, scratch: &scratch });
     })?;
     Ok(())
 }
 
+/// Runs the backup on a runtime of its own until the node stops, and restarts it after a panic.
+fn run_thread(runner: Runner<'_>) {
+    let member = runner.member;
+
+    let mut builder = Builder::new_current_thread();
+    builder.enable_all().thread_name(THREAD_NAME).on_thread_start(contain_thread);
+    let runtime = match builder.build() {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(member, &format!("it cannot start: {error}")),
+    };
+
+    while contain(|| runtime.block_on(runner.run())).is_none() {
+        fail(member, "the client of the target has panicked; check the AWS_… variables");
+        runtime.block_on(async { timeout(FAILURE_PAUSE, member.node.stopped()).await.ok() });
+    }
+
+    // A write to a stuck file system must not delay the exit.
+    runtime.shutdown_background();
+}
+
+/// Reports a failure of the whole backup thread to the log and in the status.
 fn fail(member: &LocalMember, error: &str) {
     tracing::error!(error, "the backup failed");
     member.backup.progress.send_replace(None);
@@ -79,12 +87,7 @@ fn fail(member: &LocalMember, error: &str) {
 
 /// Keeps this member's settings in the replicated state, so that each leader knows them.
 pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
-    let (target, retention) = match &member.backup.config {
-        BackupConfig::Unset => return,
-        BackupConfig::Off => (None, None),
-        BackupConfig::On(it) => (Some(it.target_hash()), it.retention.map(|it| it.as_secs())),
-    };
-    let own = BackupSettings { member: member.id, target, retention, members: Vec::new() };
+    let Some(own) = own_settings(&member) else { return };
 
     member.caught_up.wait().await;
     while !has_archives(&member) {
@@ -94,12 +97,10 @@ pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
     let mut replicated = member.backup.replicated.clone();
     while let Ok(members) = member_ids(&member).await {
         let known = replicated.borrow_and_update().settings().to_vec();
-        let is_current = match target {
-            Some(_) => known.contains(&own),
-            None => known.iter().all(|it| it.member != member.id && members.contains(&it.member)),
-        };
+        let is_member = members.contains(&member.id);
 
-        if !is_current && members.contains(&member.id) {
+        if is_member && !is_announced(&own, &known, &members) {
+            // If the proposal fails, the next pass repeats it.
             member.propose_as_system(BackupSettings { members, ..own.clone() }).await.ok();
             sleep(RETRY_PAUSE).await;
         } else if replicated.changed().await.is_err() {
@@ -108,14 +109,43 @@ pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
     }
 }
 
+/// Returns the settings to announce, or `None` if this member's backup is neither on nor off.
+fn own_settings(member: &LocalMember) -> Option<BackupSettings> {
+    let off =
+        BackupSettings { member: member.id, target: None, retention: None, members: Vec::new() };
+
+    match &member.backup.config {
+        BackupConfig::Unset => None,
+        BackupConfig::Off => Some(off),
+        BackupConfig::On(archive) => Some(BackupSettings {
+            target: Some(archive.target_hash()),
+            retention: archive.retention.map(|retention| retention.as_secs()),
+            ..off
+        }),
+    }
+}
+
+/// Returns whether the replicated settings in `known` already reflect this member's own.
+fn is_announced(own: &BackupSettings, known: &[BackupSettings], members: &[u64]) -> bool {
+    if own.target.is_some() {
+        return known.contains(own);
+    }
+
+    // A member that turns its backup off removes its own settings, and those of former members.
+    known.iter().all(|other| other.member != own.member && members.contains(&other.member))
+}
+
+/// Returns whether the cluster version supports the continuous backup.
 fn has_archives(member: &LocalMember) -> bool {
     RELEASE_WITH_LINEAGE <= member.node.status().cluster_version.release
 }
 
 async fn member_ids(member: &LocalMember) -> Result<Vec<u64>, NodeError> {
-    Ok(member.node.members().await?.iter().map(|member| member.id).collect())
+    let members = member.node.members().await?;
+    Ok(members.iter().map(|info| info.id).collect())
 }
 
+/// The work of the backup's thread.
 #[derive(Clone, Copy)]
 struct Runner<'a> {
     member: &'a LocalMember,
@@ -125,15 +155,18 @@ struct Runner<'a> {
 }
 
 impl Runner<'_> {
+    /// Runs until the node stops.
     async fn run(self) {
         tokio::select! {
             _ = self.member.node.stopped() => {}
             () = self.follow_leadership() => {}
             _ = self.watch_key_file() => {}
         }
+
         self.member.backup.progress.send_replace(None);
     }
 
+    /// Uploads while this member leads, and otherwise probes. Each new term restarts that work.
     async fn follow_leadership(self) {
         self.member.caught_up.wait().await;
 
@@ -155,49 +188,59 @@ impl Runner<'_> {
                     }
                 }
             }
+
             self.member.backup.progress.send_replace(None);
         }
     }
 
     /// Looks at the archive now and then, so that a fault of this host shows before it leads.
     async fn follow(self) -> Infallible {
-        let ArchiveConfig { location, key, .. } = self.config;
         let target = self.config.target_hash();
-        let has_period =
-            |it: &quorate_state::Backups| it.archive(target).filter(|it| it.period.is_some());
 
         loop {
-            let record = has_period(&self.member.backup.replicated.borrow());
-            let Some(record) = record else {
+            // An archive without a restorable period has no checkpoint to look for yet.
+            let record = self.member.backup.replicated.borrow().archive(target);
+            let Some(record) = record.filter(|record| record.period.is_some()) else {
                 self.on_probe(Ok(()));
                 sleep(FAILURE_PAUSE).await;
                 continue;
             };
 
-            // A stuck share blocks a thread, so no second look begins before the first one ends.
-            let mut probe = pin!(quorate_backup::probe(location, key, record));
-            let result = match timeout(PROBE_TIMEOUT, &mut probe).await {
-                Ok(result) => result,
-                Err(_) => {
-                    self.on_probe(Err(Error::new("the target does not answer; check its server")));
-                    probe.await
-                }
-            };
-
-            let interval = CHECKS_PER_PROBE * location.check_interval();
+            let result = self.probe(record).await;
+            let interval = CHECKS_PER_PROBE * self.config.location.check_interval();
             let pause = if result.is_ok() { interval } else { FAILURE_PAUSE };
+
             self.on_probe(result);
             sleep(pause).await;
         }
     }
 
+    /// Looks at the archive once. After [`PROBE_TIMEOUT`], reports a failure and keeps waiting.
+    async fn probe(self, record: ArchiveRecord) -> Result<(), Error> {
+        let ArchiveConfig { location, key, .. } = self.config;
+
+        let mut probe = pin!(quorate_backup::probe(location, key, record));
+        if let Ok(result) = timeout(PROBE_TIMEOUT, &mut probe).await {
+            return result;
+        }
+
+        // A stuck share blocks a thread, so no second look begins before the first one ends.
+        self.on_probe(Err(Error::new("the target does not answer; check its server")));
+        probe.await
+    }
+
+    /// Publishes the result of a look, and logs the first failure in a row.
     fn on_probe(self, result: Result<(), Error>) {
-        let previous = self.member.backup.probe_error.send_replace(result.clone().err());
-        if let (None, Err(error)) = (previous, result) {
+        let previous_error = self.member.backup.probe_error.send_replace(result.clone().err());
+
+        if let Err(error) = result
+            && previous_error.is_none()
+        {
             tracing::warn!(%error, "this member cannot see the backup, and could not upload");
         }
     }
 
+    /// Reports a changed key file, because the uploads continue with the old key.
     async fn watch_key_file(self) -> Infallible {
         if !self.config.key.is_secret() {
             return pending().await;
@@ -225,6 +268,7 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
+    /// Uploads the backup, once the cluster version allows that.
     async fn lead(&self) -> Infallible {
         use quorate_backup::Member;
 
@@ -251,25 +295,34 @@ impl Leader<'_> {
     /// Converts the result of a step. If the term has ended, the error is no fault of the backup,
     /// and the future is about to be dropped.
     async fn outcome<T>(&self, result: Result<T, impl ToString>) -> Result<T, Error> {
-        let node = &self.runner.member.node;
-        if result.is_err() && (node.members().await.is_err() || !self.is_current()) {
+        if result.is_err() && self.has_ended().await {
             return pending().await;
         }
         result.map_err(Error::new)
     }
 
+    /// Returns whether the node has stopped, or this member no longer leads in this term.
+    async fn has_ended(&self) -> bool {
+        let has_stopped = self.runner.member.node.members().await.is_err();
+        has_stopped || !self.is_current()
+    }
+
+    /// Returns whether this member still leads in this term.
     fn is_current(&self) -> bool {
         self.runner.member.node.leadership().borrow().leader_term() == Some(self.term)
     }
 
-    /// Fails unless the data directory has room for a checkpoint, and as much for the member.
+    /// Fails unless the data directory has space for a checkpoint, and as much for the member.
     fn check_scratch_space(&self) -> Result<(), Error> {
         let Runner { member, scratch, .. } = self.runner;
         let disk = rustix::fs::statvfs(scratch).map_err(Error::new)?;
-        let state = member.reader.status().bytes.unsigned_abs() + member.topics.status().bytes;
 
-        let needed = 2 * state;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+        let state_bytes =
+            member.reader.status().bytes.unsigned_abs() + member.topics.status().bytes;
+        let needed = 2 * state_bytes;
+        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
+
+        if available < needed {
             return Err(Error::new(format!(
                 "a checkpoint needs {needed} free bytes in the data directory; free some space"
             )));
@@ -311,13 +364,17 @@ impl quorate_backup::Member for Leader<'_> {
     async fn capture(&self) -> Result<(View, impl Read), Error> {
         self.check_scratch_space()?;
         let Runner { member, scratch, .. } = self.runner;
-        let captured = member.node.stale_read(|it| (View::of(&it.state), it.state.snapshot()));
+
+        let captured =
+            member.node.stale_read(|machine| (View::of(&machine.state), machine.state.snapshot()));
         let (view, snapshot) = self.outcome(captured.await).await?;
 
         let scratch = scratch.to_owned();
-        let file = spawn_blocking(move || spill(snapshot, &scratch)).await;
-        let failed = |error| format!("cannot write a checkpoint to the data directory: {error}");
-        let file = file.map_err(io::Error::from).flatten().map_err(failed).map_err(Error::new)?;
+        let spilled = spawn_blocking(move || spill(snapshot, &scratch)).await;
+        let file = spilled.map_err(io::Error::from).flatten().map_err(|error| {
+            Error::new(format!("cannot write a checkpoint to the data directory: {error}"))
+        })?;
+
         Ok((view, file))
     }
 
@@ -334,7 +391,7 @@ impl quorate_backup::Member for Leader<'_> {
 
         let progress = BackupProgress { term: self.term, archive, members };
         let result = member.propose_as_system(progress).await;
-        self.outcome(result.map_err(|it| format!("cannot record its progress: {it}"))).await
+        self.outcome(result.map_err(|error| format!("cannot record its progress: {error}"))).await
     }
 
     fn report(&self, progress: &Progress) {
@@ -344,11 +401,12 @@ impl quorate_backup::Member for Leader<'_> {
             return;
         }
 
+        // Only changes are logged, because a failed task reports its error with every retry.
         let url = self.runner.config.location.url();
-        let is_failing = |it: &Progress| it.has_lost_objects || !it.errors.is_empty();
-        if let Some((_, error)) =
-            progress.errors.iter().find(|it| !previous.errors.contains_key(it.0))
-        {
+        let new_error =
+            progress.errors.iter().find(|(task, _)| !previous.errors.contains_key(*task));
+
+        if let Some((_, error)) = new_error {
             tracing::warn!(url, %error, "the backup failed; retrying");
         } else if is_failing(&previous) && !is_failing(progress) {
             tracing::info!(url, "the backup has resumed");
@@ -382,6 +440,10 @@ impl quorate_backup::Member for Leader<'_> {
             }
         }
     }
+}
+
+fn is_failing(progress: &Progress) -> bool {
+    progress.has_lost_objects || !progress.errors.is_empty()
 }
 
 /// Writes a snapshot to a file without a name, and rewinds it.

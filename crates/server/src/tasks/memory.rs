@@ -25,44 +25,83 @@ pub(crate) async fn run(
     memory: Memory,
     resident_bytes: impl Fn() -> Option<u64>,
 ) {
-    let (quota, start) = (&member.quota, Instant::now());
-    let (mut check, mut warn_at) = (MemoryCheck::new(memory.limit()), start);
-    let defragment = || member.defragment().then(|()| sleep(MemoryCheck::PURGE_TIME)).fuse();
-    let (mut pass, mut is_running) = (pin!(Fuse::terminated()), false);
+    let start = Instant::now();
+    let mut check = MemoryCheck::new(memory.limit());
+    let mut warn_at = start;
+
+    // The defragmentation runs beside the measurements, which must continue meanwhile.
+    let mut defragmentation = pin!(Fuse::terminated());
+    let mut is_running = false;
+
     loop {
         tokio::select! {
             () = sleep(SAMPLE_INTERVAL) => {}
-            () = &mut pass => {
+            () = &mut defragmentation => {
                 check.on_defragmented(start.elapsed());
                 is_running = false;
             }
         }
-        // A state that is being loaded needs memory, but has no usage yet.
-        let resident = resident_bytes().filter(|_| !*quota.is_loading.borrow());
-        let Some(resident) = resident else { continue };
-        // One client's large response must not stop the writes, so it gives way instead.
-        let response = member.budgets.responses.exempt() as u64;
-        let resident = resident.saturating_sub(response);
-        let (used, store) = (quota.used(), member.reader.status());
-        let (tombstones, keys) = (store.usage.tombstones, store.keys.unsigned_abs());
-        check.on_sample(start.elapsed(), MemorySample { resident, used, tombstones, keys });
-        let response_max = usize::try_from(check.response_max()).unwrap_or(usize::MAX);
-        member.budgets.responses.limit_exemption(response_max);
-        if check.is_defragmenting() && !std::mem::replace(&mut is_running, true) {
-            pass.set(defragment());
+
+        let Some(resident) = resident_bytes() else { continue };
+        let Some(sample) = take_sample(&member, resident) else { continue };
+        check.on_sample(start.elapsed(), sample);
+
+        if check.is_defragmenting() && !is_running {
+            is_running = true;
+            defragmentation.set(defragment(&member).fuse());
         }
-        quota.ceiling.store(check.ceiling(), Ordering::Relaxed);
-        let lowered = quota.usage().limit;
-        member.metrics.effective_quota.set(lowered);
-        if lowered < quota.limit() && lowered / 4 * 3 < used && warn_at <= Instant::now() {
+
+        let effective_quota = apply_limits(&member, &check);
+        let is_lowered = effective_quota < member.quota.limit();
+        let is_nearly_full = sample.used > effective_quota / 4 * 3;
+
+        if is_lowered && is_nearly_full && Instant::now() >= warn_at {
             warn_at = Instant::now() + WARNING_INTERVAL;
             tracing::warn!(
-                resident,
+                resident = sample.resident,
                 memory_limit = memory.limit(),
-                used,
-                quota = lowered,
+                used = sample.used,
+                quota = effective_quota,
                 "memory is short, so this member has lowered its quota; add memory, or delete data"
             );
         }
     }
+}
+
+/// Combines the `resident` bytes with the size of the state. Returns `None` while that is unknown.
+fn take_sample(member: &LocalMember, resident: u64) -> Option<MemorySample> {
+    // A state that is being loaded needs memory, but has no usage yet.
+    if *member.quota.is_loading.borrow() {
+        return None;
+    }
+
+    // One client's large response must not stop the writes, so it gives way instead.
+    let response_bytes = member.budgets.responses.exempt() as u64;
+    let used = member.quota.used();
+    let store = member.reader.status();
+
+    Some(MemorySample {
+        resident: resident.saturating_sub(response_bytes),
+        used,
+        tombstones: store.usage.tombstones,
+        keys: store.keys.unsigned_abs(),
+    })
+}
+
+/// Defragments the store, and waits until the allocator has returned the free pages.
+async fn defragment(member: &LocalMember) {
+    member.defragment().await;
+    sleep(MemoryCheck::PURGE_TIME).await;
+}
+
+/// Limits large responses and the quota as `check` demands. Returns the effective quota in bytes.
+fn apply_limits(member: &LocalMember, check: &MemoryCheck) -> u64 {
+    let response_max = usize::try_from(check.response_max()).unwrap_or(usize::MAX);
+    member.budgets.responses.limit_exemption(response_max);
+
+    member.quota.ceiling.store(check.ceiling(), Ordering::Relaxed);
+    let effective_quota = member.quota.usage().limit;
+    member.metrics.effective_quota.set(effective_quota);
+
+    effective_quota
 }

@@ -13,6 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::member::LocalMember;
 
+/// The time between two samples of the revision.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The number of samples of the revision at which every second one is dropped.
 const SAMPLES_MAX: usize = 8192;
 
@@ -32,28 +35,30 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
         // The node forgets an abandoned proposal at its resend, although it may be committed.
         member.node.linearize().await.ok();
     });
+
     tokio::join!(log_alarms(&member), report_retention(&member), check_learner(&member), reclaim);
 }
 
 /// Returns the quotas that the voters among `members` have published.
 pub(super) fn voter_quotas(member: &LocalMember, members: &[MemberInfo]) -> Vec<u64> {
     let attributes = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
-    let voters = members.iter().filter(|it| it.is_voter);
+    let voters = members.iter().filter(|info| info.is_voter);
     voters.filter_map(|voter| attributes.get(&voter.id)?.quota).collect()
 }
 
 /// Stops this member if it cannot hold the data. Returns once it is a voter.
 async fn check_learner(member: &LocalMember) {
-    let is_voter = || member.node.status().member_kind == MemberKind::Voter;
-    while !(member.caught_up.initialized() && is_voter()) {
+    while !is_current_voter(member) {
         sleep(LEARNER_INTERVAL).await;
         if !member.quota.is_exceeded() {
             continue;
         }
 
         let read = timeout(LEARNER_READ_TIMEOUT, member.node.linearize()).await;
+        let is_current = matches!(read, Ok(Ok(())));
         let Ok(members) = member.node.members().await else { return };
-        let fit = judge_learner(member, &members, matches!(read, Ok(Ok(()))));
+
+        let fit = judge_learner(member, &members, is_current);
         member.quota.is_excess_harmless.store(fit == Fit::Harmless, Ordering::Relaxed);
 
         if fit == Fit::TooSmall {
@@ -68,6 +73,11 @@ async fn check_learner(member: &LocalMember) {
     }
 }
 
+/// Returns whether this member has caught up and is a voter.
+fn is_current_voter(member: &LocalMember) -> bool {
+    member.caught_up.initialized() && member.node.status().member_kind == MemberKind::Voter
+}
+
 /// The judgement on a member without a vote whose quota is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fit {
@@ -75,13 +85,14 @@ enum Fit {
     Harmless,
     /// It gets no vote while the excess lasts, but may still fit.
     Unknown,
+    /// It cannot hold the cluster's data, and must stop.
     TooSmall,
 }
 
 /// Judges a member. `is_current` is true if a read has just confirmed that it has caught up.
 fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool) -> Fit {
     // The cluster already respects the quota of a voter that only replaces its disk.
-    if members.iter().any(|it| it.id == member.id && it.is_voter) {
+    if members.iter().any(|info| info.id == member.id && info.is_voter) {
         return Fit::Harmless;
     }
 
@@ -108,25 +119,25 @@ fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool)
     if usage.outgrows_learner(&quotas) { Fit::TooSmall } else { Fit::Harmless }
 }
 
-/// Measures the age of the oldest readable revision once a second.
+/// Measures the age of the oldest readable revision, and warns if early compactions lower it.
 async fn report_retention(member: &LocalMember) {
-    // Each sample has a revision, and the time at which it was first seen.
-    let mut samples = VecDeque::from([(0, Instant::now())]);
-    let (mut reported, mut warn_at) = (0, Instant::now());
+    let mut ages = RevisionAges::new(Instant::now());
+    let mut reported_compactions = 0;
+    let mut warn_at = Instant::now();
+
     loop {
-        sleep(Duration::from_secs(1)).await;
-        let (store, now) = (member.reader.status(), Instant::now());
-        if samples.back().is_none_or(|(revision, _)| *revision < store.revision) {
-            samples.push_back((store.revision, now));
-        }
-        while samples.pop_front_if(|(revision, _)| *revision < store.compacted).is_some() {}
-        if SAMPLES_MAX <= samples.len() {
-            samples = samples.into_iter().step_by(2).collect();
-        }
-        let retention_seconds = samples.front().map_or(0, |(_, seen)| (now - *seen).as_secs());
+        sleep(SAMPLE_INTERVAL).await;
+
+        let store = member.reader.status();
+        let now = Instant::now();
+        ages.record(now, store.revision, store.compacted);
+
+        let retention_seconds = ages.oldest(now).as_secs();
         member.metrics.retention.set(retention_seconds);
+
         let compactions = member.metrics.early_compactions.value();
-        if warn_at <= now && std::mem::replace(&mut reported, compactions) < compactions {
+        if compactions > reported_compactions && now >= warn_at {
+            reported_compactions = compactions;
             warn_at = now + WARNING_INTERVAL;
             tracing::warn!(
                 retention_seconds,
@@ -137,10 +148,53 @@ async fn report_retention(member: &LocalMember) {
     }
 }
 
+/// The ages of the readable revisions, from samples in ascending order.
+struct RevisionAges {
+    samples: VecDeque<RevisionSample>,
+}
+
+struct RevisionSample {
+    revision: i64,
+    first_seen: Instant,
+}
+
+impl RevisionAges {
+    /// Begins the samples. Revisions from before `now` count as if they were written now.
+    fn new(now: Instant) -> Self {
+        Self { samples: VecDeque::from([RevisionSample { revision: 0, first_seen: now }]) }
+    }
+
+    /// Records the current revision, and forgets those before `compacted`.
+    fn record(&mut self, now: Instant, revision: i64, compacted: i64) {
+        if self.samples.back().is_none_or(|latest| latest.revision < revision) {
+            self.samples.push_back(RevisionSample { revision, first_seen: now });
+        }
+
+        while self.samples.front().is_some_and(|oldest| oldest.revision < compacted) {
+            self.samples.pop_front();
+        }
+
+        // A long history loses precision, but keeps its oldest sample.
+        if self.samples.len() >= SAMPLES_MAX {
+            self.samples = self.samples.drain(..).step_by(2).collect();
+        }
+    }
+
+    /// Returns the age of the oldest readable revision.
+    fn oldest(&self, now: Instant) -> Duration {
+        self.samples.front().map_or(Duration::ZERO, |oldest| now - oldest.first_seen)
+    }
+}
+
+/// Logs the alarms that are active once the member has caught up, and all later changes.
 async fn log_alarms(member: &LocalMember) {
+    // The replay of the log passes alarms that have long been cleared.
     member.caught_up.wait().await;
-    let (mut changes, mut logged) = (member.quota.alarms.subscribe(), Alarms::default());
+
+    let mut changes = member.quota.alarms.subscribe();
     changes.mark_changed();
+
+    let mut logged = Alarms::default();
     while changes.changed().await.is_ok() {
         let alarms = changes.borrow_and_update().clone();
         log_changes(member, &logged, &alarms);
@@ -148,9 +202,15 @@ async fn log_alarms(member: &LocalMember) {
     }
 }
 
+/// Logs each alarm that is new or has a new cause, and the end of the last one.
 fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
     let used = local.quota.used();
-    for (id, cause) in now.iter().filter(|(id, cause)| before.of(*id) != Some(*cause)) {
+
+    for (id, cause) in now.iter() {
+        if before.of(id) == Some(cause) {
+            continue;
+        }
+
         let member = local.names.of(quorate_raft::NodeId::new(id));
         match cause {
             Cause::Quota(quota) => tracing::warn!(
@@ -167,6 +227,7 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
             ),
         }
     }
+
     if now.is_empty() && !before.is_empty() {
         tracing::info!(used, "the alarm NOSPACE is cleared; the cluster accepts new data again");
     }

@@ -20,8 +20,12 @@ use crate::member::LocalMember;
 use crate::member::auth::passwords::{self, PASSWORD_BYTES_MAX};
 
 const FILE: &str = "root-reset";
+
 /// The name of [`FILE`] while it is being written.
 const FILE_NEW: &str = "root-reset.new";
+
+/// The permissions of [`FILE`], whose hash only its owner may read.
+const FILE_MODE: u32 = 0o600;
 
 /// An error from [`reset_root`].
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +52,7 @@ pub fn reset_root(data_dir: &Path, password: &str) -> Result<(), ResetError> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(ResetError::Password);
     }
+
     write(&files(data_dir), password).map_err(|error| {
         if error.kind() == ErrorKind::NotFound {
             ResetError::NoMember(data_dir.to_owned())
@@ -59,16 +64,25 @@ pub fn reset_root(data_dir: &Path, password: &str) -> Result<(), ResetError> {
     })
 }
 
+/// Durably and atomically writes the hash of `password` to [`FILE`].
+///
+/// Fails with `NotFound` if the directory has no member, and with `WouldBlock` if that member runs.
 fn write(data_dir: &Path, password: &str) -> io::Result<()> {
     let owner = fs::metadata(data_dir.join(IDENTITY_FILE))?.uid();
     let _lock = RealDisk::at(data_dir)?.lock()?;
+
+    // An interrupted reset may have left its file.
     let new = data_dir.join(FILE_NEW);
     fs::remove_file(&new).ok();
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+    let mut file = File::options().write(true).create_new(true).mode(FILE_MODE).open(&new)?;
+
     // Under `sudo`, the file would otherwise be unreadable for the member.
     fchown(&file, Some(owner), None)?;
-    file.write_all(passwords::hash(password, AuthConfig::BCRYPT_COST).as_bytes())?;
+
+    let hash = passwords::hash(password, AuthConfig::BCRYPT_COST);
+    file.write_all(hash.as_bytes())?;
     file.sync_all()?;
+
     fs::rename(new, data_dir.join(FILE))?;
     File::open(data_dir)?.sync_all()
 }
@@ -76,28 +90,35 @@ fn write(data_dir: &Path, password: &str) -> io::Result<()> {
 /// Completes a pending reset, if there is one.
 pub(crate) async fn run(member: Arc<LocalMember>, data_dir: PathBuf) {
     let file = data_dir.join(FILE);
-    if let Err(error) = complete(&member, &file).await
-        && error.kind() != ErrorKind::NotFound
-    {
+    let Err(error) = complete(&member, &file).await else { return };
+
+    // Without the file, no reset is pending.
+    if error.kind() != ErrorKind::NotFound {
         let file = file.display();
         tracing::error!(%file, %error, "the reset is incomplete; repeat `auth reset-root`");
     }
 }
 
+/// Proposes the hash in `file` until the cluster accepts or rejects it, and then removes the file.
 async fn complete(member: &LocalMember, file: &Path) -> io::Result<()> {
     let password_hash = PasswordHash::from_bcrypt(&fs::read(file)?);
     if password_hash == PasswordHash::default() {
         return Err(io::Error::other("the file contains no password hash"));
     }
+
     let command = Command::ResetRoot { password_hash };
     member.caught_up.wait().await;
+
     let reply = loop {
         match member.propose_as_system(command.clone()).await {
             reply @ (Ok(()) | Err(Error::Auth(_))) => break reply,
+            // The file remains, so the next start repeats the reset.
             Err(Error::Stopped) => return Ok(()),
             Err(_) => tokio::time::sleep(member.election_timeout).await,
         }
     };
+
+    // The outcome is logged even if the removal fails.
     let removed = fs::remove_file(file);
     match reply {
         Ok(()) => tracing::warn!("completed the offline reset of root's password"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::{MemberInfo, MemberKind};
+use quorate_node::MemberKind;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
 use quorate_state::tasks::{
@@ -24,8 +24,10 @@ const QUOTAS_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs the expiry of leases, the redelivery, the quota's check, the automatic compaction and the
 /// comparison of the clocks.
 pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCompaction>) {
-    let (member, never) = (&*member, &Notify::new());
-    let expiry = run(member, LeaseExpiry::default(), never);
+    let member = &*member;
+    let no_signal = &Notify::new();
+
+    let expiry = run(member, LeaseExpiry::default(), no_signal);
     let redelivery = run(member, Redelivery::default(), &member.waiters.deliveries);
     let quota = async {
         member.caught_up.wait().await;
@@ -34,8 +36,9 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCom
     };
     let compaction = async {
         let Some(mode) = compaction else { return };
-        run(member, Compaction::new(mode), never).await;
+        run(member, Compaction::new(mode), no_signal).await;
     };
+
     tokio::join!(
         expiry,
         redelivery,
@@ -56,27 +59,16 @@ async fn follow_quotas(member: &LocalMember) {
 
 /// Runs a task until the member stops. The signal `wake` ends a sleep early.
 async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
-    let timers = &member.lease_timers;
     let mut leadership = member.node.leadership();
     let mut event = Event::Woken;
+
     loop {
         let leader_term = leadership.borrow_and_update().leader_term();
-        let quotas = member.quota.published.borrow().clone();
-        let step = task.step(
-            event,
-            &Context {
-                clock: &|| timers.now(),
-                leader_term,
-                store: &member.reader,
-                topics: &member.topics,
-                lessor: &timers.lessor,
-                alarms: &member.quota.alarms(),
-                usage: member.quota.usage(),
-                quotas: &quotas,
-                is_learner: member.node.status().member_kind != MemberKind::Voter,
-            },
-        );
+        let step = next_step(member, &mut task, event, leader_term);
+
+        // A change of the leadership ends a sleep, and makes any other step fail.
         let interrupted = if matches!(step, Step::Sleep(_)) { Event::Woken } else { Event::Failed };
+
         event = tokio::select! {
             // A step that needs no wait is never skipped.
             biased;
@@ -84,24 +76,69 @@ async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
                 tracing::debug!(%error, "a step of a background task failed and will be retried");
                 Event::Failed
             }),
-            changed = leadership.changed() => if changed.is_ok() { interrupted } else { return },
+            changed = leadership.changed() => match changed {
+                Ok(()) => interrupted,
+                // The node has stopped.
+                Err(_) => return,
+            },
         };
     }
 }
 
+/// Passes `event` and the current state of the member to a task, and returns its next step.
+fn next_step(
+    member: &LocalMember,
+    task: &mut impl Task,
+    event: Event,
+    leader_term: Option<u64>,
+) -> Step {
+    let timers = &member.lease_timers;
+    let clock = || timers.now();
+    let quotas = member.quota.published.borrow().clone();
+    let alarms = member.quota.alarms();
+
+    let context = Context {
+        clock: &clock,
+        leader_term,
+        store: &member.reader,
+        topics: &member.topics,
+        lessor: &timers.lessor,
+        alarms: &alarms,
+        usage: member.quota.usage(),
+        quotas: &quotas,
+        is_learner: member.node.status().member_kind != MemberKind::Voter,
+    };
+    task.step(event, &context)
+}
+
+/// Executes one step, and returns the event that reports its completion.
 async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Event, Error> {
     let timers = &member.lease_timers;
+
     match step {
         Step::Sleep(deadline) => {
-            let pause = deadline.map_or(Duration::MAX, |at| at.saturating_sub(timers.now()));
+            let pause = match deadline {
+                Some(deadline) => deadline.saturating_sub(timers.now()),
+                None => Duration::MAX,
+            };
             timeout(pause, wake.notified()).await.ok();
             Ok(Event::Woken)
         }
-        Step::Linearize => member.linearize().await.map(|()| Event::Linearized),
-        Step::Propose(operation) => propose(member, operation).await.map(|()| Event::Applied),
-        // The batches are answered in order, so this query follows the earlier ones.
-        Step::AnswerRenewals => timers.query(Vec::new()).await.map(|_| Event::RenewalsAnswered),
+        Step::Linearize => {
+            member.linearize().await?;
+            Ok(Event::Linearized)
+        }
+        Step::Propose(operation) => {
+            propose(member, operation).await?;
+            Ok(Event::Applied)
+        }
+        Step::AnswerRenewals => {
+            // The batches are answered in order, so this query follows the earlier ones.
+            timers.query(Vec::new()).await?;
+            Ok(Event::RenewalsAnswered)
+        }
         Step::FreeTimers(term) => {
+            // The call is slow, and the task need not wait for it.
             let lessor = timers.lessor.clone();
             spawn_blocking(move || lessor.step_down(term));
             Ok(Event::Woken)
@@ -121,29 +158,40 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
 
 /// Proposes an operation, and logs the result of a compaction.
 async fn propose(member: &LocalMember, operation: Operation) -> Result<(), Error> {
-    let compacted = if let Operation::Compact(it) = &operation { Some(it.revision) } else { None };
+    let compact_revision =
+        if let Operation::Compact(request) = &operation { Some(request.revision) } else { None };
+
     let result = member.propose_as_system(operation).await.map(drop);
-    match (compacted, &result) {
-        (Some(revision), Ok(())) => tracing::info!(revision, "compacted the history"),
-        // A client or a former leader has already compacted this revision.
-        (Some(_), Err(Error::Store(_))) | (None, _) => {}
-        (Some(revision), Err(error)) => {
-            tracing::warn!(revision, %error, "automatic compaction failed and will be retried");
-        }
+    if let Some(revision) = compact_revision {
+        log_compaction(revision, &result);
     }
     result
 }
 
+fn log_compaction(revision: i64, result: &Result<(), Error>) {
+    match result {
+        Ok(()) => tracing::info!(revision, "compacted the history"),
+        // A client or a former leader has already compacted this revision.
+        Err(Error::Store(_)) => {}
+        Err(error) => {
+            tracing::warn!(revision, %error, "automatic compaction failed and will be retried");
+        }
+    }
+}
+
+/// Returns the health of each member, as the leader sees it.
 async fn health(leader: &LocalMember) -> Result<Vec<MemberHealth>, Error> {
-    let (members, peers) = (leader.node.members().await?, leader.node.detail(0).await?.peers);
-    let full = leader.node.members_without_space();
-    let health = |MemberInfo { id, .. }| MemberHealth {
-        id,
-        silence: peers
-            .iter()
-            .find(|peer| peer.id.value() == id)
-            .map_or(Duration::MAX, |it| it.silence),
-        has_disk_space: full.iter().all(|full| full.value() != id),
+    let members = leader.node.members().await?;
+    let peers = leader.node.detail(0).await?.peers;
+    let without_space = leader.node.members_without_space();
+
+    let health_of = |id: u64| {
+        let peer = peers.iter().find(|peer| peer.id.value() == id);
+        MemberHealth {
+            id,
+            silence: peer.map_or(Duration::MAX, |peer| peer.silence),
+            has_disk_space: without_space.iter().all(|full| full.value() != id),
+        }
     };
-    Ok(members.into_iter().map(health).collect())
+    Ok(members.iter().map(|member| health_of(member.id)).collect())
 }

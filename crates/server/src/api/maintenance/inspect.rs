@@ -5,15 +5,19 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::mem;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::{
     Child, Claim, ListRequest, ListResponse, Lock, LocksRequest, LocksResponse, PrefixUsage,
     SlowWatcher, TimesRequest, TimesResponse, TopRequest, TopResponse, UsageRequest, UsageResponse,
 };
+use quorate_state::ServerState;
 use quorate_state::time::Selection;
 use quorate_store::{KeySummary, Lag, View};
 use tokio::time::Instant;
@@ -21,71 +25,133 @@ use tokio::time::Instant;
 use crate::common::{Error, prefix_range};
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
+use crate::metrics::load::LoadReport;
 
 const ROWS_MAX: usize = 1000;
 const ROWS_DEFAULT: usize = 20;
 const NAME_BYTES_MAX: usize = 1024;
+
+/// The number of claims that are listed for each lock.
 const CLAIMS_MAX: usize = 10;
 const CLAIM_VALUE_BYTES_MAX: usize = 100;
+
+/// The number of revisions whose times one call may request.
 const REVISIONS_MAX: usize = 10_000;
 
 /// The size of the names at which a page of children ends.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// The memory of a row without its name, and that of the largest response.
+/// The memory of a row without its name.
 const ROW_BYTES: usize = 128;
+
+/// The memory of the largest response.
 const RESPONSE_BYTES_MAX: usize = ROWS_MAX * (NAME_BYTES_MAX + 2 * CLAIMS_MAX * ROW_BYTES);
 
-/// A key and a range end, in which a zero byte means no end.
-type Range = (Bytes, Bytes);
+const MILLIS_PER_SECOND: u64 = 1000;
+
+/// The end of a range that includes all keys from its start.
+const NO_END: &[u8] = b"\0";
+
+/// A half-open range of keys.
+struct KeyRange {
+    start: Bytes,
+    /// The first key after the range, or [`NO_END`].
+    end: Bytes,
+}
+
+impl KeyRange {
+    fn is_empty(&self) -> bool {
+        self.end != NO_END && self.start >= self.end
+    }
+}
 
 /// Lists one level of the tree of keys.
 pub(crate) async fn list(
     member: &LocalMember,
     request: ListRequest,
 ) -> Result<ListResponse, Error> {
-    let limit = rows(request.limit, ROWS_MAX)?;
+    let limit = row_limit(request.limit, ROWS_MAX)?;
     let prefix = request.prefix.clone();
     read(member, &prefix, move |view, ranges| children(view, ranges, &request, limit)).await
 }
 
+/// Returns one page with at most `limit` children of the requested prefix.
 fn children(
     view: &View,
-    ranges: &[Range],
-    ListRequest { prefix, after, .. }: &ListRequest,
+    ranges: &[KeyRange],
+    request: &ListRequest,
     limit: usize,
 ) -> Result<ListResponse, quorate_store::Error> {
-    let following = |name: &Bytes| match name.ends_with(b"/") && prefix.len().max(1) < name.len() {
-        true => prefix_range(name).1,
-        false => [&name[..], &[0]].concat().into(),
-    };
-    let (mut page, mut bytes) =
-        (ListResponse { revision: view.revision(), ..Default::default() }, 0);
-    for (start, end) in ranges {
-        let mut key =
-            if after.is_empty() { start.clone() } else { following(after).max(start.clone()) };
-        while let Some(pair) = view.first(&key, end) {
-            let mut child = Child::default();
-            if let Some(level) = level_end(&pair.key, prefix.len(), 1) {
-                child.name = Bytes::copy_from_slice(&pair.key[..level]);
-                let (key, range_end) = (pair.key, lower_end(following(&child.name), end.clone()));
-                let count = RangeRequest { key, range_end, count_only: true, ..Default::default() };
-                child.keys = view.range(&count)?.count.unsigned_abs();
-            } else {
-                (child.value_bytes, child.lease) = (pair.value.len() as u64, pair.lease);
-                child.name = Bytes::copy_from_slice(&pair.key);
-            }
-            (key, bytes) = (following(&child.name), bytes + child.name.len());
-            let is_full = page.children.len() == limit || PAGE_BYTES < bytes;
+    let prefix_len = request.prefix.len();
+    let mut page = ListResponse { revision: view.revision(), ..Default::default() };
+    let mut name_bytes = 0;
+
+    for range in ranges {
+        let mut next_key = if request.after.is_empty() {
+            range.start.clone()
+        } else {
+            key_after_child(&request.after, prefix_len).max(range.start.clone())
+        };
+
+        while let Some(pair) = view.first(&next_key, &range.end) {
+            let child = child_at(view, pair, prefix_len, &range.end)?;
+            next_key = key_after_child(&child.name, prefix_len);
+            name_bytes += child.name.len();
+
+            let is_full = page.children.len() == limit || name_bytes > PAGE_BYTES;
             match page.children.last_mut() {
                 // Several of the caller's ranges can lie within one child.
                 Some(last) if last.name == child.name => last.keys += child.keys,
+                // The first child is listed whatever its size, so that each page makes progress.
                 Some(_) if is_full => return Ok(ListResponse { more: true, ..page }),
                 Some(_) | None => page.children.push(child),
             }
         }
     }
+
     Ok(page)
+}
+
+/// Returns the child that begins with `first`: that key itself, or the level that contains it. The
+/// count of a level includes only the keys before `range_end`.
+fn child_at(
+    view: &View,
+    first: KeyValue,
+    prefix_len: usize,
+    range_end: &Bytes,
+) -> Result<Child, quorate_store::Error> {
+    let Some(name_len) = level_end(&first.key, prefix_len, 1) else {
+        return Ok(Child {
+            name: Bytes::copy_from_slice(&first.key),
+            value_bytes: first.value.len() as u64,
+            lease: first.lease,
+            ..Child::default()
+        });
+    };
+
+    let name = Bytes::copy_from_slice(&first.key[..name_len]);
+    let count = RangeRequest {
+        key: first.key,
+        range_end: lower_end(key_after_child(&name, prefix_len), range_end.clone()),
+        count_only: true,
+        ..Default::default()
+    };
+
+    let keys = view.range(&count)?.count.unsigned_abs();
+    Ok(Child { name, keys, ..Child::default() })
+}
+
+/// Returns the lowest key after a child. If the child is a level, this skips all of its keys.
+fn key_after_child(name: &[u8], prefix_len: usize) -> Bytes {
+    // A key that equals the prefix, or is only a `/`, is no level.
+    let is_level = name.ends_with(b"/") && name.len() > prefix_len.max(1);
+
+    if is_level {
+        let (_, end) = prefix_range(name);
+        end
+    } else {
+        [name, &[0]].concat().into()
+    }
 }
 
 /// Sums the keys and their bytes for each prefix.
@@ -93,125 +159,236 @@ pub(crate) async fn usage(
     member: &LocalMember,
     request: UsageRequest,
 ) -> Result<UsageResponse, Error> {
-    let (limit, skipped) = (rows(request.limit, ROWS_DEFAULT)?, request.prefix.len());
-    let (depth, prefix) =
-        (request.depth.max(1) as usize, request.prefix.slice(..skipped.min(NAME_BYTES_MAX)));
-    let sum = move |view: &View, ranges: &[Range]| {
+    let limit = row_limit(request.limit, ROWS_DEFAULT)?;
+    let depth = request.depth.max(1) as usize;
+    let prefix_len = request.prefix.len();
+    let total_name = request.prefix.slice(..prefix_len.min(NAME_BYTES_MAX));
+
+    let sum = move |view: &View, ranges: &[KeyRange]| {
         let mut largest = Largest { limit, ..Largest::default() };
-        for (key, range_end) in ranges {
-            view.summarize(key, range_end, |it| {
-                let end = level_end(it.key, skipped, depth).unwrap_or(it.key.len());
-                largest.add(&it.key[..end], &it);
+
+        for range in ranges {
+            view.summarize(&range.start, &range.end, |summary| {
+                // A key with fewer levels is a group of its own.
+                let key = summary.key;
+                let name_len = level_end(key, prefix_len, depth).unwrap_or(key.len());
+                largest.add(&key[..name_len], &summary);
             });
         }
-        Ok(largest.finish(view.revision(), prefix))
+
+        Ok(largest.finish(view.revision(), total_name))
     };
+
     read(member, &request.prefix, sum).await
 }
 
-/// The keys, live bytes and history bytes of a prefix.
-type Sums = [u64; 3];
+/// The size of a group of keys.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Sums {
+    keys: u64,
+    live_bytes: u64,
+    history_bytes: u64,
+}
 
-/// A collector of the largest groups among adjacent keys.
-#[derive(Default)]
-struct Largest {
-    limit: usize,
-    /// The finished groups, with the next one to drop on top.
-    rows: BinaryHeap<(Reverse<u64>, Vec<u8>, Sums)>,
+impl Sums {
+    fn of(summary: &KeySummary<'_>) -> Self {
+        let history_bytes = summary.history_bytes as u64;
+
+        match summary.value {
+            Some(value) => {
+                let live_bytes = (summary.key.len() + value.len()) as u64;
+                Self { keys: 1, live_bytes, history_bytes }
+            }
+            None => Self { keys: 0, live_bytes: 0, history_bytes },
+        }
+    }
+
+    fn include(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.live_bytes += other.live_bytes;
+        self.history_bytes += other.history_bytes;
+    }
+
+    fn bytes(self) -> u64 {
+        self.live_bytes + self.history_bytes
+    }
+
+    fn into_row(self, prefix: Bytes) -> PrefixUsage {
+        let Self { keys, live_bytes, history_bytes } = self;
+        PrefixUsage { prefix, keys, live_bytes, history_bytes }
+    }
+}
+
+/// The keys with one prefix. The order of the fields sorts the largest group first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Group {
+    bytes: Reverse<u64>,
     name: Vec<u8>,
     sums: Sums,
+}
+
+/// A collector of the largest groups. The keys arrive in order, so those of a group are adjacent.
+#[derive(Default)]
+struct Largest {
+    /// The number of groups to keep.
+    limit: usize,
+    /// The finished groups, with the smallest on top.
+    finished: BinaryHeap<Group>,
+    current_name: Vec<u8>,
+    current_sums: Sums,
+    /// The sums of all finished groups, including the dropped ones.
     total: Sums,
 }
 
 impl Largest {
-    fn add(&mut self, name: &[u8], key: &KeySummary<'_>) {
-        if name != self.name {
+    /// Adds a key to the group `name`.
+    fn add(&mut self, name: &[u8], summary: &KeySummary<'_>) {
+        if name != self.current_name {
             self.end_group();
-            self.name.clear();
-            self.name.extend_from_slice(name);
+            self.current_name.clear();
+            self.current_name.extend_from_slice(name);
         }
-        self.sums[0] += u64::from(key.value.is_some());
-        self.sums[1] += key.value.map_or(0, |value| key.key.len() + value.len()) as u64;
-        self.sums[2] += key.history_bytes as u64;
+
+        self.current_sums.include(Sums::of(summary));
     }
 
+    /// Finishes the current group, and keeps it if it is among the largest so far.
     fn end_group(&mut self) {
-        let sums @ [keys, live, history] = std::mem::take(&mut self.sums);
-        self.total = [self.total[0] + keys, self.total[1] + live, self.total[2] + history];
-        let smallest = self.rows.peek().filter(|_| self.rows.len() == self.limit);
-        if smallest.map_or(0, |(Reverse(bytes), ..)| *bytes) < live + history {
-            let name = self.name.iter().take(NAME_BYTES_MAX).copied().collect();
-            self.rows.push((Reverse(live + history), name, sums));
-            if self.limit < self.rows.len() {
-                self.rows.pop();
-            }
+        let sums = mem::take(&mut self.current_sums);
+        self.total.include(sums);
+
+        // The threshold of 0 also drops the empty group that precedes the first key.
+        let threshold = match self.finished.peek() {
+            Some(smallest) if self.finished.len() == self.limit => smallest.sums.bytes(),
+            Some(_) | None => 0,
+        };
+        if sums.bytes() <= threshold {
+            return;
+        }
+
+        let name = self.current_name.iter().take(NAME_BYTES_MAX).copied().collect();
+        self.finished.push(Group { bytes: Reverse(sums.bytes()), name, sums });
+        if self.finished.len() > self.limit {
+            self.finished.pop();
         }
     }
 
-    fn finish(mut self, revision: i64, prefix: Bytes) -> UsageResponse {
+    /// Returns the response, in which the row with the total has the prefix `total_name`.
+    fn finish(mut self, revision: i64, total_name: Bytes) -> UsageResponse {
         self.end_group();
-        let row = |prefix, [keys, live_bytes, history_bytes]: Sums| PrefixUsage {
-            prefix,
-            keys,
-            live_bytes,
-            history_bytes,
-        };
-        let rows = self.rows.into_sorted_vec().into_iter();
-        let rows = rows.map(|(_, name, sums)| row(name.into(), sums)).collect();
-        UsageResponse { revision, rows, total: Some(row(prefix, self.total)) }
+
+        let groups = self.finished.into_sorted_vec();
+        let rows = groups.into_iter().map(|group| group.sums.into_row(group.name.into())).collect();
+        UsageResponse { revision, rows, total: Some(self.total.into_row(total_name)) }
     }
 }
 
-/// Lists the locks and the elections. A claim is a key that ends with the id of its own lease.
+/// Lists the locks and the elections.
 pub(crate) async fn locks(
     member: &LocalMember,
     request: LocksRequest,
 ) -> Result<LocksResponse, Error> {
-    let collect = |view: &View, ranges: &[Range]| {
-        let (mut locks, mut more) = (BTreeMap::<Bytes, Lock>::new(), false);
-        let mut add = |KeySummary { key, value, lease, create_revision, .. }: KeySummary<'_>| {
-            let Some(value) = value.filter(|_| lease != 0) else { return };
-            let name = key.strip_suffix(&quorate_state::locks::key(b"", lease)[..]);
-            let Some(name) = name.filter(|name| name.len() <= NAME_BYTES_MAX) else { return };
-            let name = Bytes::copy_from_slice(name);
-            let lock = locks.entry(name.clone()).or_insert(Lock { name, ..Lock::default() });
-            let value = value.iter().take(CLAIM_VALUE_BYTES_MAX).copied().collect();
-            lock.waiters += u64::from(!lock.claims.is_empty());
-            let position = lock.claims.partition_point(|claim| claim.token < create_revision);
-            lock.claims.insert(position, Claim { lease, token: create_revision, value });
-            lock.claims.truncate(CLAIMS_MAX);
-            more |= ROWS_MAX < locks.len() && locks.pop_last().is_some();
-        };
-        ranges.iter().for_each(|(key, range_end)| view.summarize(key, range_end, &mut add));
-        Ok(LocksResponse { revision: view.revision(), locks: locks.into_values().collect(), more })
+    let collect = |view: &View, ranges: &[KeyRange]| {
+        let mut list = LockList::default();
+        for range in ranges {
+            view.summarize(&range.start, &range.end, |summary| list.add(&summary));
+        }
+
+        let locks = list.locks.into_values().collect();
+        Ok(LocksResponse { revision: view.revision(), locks, more: list.has_more })
     };
+
     read(member, &request.prefix, collect).await
+}
+
+/// A collector of the first [`ROWS_MAX`] locks by name.
+#[derive(Default)]
+struct LockList {
+    locks: BTreeMap<Bytes, Lock>,
+    /// True if a lock was dropped.
+    has_more: bool,
+}
+
+impl LockList {
+    /// Adds a key to its lock, if it is a claim.
+    fn add(&mut self, summary: &KeySummary<'_>) {
+        let Some(value) = summary.value else { return };
+        let Some(name) = lock_name(summary.key, summary.lease) else { return };
+        if name.len() > NAME_BYTES_MAX {
+            return;
+        }
+
+        let name = Bytes::copy_from_slice(name);
+        let lock = self.locks.entry(name.clone()).or_insert(Lock { name, ..Lock::default() });
+
+        // One claim holds the lock, and all others wait.
+        if !lock.claims.is_empty() {
+            lock.waiters += 1;
+        }
+
+        // The keys arrive in the order of their leases, but the queue is ordered by age.
+        let token = summary.create_revision;
+        let position = lock.claims.partition_point(|claim| claim.token < token);
+        let value = value.iter().take(CLAIM_VALUE_BYTES_MAX).copied().collect();
+        lock.claims.insert(position, Claim { lease: summary.lease, token, value });
+        lock.claims.truncate(CLAIMS_MAX);
+
+        if self.locks.len() > ROWS_MAX {
+            self.locks.pop_last();
+            self.has_more = true;
+        }
+    }
+}
+
+/// Returns the name of the lock that a key claims. A claim ends with the id of its own lease.
+fn lock_name(key: &[u8], lease: i64) -> Option<&[u8]> {
+    if lease == 0 {
+        return None;
+    }
+
+    let suffix = quorate_state::locks::key(b"", lease);
+    key.strip_suffix(&suffix[..])
 }
 
 /// Returns the recent load on this member.
 pub(crate) async fn top(member: &LocalMember, _: TopRequest) -> Result<TopResponse, Error> {
     member.catch_up().await?;
     member.authorize_read(Access::AnyUser).await?;
-    let (period, [mut prefixes, mut clients, mut users]) = member.load.report(Instant::now());
+
+    let LoadReport { period, mut prefixes, mut clients, mut users } =
+        member.load.report(Instant::now());
+    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+
     prefixes.retain(|row| {
         let (key, range_end) = prefix_range(&row.name);
         member.is_allowed(Access::Read(&key, &range_end))
     });
-    let is_root = member.is_allowed(Access::Admin);
-    let mut lags = if is_root { member.reader.watch_lags() } else { Vec::new() };
-    lags.sort_by_key(|lag| Reverse(lag.revisions));
-    let watcher = |Lag { client, key, revisions }| SlowWatcher {
-        client: (*client).to_owned(),
-        key: key.into(),
-        lag: revisions,
-    };
     prefixes.truncate(ROWS_DEFAULT);
-    for rows in [&mut clients, &mut users] {
-        rows.truncate(if is_root { ROWS_DEFAULT } else { 0 });
+
+    // The other lists name addresses and users, which only root may see.
+    if !member.is_allowed(Access::Admin) {
+        return Ok(TopResponse { period_ms, prefixes, ..TopResponse::default() });
     }
-    let watchers = lags.into_iter().take(ROWS_DEFAULT).map(watcher).collect();
-    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+
+    clients.truncate(ROWS_DEFAULT);
+    users.truncate(ROWS_DEFAULT);
+    let watchers = slowest_watchers(member);
     Ok(TopResponse { period_ms, prefixes, clients, users, watchers })
+}
+
+/// Returns the watchers that lag most, with at most one for each stream.
+fn slowest_watchers(member: &LocalMember) -> Vec<SlowWatcher> {
+    let mut lags = member.reader.watch_lags();
+    lags.sort_by_key(|lag| Reverse(lag.revisions));
+
+    lags.into_iter()
+        .take(ROWS_DEFAULT)
+        .map(|Lag { client, key, revisions }| SlowWatcher {
+            client: (*client).to_owned(),
+            key: key.into(),
+            lag: revisions,
+        })
+        .collect()
 }
 
 /// Converts between revisions and times.
@@ -219,90 +396,132 @@ pub(crate) async fn times(
     member: &LocalMember,
     request: TimesRequest,
 ) -> Result<TimesResponse, Error> {
-    if REVISIONS_MAX < request.revisions.len() {
+    if request.revisions.len() > REVISIONS_MAX {
         return Err(invalid(format!("request at most {REVISIONS_MAX} revisions at once")));
     }
+
     member.await_read(None, false).await?;
     member.authorize_read(Access::AnyUser).await?;
+
     let now = member.clock.now().unwrap_or_default();
-    let convert = member.node.stale_read(move |machine| {
-        let (times, status) = (machine.state.times(), machine.state.store().status());
-        let time_of = |it: &i64| times.time_of(*it).filter(|_| *it <= status.revision);
-        let selection = match request.unix_ms {
-            0 => Selection::Unknown,
-            unix_ms => times.revision_at(unix_ms / 1000, status.revision),
-        };
-        let (revision, candidates) = match selection {
-            Selection::Exact(revision) if status.compacted <= revision => (revision, Vec::new()),
-            Selection::Ambiguous { lowest, highest } if status.compacted <= highest => {
-                (0, vec![lowest, highest])
-            }
-            Selection::Exact(_) | Selection::Ambiguous { .. } | Selection::Unknown => {
-                (0, Vec::new())
-            }
-        };
-        let unix_ms =
-            request.revisions.iter().map(|it| time_of(it).unwrap_or(0).saturating_mul(1000));
-        TimesResponse {
-            unix_ms: unix_ms.collect(),
-            revision,
-            candidates,
-            now_unix_ms: u64::try_from(now.as_millis()).unwrap_or(0),
-            compact_revision: status.compacted.max(0),
-        }
-    });
+    let convert =
+        member.node.stale_read(move |machine| convert_times(&machine.state, &request, now));
     Ok(member.in_time(convert).await??)
+}
+
+/// Answers a request for times. In both messages, 0 stands for an absent or unknown value.
+fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> TimesResponse {
+    let times = state.times();
+    let store = state.store().status();
+    let mut response = TimesResponse {
+        now_unix_ms: u64::try_from(now.as_millis()).unwrap_or(0),
+        compact_revision: store.compacted.max(0),
+        ..TimesResponse::default()
+    };
+
+    response.unix_ms.reserve(request.revisions.len());
+    for &revision in &request.revisions {
+        // A future revision would otherwise get the time of the latest one.
+        let seconds = if revision <= store.revision { times.time_of(revision) } else { None };
+        response.unix_ms.push(seconds.unwrap_or(0).saturating_mul(MILLIS_PER_SECOND));
+    }
+
+    if request.unix_ms == 0 {
+        return response;
+    }
+
+    // A compacted revision can no longer be read, so it counts as unknown.
+    match times.revision_at(request.unix_ms / MILLIS_PER_SECOND, store.revision) {
+        Selection::Exact(revision) if revision >= store.compacted => response.revision = revision,
+        Selection::Ambiguous { lowest, highest } if highest >= store.compacted => {
+            response.candidates = vec![lowest, highest];
+        }
+        Selection::Exact(_) | Selection::Ambiguous { .. } | Selection::Unknown => {}
+    }
+
+    response
 }
 
 /// Runs a linearizable read on the parts of a prefix that the caller may read.
 async fn read<T: Message + 'static>(
     member: &LocalMember,
     prefix: &[u8],
-    read: impl FnOnce(&View, &[Range]) -> Result<T, quorate_store::Error> + Send + 'static,
+    read: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
 ) -> Result<T, Error> {
     member.await_read(None, false).await?;
     member.authorize_read(Access::AnyUser).await?;
-    let (start, end) = prefix_range(prefix);
-    let mut ranges = vec![(start.clone(), end.clone())];
-    if !member.is_allowed(Access::Read(&start, &end)) {
-        let readable = member.auth.view().readable(&Caller::current().user().unwrap_or_default());
-        let clip =
-            |(key, range_end): Range| (key.max(start.clone()), lower_end(range_end, end.clone()));
-        ranges =
-            readable.into_iter().map(clip).filter(|(key, end)| key < end || *end == "\0").collect();
-    }
-    let (reader, delivery) = (member.reader.clone(), member.delivery());
+    let ranges = readable_ranges(member, prefix);
+
+    // The size of the response is unknown before the read, so the charge begins with the maximum.
+    let delivery = member.delivery();
     delivery.reserve(RESPONSE_BYTES_MAX).await;
-    let (result, ranges) = (member.run_long(move || {
+
+    let reader = member.reader.clone();
+    let scan = move || {
         let view = reader.view();
-        ((!view.status().is_discarded).then(|| read(&view, &ranges)), ranges)
-    }))
-    .await?;
+        let result = if view.status().is_discarded {
+            // The member has freed its keys to load a peer's snapshot.
+            Err(Error::TimedOut)
+        } else {
+            read(&view, &ranges).map_err(Error::Store)
+        };
+        (result, ranges)
+    };
+    let (result, ranges) = member.run_long(scan).await?;
+
     // The data may be newer than the permissions that selected the ranges.
-    for (key, range_end) in &ranges {
-        member.authorize_read(Access::Read(key, range_end)).await?;
+    for range in &ranges {
+        member.authorize_read(Access::Read(&range.start, &range.end)).await?;
     }
-    let response = result.ok_or(Error::TimedOut)??;
+
+    let response = result?;
     delivery.shrink_to(ROW_BYTES * ROWS_MAX + 2 * response.encoded_len());
     Ok(response)
 }
 
-fn lower_end(one: Bytes, other: Bytes) -> Bytes {
-    std::cmp::min_by_key(one, other, |end| (*end == "\0", end.clone()))
+/// Returns the sorted parts of a prefix that the current caller may read.
+fn readable_ranges(member: &LocalMember, prefix: &[u8]) -> Vec<KeyRange> {
+    let (start, end) = prefix_range(prefix);
+    if member.is_allowed(Access::Read(&start, &end)) {
+        return vec![KeyRange { start, end }];
+    }
+
+    let readable = member.auth.view().readable(&Caller::current().user().unwrap_or_default());
+    readable
+        .into_iter()
+        .map(|(key, range_end)| KeyRange {
+            start: key.max(start.clone()),
+            end: lower_end(range_end, end.clone()),
+        })
+        .filter(|range| !range.is_empty())
+        .collect()
 }
 
-/// Returns the end of the `depth`th level after the first `skipped` bytes. A `/` at the start of a
-/// key ends no level.
-fn level_end(key: &[u8], skipped: usize, depth: usize) -> Option<usize> {
-    let mut end = skipped.max(1);
+/// Returns the lower of two range ends, of which [`NO_END`] is the highest.
+fn lower_end(one: Bytes, other: Bytes) -> Bytes {
+    if one == NO_END {
+        other
+    } else if other == NO_END {
+        one
+    } else {
+        one.min(other)
+    }
+}
+
+/// Returns the end of the `depth`th level after the first `prefix_len` bytes, or `None` if the key
+/// has fewer levels. A `/` at the start of a key ends no level.
+fn level_end(key: &[u8], prefix_len: usize, depth: usize) -> Option<usize> {
+    let mut end = prefix_len.max(1);
     for _ in 0..depth {
-        end += key.get(end..)?.iter().position(|byte| *byte == b'/')? + 1;
+        let slash = key.get(end..)?.iter().position(|byte| *byte == b'/')?;
+        end += slash + 1;
     }
     Some(end)
 }
 
-fn rows(limit: u32, default: usize) -> Result<usize, Error> {
-    match limit as usize {
+/// Validates a requested number of rows, in which 0 selects `default`.
+fn row_limit(requested: u32, default: usize) -> Result<usize, Error> {
+    match requested as usize {
         0 => Ok(default),
         limit @ ..=ROWS_MAX => Ok(limit),
         limit => Err(invalid(format!("the limit {limit} is too high; use at most {ROWS_MAX}"))),

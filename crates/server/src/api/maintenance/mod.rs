@@ -17,6 +17,7 @@ use quorate_raft::{MemberKind, TransferError};
 use quorate_state::ALARMS_MAX;
 use tokio::task::spawn_blocking;
 
+use super::cluster::describe_upgrade;
 use crate::common::Error;
 use crate::member::LocalMember;
 use crate::{API_VERSION, CLUSTER_VERSION, backup};
@@ -31,39 +32,32 @@ pub(crate) async fn status(
     if !allows_stale && !member.caught_up.initialized() {
         member.catch_up().await?;
     }
+
     let is_stale = !member.caught_up.initialized();
     let node = member.node.status();
-    let (revision, used, raft_index) = if is_stale {
-        (0, 0, 0)
-    } else {
-        (member.reader.revision(), member.quota.used().cast_signed(), node.commit_index)
-    };
-    let mut errors = Vec::new();
-    if node.leader.is_none() {
-        errors.push(Error::NoLeader.to_string());
-    }
-    if is_stale && node.leader.is_none() {
-        errors.push(format!("its state is old, because {}", Impairment::CatchingUp));
-    }
-    // This is etcd's text.
-    let alarm = |alarm: AlarmMember| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
-    errors.extend(member.alarms().into_iter().map(alarm));
-    errors.extend(member.problem().filter(|_| node.leader.is_some()));
-    // Both sizes are equal, because tools would answer a difference with a defragmentation.
+    let revision = if is_stale { 0 } else { member.reader.revision() };
+    let used_bytes = if is_stale { 0 } else { member.quota.used().cast_signed() };
+    let raft_index = if is_stale { 0 } else { node.commit_index };
+    let errors = status_errors(member, node.leader.is_some(), is_stale);
+
     Ok(StatusResponse {
         header: Some(member.header(revision)),
         version: API_VERSION.to_owned(),
-        db_size: used,
+        storage_version: CLUSTER_VERSION.to_owned(),
+        downgrade_info: Some(DowngradeInfo::default()),
+        errors,
+
         leader: node.leader.unwrap_or(0),
+        is_learner: node.member_kind != MemberKind::Voter,
         raft_index,
         raft_term: node.term,
         raft_applied_index: node.applied_index,
-        errors,
-        db_size_in_use: used,
-        is_learner: node.member_kind != MemberKind::Voter,
-        storage_version: CLUSTER_VERSION.to_owned(),
+
+        // Both sizes are equal, because tools would answer a difference with a defragmentation.
+        db_size: used_bytes,
+        db_size_in_use: used_bytes,
         db_size_quota: member.quota.limit().try_into().unwrap_or(i64::MAX),
-        downgrade_info: Some(DowngradeInfo::default()),
+
         quorate_warnings: member.security.warnings(),
         quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         quorate_last_term: node.last_term,
@@ -71,8 +65,31 @@ pub(crate) async fn status(
         quorate_is_stale: is_stale,
         quorate_history: member.node.history_id().unwrap_or(0),
         quorate_cluster_version: node.cluster_version.to_string(),
-        quorate_upgrade: crate::api::cluster::describe_upgrade(member).unwrap_or_default(),
+        quorate_upgrade: describe_upgrade(member).unwrap_or_default(),
     })
+}
+
+/// Returns the problems that the status reports.
+fn status_errors(member: &LocalMember, has_leader: bool, is_stale: bool) -> Vec<String> {
+    let mut errors = Vec::new();
+
+    if !has_leader {
+        errors.push(Error::NoLeader.to_string());
+        if is_stale {
+            errors.push(format!("its state is old, because {}", Impairment::CatchingUp));
+        }
+    }
+
+    for alarm in member.alarms() {
+        // This is etcd's text.
+        errors.push(format!("memberID:{} alarm:NOSPACE", alarm.member_id));
+    }
+
+    if has_leader {
+        errors.extend(member.problem());
+    }
+
+    errors
 }
 
 /// Lists, activates or deactivates alarms.
@@ -86,11 +103,15 @@ pub(crate) async fn alarm(
     if member.node.members_without_space().is_empty() {
         member.unless_draining(member.linearize()).await??;
     }
-    let is_list = request.action == i32::from(AlarmAction::Get);
-    if !is_list {
+
+    // `request.action()` would also return `Get` for an unknown number.
+    if request.action == i32::from(AlarmAction::Get) {
+        member.authorize_read(Access::AnyUser).await?;
+    } else {
         member.catch_up().await?;
+        member.authorize_read(Access::Admin).await?;
     }
-    member.authorize_read(if is_list { Access::AnyUser } else { Access::Admin }).await?;
+
     let alarms = match (request.action(), request.alarm()) {
         (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => member.alarms(),
         (AlarmAction::Activate, AlarmType::Nospace) => activate(member, request.member_id).await?,
@@ -103,16 +124,20 @@ pub(crate) async fn alarm(
         }
         (_, AlarmType::None | AlarmType::Corrupt) => Vec::new(),
     };
+
     Ok(AlarmResponse { header: member.current_header(), alarms })
 }
 
 /// Activates an alarm, and returns it.
 async fn activate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, Error> {
     member.propose(None, ActivateAlarm { member: id }).await?;
+
+    // Apply ignores a new alarm if the list is full.
     let alarms = member.quota.alarms();
-    if alarms.of(id).is_none() && ALARMS_MAX <= alarms.iter().count() {
+    if alarms.of(id).is_none() && alarms.iter().count() >= ALARMS_MAX {
         return Err(Error::Exhausted("quorate: too many alarms; disarm some first".into()));
     }
+
     Ok(vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }])
 }
 
@@ -121,6 +146,7 @@ async fn deactivate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, E
     if member.quota.alarms().of(id).is_none() {
         return Ok(Vec::new());
     }
+
     member.propose(None, DeactivateAlarm { member: id }).await?;
     Ok(vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }])
 }
@@ -132,14 +158,16 @@ pub(crate) async fn move_leader(
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Error> {
     member.authorize(Access::Admin).await?;
-    let to = Some(request.target_id);
-    member.in_time(member.node.transfer_leadership(to)).await?.map_err(of_transfer)?;
+
+    let transfer = member.node.transfer_leadership(Some(request.target_id));
+    member.in_time(transfer).await?.map_err(of_transfer)?;
     Ok(MoveLeaderResponse { header: None })
 }
 
 /// Returns etcd's error for a failed transfer.
 fn of_transfer(error: LeadershipTransferError) -> Error {
     use LeadershipTransferError::{NotElected, Rejected, Stopped};
+
     match error {
         Rejected(TransferError::NotLeader { .. }) => {
             Error::Conflict("etcdserver: not leader".into())
@@ -176,23 +204,47 @@ pub(crate) async fn downgrade(
 
 /// Returns the error for a downgrade to `target`. etcd accepts only the previous minor version.
 fn of_downgrade(target: &str) -> Error {
-    let parse = |version: &str| -> Option<(u32, u32)> {
-        let numbers = version.split(['-', '+']).next()?.splitn(4, '.').map(str::parse);
-        match numbers.collect::<Result<Vec<_>, _>>().ok()?[..] {
-            [major, minor] | [major, minor, _] => Some((major, minor)),
+    let Some(target) = MinorVersion::parse(target) else {
+        return Error::Invalid("etcdserver: wrong downgrade target version format".into());
+    };
+
+    let previous = MinorVersion::parse(API_VERSION).map(MinorVersion::previous);
+    if previous != Some(target) {
+        return Error::Invalid("etcdserver: invalid downgrade target version".into());
+    }
+
+    Error::Conflict(
+        "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
+         run `quorate snapshot save --format etcd` and restore the file with etcdutl \
+         (docs/deploying/migration.md)"
+            .into(),
+    )
+}
+
+/// A version of etcd without its patch level.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct MinorVersion {
+    major: u32,
+    minor: u32,
+}
+
+impl MinorVersion {
+    /// Parses `MAJOR.MINOR` or `MAJOR.MINOR.PATCH`, and ignores a suffix after `-` or `+`.
+    fn parse(text: &str) -> Option<Self> {
+        let release = text.split(['-', '+']).next()?;
+
+        // A fourth part is enough to reject the text, so a long one is not split any further.
+        let parts = release.splitn(4, '.');
+        let numbers: Vec<u32> = parts.map(|part| part.parse().ok()).collect::<Option<_>>()?;
+
+        match numbers[..] {
+            [major, minor] | [major, minor, _] => Some(Self { major, minor }),
             _ => None,
         }
-    };
-    let previous = parse(API_VERSION).map(|(major, minor)| (major, minor - 1));
-    match parse(target) {
-        None => Error::Invalid("etcdserver: wrong downgrade target version format".into()),
-        target if target == previous => Error::Conflict(
-            "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
-             run `quorate snapshot save --format etcd` and restore the file with etcdutl \
-             (docs/deploying/migration.md)"
-                .into(),
-        ),
-        Some(_) => Error::Invalid("etcdserver: invalid downgrade target version".into()),
+    }
+
+    fn previous(self) -> Self {
+        Self { minor: self.minor - 1, ..self }
     }
 }
 
@@ -221,21 +273,29 @@ pub(crate) async fn hash_kv(
     member.catch_up().await?;
     let view = member.reader.view();
     member.authorize_read(Access::Admin).await?;
-    let (current, compact_revision) = (view.revision(), view.status().compacted);
+
+    let current_revision = view.revision();
+    let compact_revision = view.status().compacted;
+
+    // A compaction changes the hash of its own revision, but etcd returns the earlier value.
     if revision == compact_revision
         && let Some(earlier) = member.hashes.find(revision)
     {
-        return Ok(HashKvResponse { header: Some(member.header(current)), ..earlier });
+        return Ok(HashKvResponse { header: Some(member.header(current_revision)), ..earlier });
     }
+
     let hashing = spawn_blocking(move || {
+        // The scan continues if the call is cancelled, so the thread holds the permit.
         let _permit = permit;
         backup::hash_kv(&view, revision)
     });
     // Joining the task can fail only while the process exits.
     let hash = hashing.await.map_err(|_| Error::Stopped)??;
-    let hash_revision = if revision == 0 { current } else { revision };
-    let header = Some(member.header(current));
+
+    let hash_revision = if revision == 0 { current_revision } else { revision };
+    let header = Some(member.header(current_revision));
     let response = HashKvResponse { header, hash, compact_revision, hash_revision };
+
     member.hashes.remember(response);
     Ok(response)
 }

@@ -2,7 +2,7 @@
 //!
 //! A blocking thread writes the backup, and a task forwards the chunks as the client reads them.
 //! Memory use therefore stays low even for a slow client. However, compaction cannot free data that
-//! the backup needs, so a download that stalls for [`STALL_MAX`] is aborted. So is a download
+//! the backup needs, so a download that stalls is aborted ([`slow_clients`]). So is a download
 //! that is too slow while the writes of a full cluster wait for it (`member/quota.rs`).
 
 use std::io::{self, Write};
@@ -14,16 +14,17 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use quorate_auth::Access;
-use quorate_proto::etcdserverpb::{Member as MemberRecord, SnapshotResponse};
+use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::api::Responses;
 use crate::backup::etcd::Export;
 use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
 use crate::limits::budget::Charge;
+use crate::limits::slow_clients::{self, Delay, Holder};
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 use crate::member::quota::overdue;
@@ -33,12 +34,6 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The capacity, in chunks, of the channels into and out of the forwarding task.
 const CHUNKS_MAX: usize = 2;
-
-/// The longest time that a client may stop reading.
-const STALL_MAX: Duration = Duration::from_secs(60);
-
-/// The longest time that a client may stop reading while another scan waits for its permit.
-const CONTENDED_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The longest silence in a stream with heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,6 +50,27 @@ pub(crate) enum Format {
     Native,
 }
 
+impl Format {
+    /// Returns the version that each response names.
+    fn version(self) -> &'static str {
+        match self {
+            Self::Etcd { storage_version, .. } => storage_version,
+            Self::Native => backup::WRITTEN_BY,
+        }
+    }
+
+    fn has_header(self) -> bool {
+        match self {
+            Self::Etcd { is_requested, .. } => is_requested,
+            Self::Native => true,
+        }
+    }
+
+    fn has_heartbeats(self) -> bool {
+        matches!(self, Self::Etcd { is_requested: true, .. })
+    }
+}
+
 /// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart, however,
 /// the member must first catch up, or the backup could lack committed data.
 pub(crate) async fn stream(
@@ -65,17 +81,21 @@ pub(crate) async fn stream(
     member.catch_up().await?;
     let members = member.members().await?;
     member.authorize_read(Access::Admin).await?;
+
     if member.node.status().leader.is_none() {
         tracing::warn!("sending a backup without a leader; it may lack the latest writes");
     }
-    let (chunks, caller) = (start(&member, members, format, permit).await?, Caller::current());
+    let chunks = start(&member, members, format, permit).await?;
+
+    // The caller may lose its role during the download, so each chunk is checked again.
+    let caller = Caller::current();
     Ok(Box::pin(chunks.map(move |chunk| {
         caller.check(&member, Access::Admin)?;
         chunk
     })))
 }
 
-/// Starts a backup of the applied state. Holds `permit` until the backup is written.
+/// Starts a backup of the applied state. Holds `permit` until the backup is written and forwarded.
 async fn start(
     member: &Arc<LocalMember>,
     members: Vec<MemberRecord>,
@@ -84,82 +104,146 @@ async fn start(
 ) -> Result<Responses<SnapshotResponse>, Error> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
-    let (deltas, version) = match format {
-        Format::Etcd { storage_version, .. } => (None, storage_version),
-        Format::Native => (Some(member.node.deltas().await?), backup::WRITTEN_BY),
-    };
-    // Read between two commands, so that the store and the topics reflect the same log index.
-    let content = member.node.stale_read(|machine| Content::of(&machine.state)).await;
-    let content = Content { deltas, ..content? };
     let info = BackupInfo {
         cluster: member.cluster,
         member: member.id,
         members,
         last_included: EntryId::new(Term::new(node.term), Index::new(node.applied_index)),
     };
-    let (chunks, written) = mpsc::channel(CHUNKS_MAX);
-    let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-    let has_header = !matches!(format, Format::Etcd { is_requested: false, .. });
-    let header = has_header.then(|| member.header(content.store.view().revision()));
+    let content = capture(member, format).await?;
+
+    let revision = content.store.view().revision();
     let compacted = content.store.view().status().compacted;
+    let header = if format.has_header() { Some(member.header(revision)) } else { None };
+
     let permit = Arc::new(permit);
-    let contended = member.scans.clone().contended(permit.clone());
+    let download = Download { member: member.clone(), format, compacted, permit: permit.clone() };
+    let written = spawn_writer(content, info, format, permit);
+
+    let (sender, forwarded) = mpsc::channel(CHUNKS_MAX);
+    tokio::spawn(download.run(written, sender));
+
+    Ok(responses(forwarded, header, format.version()))
+}
+
+/// Captures the applied state without copying it.
+async fn capture(member: &LocalMember, format: Format) -> Result<Content, Error> {
+    // Only the native format can copy the deltas of a checkpoint.
+    let deltas = match format {
+        Format::Etcd { .. } => None,
+        Format::Native => Some(member.node.deltas().await?),
+    };
+
+    // Read between two commands, so that the store and the topics reflect the same log index.
+    let content = member.node.stale_read(|machine| Content::of(&machine.state)).await?;
+    Ok(Content { deltas, ..content })
+}
+
+/// Writes a backup on a blocking thread, and returns its chunks. Dropping them stops the thread.
+fn spawn_writer(
+    content: Content,
+    info: BackupInfo,
+    format: Format,
+    permit: Arc<Charge>,
+) -> mpsc::Receiver<Chunk> {
+    let (chunks, written) = mpsc::channel(CHUNKS_MAX);
+
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&content, info, format, chunks)
+        let result = write(&content, info, format, chunks);
+
+        // A broken pipe only means that the download has already ended.
+        if let Err(error) = result
             && error.kind() != io::ErrorKind::BrokenPipe
         {
             tracing::warn!(%error, "snapshot download aborted: the backup cannot be written");
         }
+
         drop(permit);
     });
-    let member = member.clone();
-    tokio::spawn(async move {
-        let left = OnceLock::<AtomicU64>::new();
-        let on_chunk = |bytes| left.get_or_init(AtomicU64::default).store(bytes, Ordering::Relaxed);
-        tokio::select! {
-            () = forward(written, sender, format, on_chunk, contended) => {}
-            () = member.quota.until_loading(true) => {
-                tracing::warn!("snapshot download aborted: this member installs a peer's snapshot");
-            }
-            () = overdue(&member, compacted, || Some(left.get()?.load(Ordering::Relaxed))) => {
-                tracing::warn!(
-                    "snapshot download aborted: the history that it retains exceeds the quota"
-                );
-            }
-        }
-    });
-    Ok(Box::pin(stream::try_unfold(Some(receiver), move |receiver| async move {
-        let Some(mut receiver) = receiver else { return Ok(None) };
-        let Chunk { bytes: blob, remaining_bytes, is_last } =
-            receiver.recv().await.ok_or(Error::SnapshotAborted)?;
-        let response = SnapshotResponse { header, remaining_bytes, blob, version: version.into() };
-        Ok(Some((response, (!is_last).then_some(receiver))))
-    })))
+
+    written
 }
 
+/// Writes a backup to `chunks`. Blocks while the channel is full.
 fn write(
     content: &Content,
     info: BackupInfo,
     format: Format,
     chunks: mpsc::Sender<Chunk>,
 ) -> io::Result<()> {
-    let writer = |left, left_min| ChunkWriter { chunks, bytes: BytesMut::new(), left, left_min };
     match format {
-        // As in etcd, the SHA-256 is a separate chunk, and the remaining bytes exclude it.
         Format::Etcd { storage_version, .. } => {
+            // As in etcd, the SHA-256 is a separate chunk, and the remaining bytes exclude it.
             let export = Export::new(content, info, storage_version)?;
-            let mut writer = writer(export.database_bytes(), 0);
+            let mut writer = ChunkWriter::with_size(chunks, export.database_bytes());
             export.write_to(&mut writer)?;
             writer.send_chunk(true)
         }
         Format::Native => {
-            backup::write(content, info, writer(content.bytes_estimate(), 1))?.send_chunk(true)
+            let writer = ChunkWriter::with_estimate(chunks, content.bytes_estimate());
+            let mut writer = backup::write(content, info, writer)?;
+            writer.send_chunk(true)
+        }
+    }
+}
+
+/// Converts chunks to responses. The stream fails if the channel closes before the last chunk.
+fn responses(
+    chunks: mpsc::Receiver<Chunk>,
+    header: Option<ResponseHeader>,
+    version: &'static str,
+) -> Responses<SnapshotResponse> {
+    Box::pin(stream::try_unfold(Some(chunks), move |chunks| async move {
+        let Some(mut chunks) = chunks else { return Ok(None) };
+
+        let Chunk { bytes: blob, remaining_bytes, is_last } =
+            chunks.recv().await.ok_or(Error::SnapshotAborted)?;
+        let response = SnapshotResponse { header, remaining_bytes, blob, version: version.into() };
+
+        let rest = if is_last { None } else { Some(chunks) };
+        Ok(Some((response, rest)))
+    }))
+}
+
+/// The task between the writer and the client. Unlike the response's stream, it also runs while the
+/// client does not read, so it can abort the download.
+struct Download {
+    member: Arc<LocalMember>,
+    format: Format,
+    /// The compacted revision of the backup, from which it retains the history.
+    compacted: i64,
+    permit: Arc<Charge>,
+}
+
+impl Download {
+    /// Forwards the chunks, unless the member needs the memory that the backup retains.
+    async fn run(self, written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>) {
+        let Self { member, format, compacted, permit } = self;
+        let contended = member.scans.clone().contended(permit);
+
+        // The number of remaining bytes is unknown until the first chunk is written.
+        let remaining = OnceLock::<AtomicU64>::new();
+        let on_chunk =
+            |bytes| remaining.get_or_init(AtomicU64::default).store(bytes, Ordering::Relaxed);
+        let remaining_bytes = || remaining.get().map(|bytes| bytes.load(Ordering::Relaxed));
+
+        tokio::select! {
+            () = forward(written, sender, format, on_chunk, contended) => {}
+            () = member.quota.until_loading(true) => {
+                tracing::warn!("snapshot download aborted: this member installs a peer's snapshot");
+            }
+            () = overdue(&member, compacted, remaining_bytes) => {
+                tracing::warn!(
+                    "snapshot download aborted: the history that it retains exceeds the quota"
+                );
+            }
         }
     }
 }
 
 /// Forwards chunks until the backup is complete, or the client stalls or disconnects. Calls
-/// `on_chunk` with the bytes that remain after each chunk.
+/// `on_chunk` with the bytes that remain after each chunk. `contended` must complete once another
+/// scan waits for the permit.
 async fn forward(
     mut written: mpsc::Receiver<Chunk>,
     sender: mpsc::Sender<Chunk>,
@@ -168,29 +252,35 @@ async fn forward(
     contended: impl Future<Output = ()>,
 ) {
     let mut contended = pin!(contended);
-    let has_heartbeats = matches!(format, Format::Etcd { is_requested: true, .. });
+
     // The size is unknown before the first chunk, and 0 would announce the end.
     let mut remaining_bytes = 1;
+
     loop {
         let chunk = match timeout(HEARTBEAT_INTERVAL, written.recv()).await {
             Ok(Some(chunk)) => {
-                on_chunk(chunk.remaining_bytes);
+                remaining_bytes = chunk.remaining_bytes;
+                on_chunk(remaining_bytes);
                 chunk
             }
+            // The writer has finished or failed.
             Ok(None) => return,
-            Err(_) if has_heartbeats => {
+            Err(_) if format.has_heartbeats() => {
                 Chunk { bytes: Bytes::new(), remaining_bytes, is_last: false }
             }
             Err(_) => continue,
         };
-        remaining_bytes = chunk.remaining_bytes;
-        let stall = async {
-            sleep(CONTENDED_STALL_MAX).await;
-            timeout(STALL_MAX.saturating_sub(CONTENDED_STALL_MAX), &mut contended).await
-        };
+
+        // Each chunk counts as progress, so the delay begins at zero.
+        let stall = slow_clients::overdue(Holder::Download, Delay::default(), &mut contended);
+
         tokio::select! {
-            sent = sender.send(chunk) => if sent.is_err() { return },
-            _ = stall => {
+            sent = sender.send(chunk) => {
+                if sent.is_err() {
+                    return;
+                }
+            }
+            () = stall => {
                 tracing::warn!("snapshot download aborted: the client stopped reading");
                 return;
             }
@@ -216,23 +306,37 @@ struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Sends the buffered bytes as one chunk.
+    /// Creates a writer whose chunks count down from exactly `size` bytes.
+    fn with_size(chunks: mpsc::Sender<Chunk>, size: u64) -> Self {
+        Self { chunks, bytes: BytesMut::new(), left: size, left_min: 0 }
+    }
+
+    /// Creates a writer whose chunks count down from about `estimate` bytes.
+    fn with_estimate(chunks: mpsc::Sender<Chunk>, estimate: u64) -> Self {
+        Self { chunks, bytes: BytesMut::new(), left: estimate, left_min: 1 }
+    }
+
+    /// Sends the buffered bytes as one chunk. Fails with a broken pipe if the download has ended.
     fn send_chunk(&mut self, is_last: bool) -> io::Result<()> {
-        self.left = self.left.saturating_sub(self.bytes.len() as u64).max(self.left_min);
+        let bytes = self.bytes.split().freeze();
+        self.left = self.left.saturating_sub(bytes.len() as u64).max(self.left_min);
         let remaining_bytes = if is_last { 0 } else { self.left };
-        let chunk = Chunk { bytes: self.bytes.split().freeze(), remaining_bytes, is_last };
-        let sent = self.chunks.blocking_send(chunk);
+
+        let sent = self.chunks.blocking_send(Chunk { bytes, remaining_bytes, is_last });
         sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     }
 }
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // A full buffer is sent only once more bytes follow, because it may be the last chunk.
         if self.bytes.len() == CHUNK_BYTES {
             self.send_chunk(false)?;
         }
+
         let free = CHUNK_BYTES - self.bytes.len();
         self.bytes.reserve(free);
+
         let count = bytes.len().min(free);
         self.bytes.extend_from_slice(&bytes[..count]);
         Ok(count)
@@ -249,10 +353,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_export_is_not_silent_while_it_is_measured() {
-        let ((_chunks, written), (sender, mut receiver)) = (mpsc::channel(1), mpsc::channel(1));
+        let (_chunks, written) = mpsc::channel(1);
+        let (sender, mut receiver) = mpsc::channel(1);
         let format = Format::Etcd { is_requested: true, storage_version: "" };
         tokio::spawn(forward(written, sender, format, drop, std::future::pending()));
-        let chunk = timeout(STALL_MAX, receiver.recv()).await.unwrap().unwrap();
+
+        let chunk = timeout(Duration::from_mins(1), receiver.recv()).await.unwrap().unwrap();
         assert_eq!((chunk.bytes.len(), chunk.remaining_bytes, chunk.is_last), (0, 1, false));
     }
 }

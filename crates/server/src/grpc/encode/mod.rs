@@ -15,12 +15,12 @@ use futures_util::{FutureExt, Stream, StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::Frame;
-use prost::Message;
 use tokio::task::coop::poll_proceed;
+use tokio::task::spawn_blocking;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::parts::Parts;
+use self::parts::{Division, Parts, ResponseMessage};
 use crate::common::Error;
 use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use crate::limits::upload::PREFIX_BYTES;
@@ -28,30 +28,35 @@ use crate::limits::upload::PREFIX_BYTES;
 /// The size of a response's lists above which another thread measures it.
 const LONG_BYTES: usize = 1 << 20;
 
+/// The memory that a stream reserves for a list whose size it does not know yet.
+const AHEAD_BYTES: usize = 2 * FLIGHT_BYTES;
+
 type NextFrame = Option<Result<Frame<Bytes>, Status>>;
 
 /// Returns the response of a call that has one message.
-pub(super) async fn unary<M: Message + 'static>(
+pub(super) async fn unary<M: ResponseMessage>(
     delivery: Delivery,
     response: tonic::Response<M>,
 ) -> Result<Response<Body>, Status> {
     let (metadata, message, extensions) = response.into_parts();
-    let is_long = LONG_BYTES < delivery.held();
-    let mut encoder = Encoder::new(delivery);
-    let encode = move || encoder.push_message(message).map(|()| encoder);
-    let encoder = match is_long {
-        true => tokio::task::spawn_blocking(encode).await.or(Err(Error::Stopped))?,
-        false => encode(),
-    }?;
-    let messages = stream::empty::<Result<(), Status>>();
+
+    // Measuring a message visits each element of its lists, which must not block the runtime.
+    let is_long = delivery.held() > LONG_BYTES;
+    let begin = move || Encoder::with_message(delivery, message);
+    let encoder =
+        if is_long { spawn_blocking(begin).await.map_err(|_| Error::Stopped)?? } else { begin()? };
+
+    // The encoder already has the only message, so the body never polls its stream.
+    let messages = stream::empty::<Result<M, Status>>();
     let body = Messages { encoder, messages, state: State::Ending(None) };
+
     let mut response = respond(body, metadata.into_headers());
     *response.extensions_mut() = extensions;
     Ok(response)
 }
 
 /// Returns the response of a call that has a stream of messages.
-pub(super) fn streaming<M: Message + 'static>(
+pub(super) fn streaming<M: ResponseMessage>(
     delivery: Delivery,
     messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
 ) -> Response<Body> {
@@ -59,11 +64,13 @@ pub(super) fn streaming<M: Message + 'static>(
     respond(body, HeaderMap::new())
 }
 
+/// Returns a gRPC response with this body and these headers.
 pub(super) fn respond(
     body: impl hyper::body::Body<Data = Bytes, Error = Status> + Send + 'static,
     mut headers: HeaderMap,
 ) -> Response<Body> {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+
     let mut response = Response::new(Body::new(body));
     *response.headers_mut() = headers;
     response
@@ -89,6 +96,7 @@ impl State {
             }
             Self::Closed => return Poll::Ready(None),
         }
+
         *self = Self::Closed;
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
@@ -101,22 +109,33 @@ struct Messages<S> {
     state: State,
 }
 
-impl<M: Message + 'static, S: Stream<Item = Result<M, Status>> + Unpin> hyper::body::Body
-    for Messages<S>
+impl<M, S> hyper::body::Body for Messages<S>
+where
+    M: ResponseMessage,
+    S: Stream<Item = Result<M, Status>> + Unpin,
 {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
         let Self { encoder, messages, state } = self.get_mut();
+
+        // A stream that is always ready must still leave its thread to other tasks.
         let turn = ready!(poll_proceed(context));
+
         while encoder.fill(context) && matches!(state, State::Open) {
-            let Poll::Ready(next) = messages.poll_next_unpin(context) else { break };
-            match next.map(|message| encoder.push_message(message?)) {
-                Some(Ok(())) => {}
-                ended => *state = State::Ending(ended.and_then(Result::err)),
+            match messages.poll_next_unpin(context) {
+                Poll::Ready(Some(message)) => {
+                    let pushed = message.and_then(|message| encoder.push_message(message));
+                    if let Err(status) = pushed {
+                        *state = State::Ending(Some(status));
+                    }
+                }
+                Poll::Ready(None) => *state = State::Ending(None),
+                Poll::Pending => break,
             }
         }
+
         let frame = ready!(encoder.next_frame(state));
         turn.made_progress();
         Poll::Ready(frame)
@@ -132,28 +151,29 @@ pub(super) trait Content {
     /// Appends the whole message.
     fn encode(self, out: &mut Vec<u8>);
 
-    /// Returns the message in parts, and the memory that they need apart from the store's.
-    fn split(self, length: usize) -> (Parts, usize);
+    /// Divides the message, whose encoding has `length` bytes, into parts.
+    fn split(self, length: usize) -> Division;
 }
 
-struct Protobuf<M>(M);
+/// The content of a message that prost can encode.
+struct Protobuf<M> {
+    message: M,
+}
 
-impl<M: Message + 'static> Content for Protobuf<M> {
+impl<M: ResponseMessage> Content for Protobuf<M> {
     fn encode(self, out: &mut Vec<u8>) {
-        self.0.encode(out).expect("the buffer grows as needed");
+        self.message.encode(out).expect("the buffer grows as needed");
     }
 
-    fn split(mut self, length: usize) -> (Parts, usize) {
-        match parts::of_shared(&mut self.0) {
-            Some(parts) => (parts, 0),
-            None => (parts::whole(&self.0), length),
-        }
+    fn split(self, length: usize) -> Division {
+        self.message.divide(length)
     }
 }
 
 /// The encoder of one response. It accepts a message only after [`Self::fill`] has returned true.
 pub(super) struct Encoder {
     delivery: Delivery,
+    /// The encoded bytes of the next frame.
     piece: Vec<u8>,
     pending: Option<Box<Pending>>,
     /// The wait for the memory of the pending or the next message.
@@ -175,11 +195,25 @@ struct Pending {
 
 impl Encoder {
     pub(super) fn new(delivery: Delivery) -> Self {
-        let (piece, pending, turn, is_ahead, releases) = Default::default();
-        Self { delivery, piece, pending, turn, is_ahead, releases }
+        Self {
+            delivery,
+            piece: Vec::new(),
+            pending: None,
+            turn: None,
+            is_ahead: false,
+            releases: false,
+        }
     }
 
-    fn push_message(&mut self, message: impl Message + 'static) -> Result<(), Status> {
+    /// Creates an encoder that has begun `message`.
+    fn with_message(delivery: Delivery, message: impl ResponseMessage) -> Result<Self, Status> {
+        let mut encoder = Self::new(delivery);
+        encoder.push_message(message)?;
+        Ok(encoder)
+    }
+
+    /// Measures and begins a message. Fails if it has 2 GiB or more.
+    fn push_message(&mut self, message: impl ResponseMessage) -> Result<(), Status> {
         let length = message.encoded_len();
         if i32::try_from(length).is_err() {
             return Err(Status::resource_exhausted(format!(
@@ -187,7 +221,8 @@ impl Encoder {
                 i32::MAX
             )));
         }
-        self.push(length, Protobuf(message), true);
+
+        self.push(length, Protobuf { message }, true);
         Ok(())
     }
 
@@ -195,38 +230,64 @@ impl Encoder {
     pub(super) fn push(&mut self, length: usize, content: impl Content, is_last: bool) {
         assert!(self.pending.is_none(), "messages do not overlap");
         let prefix = u32::try_from(length).expect("the length was checked");
-        let total = self.piece.len() + PREFIX_BYTES + length;
-        let flight = (2 * total).next_power_of_two().min(FLIGHT_BYTES);
-        let is_small = PREFIX_BYTES + length <= PREPAID_BYTES;
-        (self.releases, self.is_ahead) = (is_last, false);
-        if total <= PREPAID_BYTES || is_small && self.delivery.try_reserve(flight) {
-            self.piece.reserve(PREFIX_BYTES + length);
+        self.releases = is_last;
+        self.is_ahead = false;
+
+        let message_bytes = PREFIX_BYTES + length;
+        let unsent_bytes = self.piece.len() + message_bytes;
+        let flight_bytes = (2 * unsent_bytes).next_power_of_two().min(FLIGHT_BYTES);
+
+        // A small message joins the current piece at once, if the call's memory covers both.
+        let is_small = message_bytes <= PREPAID_BYTES;
+        let is_prepaid = unsent_bytes <= PREPAID_BYTES;
+        let joins_piece = is_prepaid || (is_small && self.delivery.try_reserve(flight_bytes));
+        if joins_piece {
+            self.piece.reserve(message_bytes);
             put_prefix(prefix, &mut self.piece);
-            return content.encode(&mut self.piece);
+            content.encode(&mut self.piece);
+            return;
         }
-        let (parts, own_bytes) = content.split(length);
-        // A call that has reserved its lists must not give them up to wait.
-        let fits = self.delivery.try_reserve(own_bytes + flight) || 0 < self.delivery.held();
-        let bytes = if is_small { 0 } else { own_bytes + flight };
-        self.turn = (!fits).then(|| self.delivery.reserve(bytes).boxed());
+
+        let Division { parts, own_bytes } = content.split(length);
+        self.turn = self.reserve_or_wait(own_bytes + flight_bytes, is_small);
         self.pending = Some(Box::new(Pending { length: Some(prefix), part: Bytes::new(), parts }));
+    }
+
+    /// Reserves `bytes` for a pending message. If they do not fit now, returns the wait for them.
+    fn reserve_or_wait(&self, bytes: usize, is_small: bool) -> Option<BoxFuture<'static, ()>> {
+        if self.delivery.try_reserve(bytes) {
+            return None;
+        }
+
+        // A call that has reserved its lists must not give them up to wait.
+        if self.delivery.held() > 0 {
+            return None;
+        }
+
+        // A small message is prepaid in a piece of its own, so it waits only for the current one.
+        let bytes = if is_small { 0 } else { bytes };
+        Some(self.delivery.reserve(bytes).boxed())
     }
 
     /// Continues the pending message. Returns true if it is complete, and the piece has room.
     pub(super) fn fill(&mut self, context: &mut Context<'_>) -> bool {
         if let Some(turn) = &mut self.turn {
+            // The current piece leaves first, because its charge must end before the next begins.
             if !self.piece.is_empty() || turn.poll_unpin(context).is_pending() {
                 return false;
             }
             self.turn = None;
         }
+
         if let Some(pending) = &mut self.pending {
             if !pending.fill(&mut self.piece) {
                 return false;
             }
             self.pending = None;
         }
-        if std::mem::take(&mut self.releases) {
+
+        if self.releases {
+            self.releases = false;
             self.delivery.release();
         }
         self.piece.len() < PIECE_BYTES
@@ -238,28 +299,37 @@ impl Encoder {
         if self.is_ahead || !self.delivery.is_congested() {
             return true;
         }
+
         self.is_ahead = true;
-        let fits = self.delivery.try_reserve(2 * FLIGHT_BYTES);
-        self.turn = (!fits).then(|| self.delivery.reserve(2 * FLIGHT_BYTES).boxed());
+        let fits = self.delivery.try_reserve(AHEAD_BYTES);
+        self.turn = if fits { None } else { Some(self.delivery.reserve(AHEAD_BYTES).boxed()) };
         fits
     }
 
     /// Releases the memory of [`Self::reserve_ahead`], because there was no message.
     pub(super) fn on_idle(&mut self) {
-        if std::mem::take(&mut self.is_ahead) {
+        if self.is_ahead {
+            self.is_ahead = false;
             self.delivery.release();
         }
     }
 
     /// Returns the encoded bytes, a slice of a large value, or the end of the body.
     pub(super) fn next_frame(&mut self, state: &mut State) -> Poll<NextFrame> {
-        let piece = match &mut self.pending {
-            _ if !self.piece.is_empty() => std::mem::take(&mut self.piece).into(),
-            Some(pending) if pending.part.is_empty() => return Poll::Pending,
-            Some(pending) => pending.part.split_to(PIECE_BYTES),
-            None => return state.poll_end(),
-        };
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        if !self.piece.is_empty() {
+            let piece = std::mem::take(&mut self.piece);
+            return Poll::Ready(Some(Ok(Frame::data(piece.into()))));
+        }
+
+        let Some(pending) = &mut self.pending else { return state.poll_end() };
+        if pending.part.is_empty() {
+            // The message waits for its memory, and `fill` has registered the waker.
+            return Poll::Pending;
+        }
+
+        // `fill` leaves the piece empty only if the part has a whole frame.
+        let slice = pending.part.split_to(PIECE_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(slice))))
     }
 }
 
@@ -267,27 +337,36 @@ impl Pending {
     /// Copies parts until the piece is full. Returns true at the end of the message.
     fn fill(&mut self, piece: &mut Vec<u8>) -> bool {
         if let Some(length) = self.length.take() {
-            let wanted = PREFIX_BYTES + length as usize;
-            piece.reserve_exact(wanted.min(PIECE_BYTES.saturating_sub(piece.len())));
+            let message_bytes = PREFIX_BYTES + length as usize;
+            let free_bytes = PIECE_BYTES.saturating_sub(piece.len());
+            piece.reserve_exact(message_bytes.min(free_bytes));
             put_prefix(length, piece);
         }
+
         loop {
             while self.part.is_empty() {
                 let Some(part) = self.parts.next() else { return true };
                 self.part = part;
             }
-            let free = PIECE_BYTES.saturating_sub(piece.len());
-            if free == 0 || piece.is_empty() && PIECE_BYTES <= self.part.len() {
+
+            let free_bytes = PIECE_BYTES.saturating_sub(piece.len());
+            if free_bytes == 0 {
                 return false;
             }
+
             if piece.is_empty() {
+                // A part that fills a whole frame is not copied. `next_frame` sends a slice of it.
+                if self.part.len() >= PIECE_BYTES {
+                    return false;
+                }
                 piece.reserve_exact(PIECE_BYTES);
             }
-            piece.put((&mut self.part).take(free));
+            piece.put((&mut self.part).take(free_bytes));
         }
     }
 }
 
+/// Appends gRPC's prefix of a message: the flag for "not compressed", and the length.
 fn put_prefix(length: u32, out: &mut Vec<u8>) {
     out.put_u8(0);
     out.put_u32(length);

@@ -3,7 +3,6 @@
 //! A part is either a large key or value, which is not copied, or a batch of small fields. Each
 //! batch is encoded only when it is needed.
 
-use std::any::Any;
 use std::iter::{empty, from_fn, once};
 use std::mem::take;
 
@@ -16,7 +15,8 @@ use quorate_proto::etcdserverpb::{
     ResponseOp, TxnResponse,
 };
 use quorate_proto::mvccpb::{self, KeyValue};
-use quorate_proto::v3electionpb::LeaderResponse;
+use quorate_proto::v3electionpb::{self, LeaderResponse};
+use quorate_proto::{etcdserverpb, v1, v3lockpb};
 use quorate_store::Event;
 
 use crate::limits::delivery::PIECE_BYTES;
@@ -24,23 +24,103 @@ use crate::limits::delivery::PIECE_BYTES;
 /// The size of the largest element that is copied into a batch.
 const BATCHED_BYTES_MAX: usize = PIECE_BYTES / 2;
 
+/// The capacity of a batch. The margin is for the element that crosses [`BATCHED_BYTES_MAX`].
+const BATCH_CAPACITY: usize = BATCHED_BYTES_MAX + BATCHED_BYTES_MAX / 4;
+
+/// The number of the field `events` in a `WatchResponse`.
+const EVENTS_FIELD: u32 = 11;
+
+/// The consecutive parts of an encoding.
 pub(crate) type Parts = Box<dyn Iterator<Item = Bytes> + Send>;
 
-/// Takes the parts out of a response, if its type holds keys or values of the store.
-pub(super) fn of_shared(response: &mut dyn Any) -> Option<Parts> {
-    fn of<M: Split + Default>(response: &mut dyn Any) -> Option<Parts> {
-        Some(take(response.downcast_mut::<M>()?).split())
+/// A message that is divided into parts.
+pub(crate) struct Division {
+    pub(crate) parts: Parts,
+    /// The memory that the parts need apart from the store's, and that the call must reserve.
+    pub(crate) own_bytes: usize,
+}
+
+/// The response of a gRPC method.
+///
+/// A type that holds keys or values of the store implements [`Split`], so that they are not copied.
+/// Any other type is listed in `encode_whole!`.
+pub(crate) trait ResponseMessage: Message + 'static {
+    /// Divides the message, whose encoding has `length` bytes, into parts.
+    fn divide(self, length: usize) -> Division;
+}
+
+impl<M: Split> ResponseMessage for M {
+    fn divide(self, _length: usize) -> Division {
+        Division { parts: self.split(), own_bytes: 0 }
     }
-    let types = [
-        of::<RangeResponse>,
-        of::<TxnResponse>,
-        of::<PutResponse>,
-        of::<DeleteRangeResponse>,
-        of::<RangeStreamResponse>,
-        of::<LeaderResponse>,
-        of::<LeaseTimeToLiveResponse>,
-    ];
-    types.into_iter().find_map(|of| of(response))
+}
+
+/// Implements [`ResponseMessage`] for messages that are copied into a single part.
+macro_rules! encode_whole {
+    ($($message:ty,)*) => {$(
+        impl ResponseMessage for $message {
+            fn divide(self, length: usize) -> Division {
+                Division { parts: whole(&self), own_bytes: length }
+            }
+        }
+    )*};
+}
+
+encode_whole! {
+    etcdserverpb::AlarmResponse,
+    etcdserverpb::AuthDisableResponse,
+    etcdserverpb::AuthEnableResponse,
+    etcdserverpb::AuthRoleAddResponse,
+    etcdserverpb::AuthRoleDeleteResponse,
+    etcdserverpb::AuthRoleGetResponse,
+    etcdserverpb::AuthRoleGrantPermissionResponse,
+    etcdserverpb::AuthRoleListResponse,
+    etcdserverpb::AuthRoleRevokePermissionResponse,
+    etcdserverpb::AuthStatusResponse,
+    etcdserverpb::AuthUserAddResponse,
+    etcdserverpb::AuthUserChangePasswordResponse,
+    etcdserverpb::AuthUserDeleteResponse,
+    etcdserverpb::AuthUserGetResponse,
+    etcdserverpb::AuthUserGrantRoleResponse,
+    etcdserverpb::AuthUserListResponse,
+    etcdserverpb::AuthUserRevokeRoleResponse,
+    etcdserverpb::AuthenticateResponse,
+    etcdserverpb::CompactionResponse,
+    etcdserverpb::DefragmentResponse,
+    etcdserverpb::DowngradeResponse,
+    etcdserverpb::HashKvResponse,
+    etcdserverpb::HashResponse,
+    etcdserverpb::LeaseGrantResponse,
+    etcdserverpb::LeaseKeepAliveResponse,
+    etcdserverpb::LeaseLeasesResponse,
+    etcdserverpb::LeaseRevokeResponse,
+    etcdserverpb::MemberAddResponse,
+    etcdserverpb::MemberListResponse,
+    etcdserverpb::MemberPromoteResponse,
+    etcdserverpb::MemberRemoveResponse,
+    etcdserverpb::MemberUpdateResponse,
+    etcdserverpb::MoveLeaderResponse,
+    etcdserverpb::SnapshotResponse,
+    etcdserverpb::StatusResponse,
+    v1::AckResponse,
+    v1::AppendResponse,
+    v1::CreateTopicResponse,
+    v1::DeleteTopicResponse,
+    v1::FinalizeResponse,
+    v1::LenResponse,
+    v1::ListResponse,
+    v1::ListTopicsResponse,
+    v1::LocksResponse,
+    v1::PeekResponse,
+    v1::TakeResponse,
+    v1::TimesResponse,
+    v1::TopResponse,
+    v1::UsageResponse,
+    v3electionpb::CampaignResponse,
+    v3electionpb::ProclaimResponse,
+    v3electionpb::ResignResponse,
+    v3lockpb::LockResponse,
+    v3lockpb::UnlockResponse,
 }
 
 /// Returns a message as one part.
@@ -50,30 +130,33 @@ pub(crate) fn whole(message: &impl Message) -> Parts {
 
 /// Returns the events of a `WatchResponse`, which are its last field.
 pub(crate) fn events(events: impl Iterator<Item = Event> + Send + 'static) -> Parts {
-    batches(events, |event, batch| match event.encoded_len() <= BATCHED_BYTES_MAX {
-        true => {
-            event.encode(batch);
-            None
+    batches(events, |event, batch| {
+        if event.encoded_len() > BATCHED_BYTES_MAX {
+            return Some(field(EVENTS_FIELD, Some(event.to_proto())));
         }
-        false => Some(field(11, Some(event.to_proto()))),
+
+        event.encode(batch);
+        None
     })
 }
 
 /// A message that can be large. Each implementation lists the fields in the order of their numbers.
+///
+/// prost omits a field that has its default value. Once the large fields are taken out of a
+/// message, [`whole`] therefore encodes only the remaining ones.
 trait Split: Message + 'static {
     fn split(self) -> Parts;
 }
 
 impl Split for KeyValue {
     fn split(mut self) -> Parts {
-        let (key, value, lease) =
-            (take(&mut self.key), take(&mut self.value), take(&mut self.lease));
-        let present = |number, bytes: Bytes| match bytes.is_empty() {
-            true => Box::new(empty()),
-            false => bytes_field(number, bytes),
-        };
-        let tail = whole(&Self { lease, ..Self::default() });
-        Box::new(present(1, key).chain(whole(&self)).chain(present(5, value)).chain(tail))
+        let key = nonempty_bytes_field(1, take(&mut self.key));
+        let value = nonempty_bytes_field(5, take(&mut self.value));
+        let lease = whole(&Self { lease: take(&mut self.lease), ..Self::default() });
+
+        // Only the revisions and the version remain, which are the fields 2 to 4.
+        let revisions = whole(&self);
+        Box::new(key.chain(revisions).chain(value).chain(lease))
     }
 }
 
@@ -125,36 +208,51 @@ split_last! {
     LeaseTimeToLiveResponse: keys = 5 by repeated_bytes,
 }
 
+/// Returns the parts of a field that holds a message, or none if the message is absent.
 fn field(number: u32, message: Option<impl Split>) -> Parts {
     let Some(message) = message else { return Box::new(empty()) };
+
     let mut head = Vec::new();
     begin_field(number, message.encoded_len(), &mut head);
     Box::new(once(head.into()).chain(message.split()))
 }
 
+/// Returns the parts of a single field of bytes, which protobuf omits if it is empty.
+fn nonempty_bytes_field(number: u32, bytes: Bytes) -> Parts {
+    if bytes.is_empty() {
+        return Box::new(empty());
+    }
+    bytes_field(number, bytes)
+}
+
+/// Returns the parts of a field of bytes, without copying them.
 fn bytes_field(number: u32, bytes: Bytes) -> Parts {
     let mut head = Vec::new();
     begin_field(number, bytes.len(), &mut head);
     Box::new([head.into(), bytes].into_iter())
 }
 
+/// Returns the parts of a list of messages.
 fn repeated(number: u32, messages: Vec<impl Split>) -> Parts {
     batches(messages.into_iter(), move |message, batch| {
         let length = message.encoded_len();
         begin_field(number, length, batch);
-        if BATCHED_BYTES_MAX < length {
+        if length > BATCHED_BYTES_MAX {
             return Some(message.split());
         }
+
         message.encode_raw(batch);
         None
     })
 }
 
+/// Returns the parts of a list of byte strings.
 fn repeated_bytes(number: u32, elements: Vec<Bytes>) -> Parts {
     batches(elements.into_iter(), move |bytes, batch| {
-        if BATCHED_BYTES_MAX < bytes.len() {
+        if bytes.len() > BATCHED_BYTES_MAX {
             return Some(bytes_field(number, bytes));
         }
+
         prost::encoding::bytes::encode(number, &bytes, batch);
         None
     })
@@ -166,22 +264,28 @@ fn batches<T>(
     add: impl Fn(T, &mut Vec<u8>) -> Option<Parts> + Send + 'static,
 ) -> Parts {
     let batches = from_fn(move || {
-        let (mut batch, mut large) = (Vec::new(), None);
-        while batch.len() < BATCHED_BYTES_MAX
-            && large.is_none()
-            && let Some(element) = elements.next()
-        {
+        // A large element ends the batch, because its parts must precede the next element.
+        let mut batch = Vec::new();
+        let mut large = None;
+        while batch.len() < BATCHED_BYTES_MAX && large.is_none() {
+            let Some(element) = elements.next() else { break };
             if batch.is_empty() {
-                batch.reserve_exact(BATCHED_BYTES_MAX + BATCHED_BYTES_MAX / 4);
+                batch.reserve_exact(BATCH_CAPACITY);
             }
             large = add(element, &mut batch);
         }
-        let has_more = !batch.is_empty() || large.is_some();
-        has_more.then(|| once(batch.into()).chain(large.into_iter().flatten()))
+
+        if batch.is_empty() && large.is_none() {
+            return None;
+        }
+        let large_parts = large.into_iter().flatten();
+        Some(once(Bytes::from(batch)).chain(large_parts))
     });
+
     Box::new(batches.flatten())
 }
 
+/// Appends the key and the length of a length-delimited field.
 fn begin_field(number: u32, length: usize, out: &mut Vec<u8>) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(length as u64, out);

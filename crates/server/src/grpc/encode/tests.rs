@@ -1,4 +1,7 @@
+use std::future::poll_fn;
+
 use http_body_util::BodyExt;
+use prost::Message;
 use quorate_proto::etcdserverpb::response_op::Response as Op;
 use quorate_proto::etcdserverpb::{
     AuthUserListResponse, DeleteRangeResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
@@ -20,7 +23,8 @@ fn delivery(budget: Budget) -> Delivery {
 
 fn pair(key: usize, value: usize) -> KeyValue {
     let bytes = |length| (0..=250).cycle().take(length).collect::<Bytes>();
-    let (key, value) = (bytes(key), bytes(value));
+    let key = bytes(key);
+    let value = bytes(value);
     KeyValue { key, create_revision: 5, mod_revision: 6, version: 7, value, lease: -8 }
 }
 
@@ -32,7 +36,8 @@ fn pairs() -> Vec<KeyValue> {
 }
 
 async fn frames(response: Response<Body>) -> (Vec<Bytes>, Status) {
-    let (mut body, mut frames) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut frames = Vec::new();
     loop {
         match body.frame().await.unwrap().unwrap().into_data() {
             Ok(data) => frames.push(data),
@@ -49,9 +54,11 @@ fn framed(message: &impl Message) -> Vec<u8> {
 }
 
 /// Checks that the pieces of a response are small and equal prost's encoding, and returns them.
-async fn pieces(message: impl Message + 'static) -> Vec<Bytes> {
-    let (expected, response) = (framed(&message), tonic::Response::new(message));
-    let (frames, status) = frames(unary(delivery(Budget::new(1)), response).await.unwrap()).await;
+async fn pieces(message: impl ResponseMessage) -> Vec<Bytes> {
+    let expected = framed(&message);
+    let response = unary(delivery(Budget::new(1)), tonic::Response::new(message)).await.unwrap();
+    let (frames, status) = frames(response).await;
+
     assert_eq!(status.code(), tonic::Code::Ok);
     assert!(frames.iter().all(|frame| (1..=PIECE_BYTES).contains(&frame.len())));
     assert!(frames.concat() == expected);
@@ -60,10 +67,12 @@ async fn pieces(message: impl Message + 'static) -> Vec<Bytes> {
 
 #[tokio::test]
 async fn the_pieces_equal_the_whole_encoding() {
-    let (header, large) = (HEADER, Some(pair(20_000, 50_000)));
+    let header = HEADER;
+    let large = Some(pair(20_000, 50_000));
     let range = RangeResponse { header, kvs: pairs(), more: true, count: 9 };
     let put = PutResponse { header, prev_kv: large.clone() };
     let deletion = DeleteRangeResponse { header, deleted: 9, prev_kvs: pairs() };
+
     let mut ops = vec![
         Some(Op::ResponseRange(range.clone())),
         Some(Op::ResponseRange(RangeResponse::default())),
@@ -76,12 +85,14 @@ async fn the_pieces_equal_the_whole_encoding() {
         TxnResponse { header, succeeded: true, responses }
     };
     ops.insert(1, Some(Op::ResponseTxn(txn(&ops))));
+
     pieces(txn(&ops)).await;
     pieces(RangeStreamResponse { range_response: Some(range.clone()) }).await;
     pieces(range).await;
     pieces(put).await;
     pieces(deletion).await;
     pieces(LeaderResponse { header, kv: large }).await;
+
     let keys = pairs().into_iter().map(|pair| pair.key).collect();
     pieces(LeaseTimeToLiveResponse { header, id: 1, ttl: 2, granted_ttl: 3, keys }).await;
     pieces(AuthUserListResponse { header, users: vec!["user".into(); 9000] }).await;
@@ -91,6 +102,7 @@ async fn the_pieces_equal_the_whole_encoding() {
 async fn a_small_response_is_one_frame_and_a_large_value_is_not_copied() {
     assert_eq!(pieces(PutResponse::default()).await.len(), 1);
     assert_eq!(pieces(PutResponse { header: HEADER, prev_kv: Some(pair(9, 9000)) }).await.len(), 1);
+
     let large = pair(9, 10 * PIECE_BYTES);
     let frames = pieces(PutResponse { header: HEADER, prev_kv: Some(large.clone()) }).await;
     let is_shared = |frame: &&Bytes| large.value.as_ptr_range().contains(&frame.as_ptr());
@@ -100,13 +112,15 @@ async fn a_small_response_is_one_frame_and_a_large_value_is_not_copied() {
 #[tokio::test]
 async fn small_messages_share_frames_even_without_memory() {
     let message = |size| LeaderResponse { header: HEADER, kv: Some(pair(9, size)) };
-    let messages = Vec::from_iter((0..600).map(|at| message(at % 100)));
+    let messages: Vec<_> = (0..600).map(|at| message(at % 100)).collect();
     let expected = messages.iter().flat_map(framed).collect::<Vec<_>>();
+
     for (capacity, frame_bytes) in [(1 << 20, PIECE_BYTES), (0, PREPAID_BYTES)] {
         let budget = Budget::new(capacity);
         let _exempt = budget.reserve(Owner::Member, 1 << 30).await;
         let stream = messages.clone().into_iter().map(Ok).chain([Err(Status::aborted(""))]);
         let (frames, status) = frames(streaming(delivery(budget), stream::iter(stream))).await;
+
         assert!(frames.concat() == expected && status.code() == tonic::Code::Aborted);
         assert_eq!(frames.len(), expected.len().div_ceil(frame_bytes));
     }
@@ -119,9 +133,11 @@ async fn a_large_message_waits_for_its_memory() {
     let messages = [9, 9000].map(|size| LeaderResponse { header: HEADER, kv: Some(pair(9, size)) });
     let mut body = streaming(delivery(budget), stream::iter(messages.clone().map(Ok))).into_body();
     let mut next = async || body.frame().await.unwrap().unwrap().into_data().unwrap();
+
     assert_eq!(next().await, framed(&messages[0]));
     tokio::task::yield_now().await;
     assert!(next().now_or_never().is_none());
+
     drop(exempt);
     assert_eq!(next().await, framed(&messages[1]));
 }
@@ -132,13 +148,18 @@ async fn once_many_calls_wait_a_stream_reserves_before_it_takes_a_list() {
     let exempt = budget.reserve(Owner::Member, 1).await;
     let deliveries = Deliveries::new(budget);
     let delivery = || Delivery::current(&deliveries, Owner::Member);
+
     let mut encoder = Encoder::new(delivery());
     assert!(encoder.reserve_ahead());
-    let others = Vec::from_iter((0..100).map(|_| delivery().reserve(FLIGHT_BYTES)));
+
+    let others: Vec<_> = (0..100).map(|_| delivery().reserve(FLIGHT_BYTES)).collect();
     assert!(!encoder.reserve_ahead());
-    drop((exempt, others));
-    std::future::poll_fn(|it| if encoder.fill(it) { Poll::Ready(()) } else { Poll::Pending }).await;
+
+    drop(exempt);
+    drop(others);
+    poll_fn(|context| if encoder.fill(context) { Poll::Ready(()) } else { Poll::Pending }).await;
     assert!(encoder.reserve_ahead() && 0 < encoder.delivery.held());
+
     encoder.on_idle();
     assert_eq!(encoder.delivery.held(), 0);
 }

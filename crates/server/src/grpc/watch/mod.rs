@@ -40,6 +40,7 @@ pub(super) async fn open(
     let (head, body) = request.into_parts();
     let responses = Responses::new(member.delivery(), message_bytes_max);
     let watchers = Watchers::open(member.clone(), responses).await?;
+
     let traffic = member.metrics.clone();
     let stream = Stream {
         watchers,
@@ -67,26 +68,56 @@ impl Stream {
         if let Poll::Ready(error) = self.interruption.as_mut().poll(context) {
             return Err(error.into());
         }
+
+        // A new watcher must not reuse the id of one whose end is not reported yet.
         if self.watchers.has_revoked() {
             return Ok(());
         }
-        for count in 1..=REQUESTS_IN_A_ROW {
-            let Poll::Ready(()) = self.watchers.poll_ready(context)? else { break };
-            let Some(requests) = &mut self.requests else { break };
+
+        self.poll_requests(context)?;
+        self.watchers.poll_progress(context);
+        Ok(())
+    }
+
+    /// Handles the requests that have arrived, up to [`REQUESTS_IN_A_ROW`].
+    fn poll_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+        for _ in 0..REQUESTS_IN_A_ROW {
+            let Poll::Ready(()) = self.watchers.poll_ready(context)? else { return Ok(()) };
+            let Some(requests) = &mut self.requests else { return Ok(()) };
+
             match requests.poll_next_unpin(context)? {
                 Poll::Ready(Some(request)) => {
                     self.member.calls.on_streamed(super::WATCH);
                     self.watchers.on_request(request);
                 }
                 Poll::Ready(None) => self.requests = None,
-                Poll::Pending => break,
-            }
-            if count == REQUESTS_IN_A_ROW {
-                context.waker().wake_by_ref();
+                Poll::Pending => return Ok(()),
             }
         }
-        self.watchers.poll_progress(context);
+
+        // Further requests may have arrived, and nothing else would wake the stream for them.
+        context.waker().wake_by_ref();
         Ok(())
+    }
+
+    /// Encodes notifications until the piece is full, or until none is ready.
+    fn poll_notifications(&mut self, context: &mut Context<'_>) {
+        while self.fill(context) {
+            // Without the memory for a list of events, the next `fill` waits for it.
+            if !self.watchers.outbox.encoder.reserve_ahead() {
+                continue;
+            }
+
+            if self.watchers.poll_next(context).is_pending() {
+                self.watchers.outbox.encoder.on_idle();
+                return;
+            }
+        }
+    }
+
+    /// Encodes the queued responses. Returns true if the stream is open, and can accept more.
+    fn fill(&mut self, context: &mut Context<'_>) -> bool {
+        self.watchers.outbox.fill(context) && matches!(self.state, State::Open)
     }
 }
 
@@ -95,25 +126,23 @@ impl hyper::body::Body for Stream {
     type Error = Status;
 
     fn poll_frame(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+
+        // A stream that is always ready must still leave its thread to other tasks.
         let turn = ready!(poll_proceed(context));
+
         // Requests wait until the earlier responses are sent, which bounds the queue.
-        if self.watchers.outbox.fill(context)
-            && matches!(self.state, State::Open)
-            && let Err(status) = self.poll_inputs(context)
+        if this.fill(context)
+            && let Err(status) = this.poll_inputs(context)
         {
-            self.state = State::Ending(Some(status));
+            this.state = State::Ending(Some(status));
         }
-        let Self { watchers, state, .. } = &mut *self;
-        while watchers.outbox.fill(context) && matches!(state, State::Open) {
-            if watchers.outbox.encoder.reserve_ahead() && watchers.poll_next(context).is_pending() {
-                watchers.outbox.encoder.on_idle();
-                break;
-            }
-        }
-        let frame = ready!(watchers.outbox.encoder.next_frame(state));
+        this.poll_notifications(context);
+
+        let frame = ready!(this.watchers.outbox.encoder.next_frame(&mut this.state));
         turn.made_progress();
         Poll::Ready(frame)
     }

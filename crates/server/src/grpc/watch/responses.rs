@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::WatchResponse;
 use quorate_store::Events;
 
 use crate::api::watch::Outbox;
-use crate::grpc::encode::parts::{self, Parts};
+use crate::grpc::encode::parts::{self, Division};
 use crate::grpc::encode::{Content, Encoder};
 use crate::limits::delivery::Delivery;
 
@@ -20,7 +20,9 @@ pub(super) struct Responses {
     queue: VecDeque<Queued>,
 }
 
+/// A response that waits for the encoder.
 struct Queued {
+    /// The response without its events.
     response: WatchResponse,
     events: Events,
     /// The number of `events` that belong to the message.
@@ -36,15 +38,20 @@ impl Responses {
         Self { encoder: Encoder::new(delivery), fragment_bytes_max, queue }
     }
 
-    /// Encodes responses until the piece is full. Returns true if all are encoded, and it is not.
+    /// Encodes responses until the piece is full. Returns true if all are encoded, and the piece
+    /// still has space.
     pub(super) fn fill(&mut self, context: &mut Context<'_>) -> bool {
         while self.encoder.fill(context) {
             let Some(mut next) = self.queue.pop_front() else {
+                // An idle stream must not keep the capacity of a burst.
                 self.queue.shrink_to(1);
                 return true;
             };
+
+            // The fragments share one list of events, whose charge lasts until the last of them.
             let rest = next.split_fragment(self.fragment_bytes_max);
-            self.encoder.push(next.length, next, rest.is_none());
+            let is_last = rest.is_none();
+            self.encoder.push(next.length, next, is_last);
             if let Some(rest) = rest {
                 self.queue.push_front(rest);
             }
@@ -59,20 +66,38 @@ impl Queued {
         if !self.allows_fragments || self.length < bytes_max {
             return None;
         }
+
         let fragment = WatchResponse { fragment: true, ..self.response.clone() };
-        let (mut events, mut count, mut bytes) = (self.events.clone(), 0, 0);
-        for length in self.events.clone().map(|event| event.encoded_len()) {
-            if 0 < count && bytes_max <= fragment.encoded_len() + bytes + length {
-                let (response, length) = (self.response.clone(), self.length - bytes);
-                let rest = Self { response, events, count: self.count - count, length, ..*self };
-                (self.count, self.length) = (count, fragment.encoded_len() + bytes);
-                self.response = fragment;
-                return Some(rest);
+        let head_bytes = fragment.encoded_len();
+
+        // A fragment has at least one event, however large. If it has all, no split is needed.
+        let mut lengths = self.events.clone().map(|event| event.encoded_len());
+        let mut later_events = self.events.clone();
+        let mut count = 0;
+        let mut event_bytes = 0;
+        loop {
+            let length = lengths.next()?;
+            if count > 0 && head_bytes + event_bytes + length >= bytes_max {
+                break;
             }
-            events.next();
-            (count, bytes) = (count + 1, bytes + length);
+
+            later_events.next();
+            count += 1;
+            event_bytes += length;
         }
-        None
+
+        let rest = Self {
+            response: self.response.clone(),
+            events: later_events,
+            count: self.count - count,
+            length: self.length - event_bytes,
+            allows_fragments: self.allows_fragments,
+        };
+
+        self.response = fragment;
+        self.count = count;
+        self.length = head_bytes + event_bytes;
+        Some(rest)
     }
 }
 
@@ -82,10 +107,11 @@ impl Content for Queued {
         self.events.take(self.count).for_each(|event| event.encode(out));
     }
 
-    fn split(self, _: usize) -> (Parts, usize) {
-        let bytes = self.events.bytes();
+    fn split(self, _length: usize) -> Division {
+        let own_bytes = self.events.bytes();
+        let head = parts::whole(&self.response);
         let events = parts::events(self.events.take(self.count));
-        (Box::new(parts::whole(&self.response).chain(events)), bytes)
+        Division { parts: Box::new(head.chain(events)), own_bytes }
     }
 }
 
@@ -97,15 +123,12 @@ impl Outbox for Responses {
         allows_fragments: bool,
     ) -> bool {
         let length = response.encoded_len() + events.encoded_len();
-        let fits = allows_fragments || i32::try_from(length).is_ok();
+        if !allows_fragments && i32::try_from(length).is_err() {
+            return false;
+        }
+
         let count = events.len();
-        self.queue.extend(fits.then_some(Queued {
-            response,
-            events,
-            count,
-            length,
-            allows_fragments,
-        }));
-        fits
+        self.queue.push_back(Queued { response, events, count, length, allows_fragments });
+        true
     }
 }

@@ -1,18 +1,19 @@
 //! The body of every response. It encodes pieces only as fast as they are written.
 
+use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{FLIGHT_BYTES, Outgoing, PIECE_BYTES, State};
 use crate::limits::budget::Charge;
 use crate::limits::connections::Call;
+use crate::limits::slow_clients::{Delay, Holder, Meter, overdue};
 
 /// A response body that keeps its call active, and ties the call's charge to its pieces.
 #[derive(Debug)]
@@ -36,24 +37,41 @@ enum Stage {
 }
 
 impl<B> CallBody<B> {
+    /// Wraps the body that a handler has returned. From now on, the client determines the progress.
     pub(crate) fn new(body: B, call: Call) -> Self {
         call.outgoing.update(|state| {
             state.has_begun = true;
-            state.progressed_at = state.progressed_at.map(|_| Instant::now());
-        });
-        let (rest, chunk_bytes_max) = (Bytes::new(), PIECE_BYTES);
-        Self { body, call, rest, chunk_bytes_max, stage: Stage::First, deadline: None }
-    }
-
-    /// Closes the connection unless the whole response is written within `time_max`. This
-    /// includes the chunks that are still buffered after the end of the body.
-    pub(crate) fn with_deadline(mut self, time_max: Duration) -> Self {
-        let (connection, (handle, dropped)) = (self.call.connection.clone(), oneshot::channel());
-        tokio::spawn(async move {
-            if timeout(time_max, dropped).await.is_err() {
-                connection.end_as_stalled();
+            if let Some(meter) = &mut state.meter {
+                *meter = Meter::new(Instant::now());
             }
         });
+
+        Self {
+            body,
+            call,
+            rest: Bytes::new(),
+            chunk_bytes_max: PIECE_BYTES,
+            stage: Stage::First,
+            deadline: None,
+        }
+    }
+
+    /// Marks a response that is outside the budget. Its connection closes unless all of it is
+    /// written in time, including the chunks that are still buffered after the end of the body.
+    pub(crate) fn uncharged(mut self) -> Self {
+        let connection = self.call.connection.clone();
+        let (handle, dropped) = oneshot::channel();
+
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = dropped => {}
+                () = overdue(Holder::UnchargedResponse, Delay::default(), pending()) => {
+                    connection.end_as_stalled();
+                }
+            }
+        });
+
         self.deadline = Some(Arc::new(handle));
         self
     }
@@ -71,27 +89,23 @@ impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let outgoing = &self.call.outgoing;
         loop {
             let is_end = matches!(self.stage, Stage::End(_));
-            ready!(outgoing.update(|state| state.poll_capacity(context, is_end)));
+            ready!(self.call.outgoing.update(|state| state.poll_capacity(context, is_end)));
             if let Stage::End(trailers) = &mut self.stage {
                 return Poll::Ready(trailers.take().map(Ok));
             }
-            let frame = Pin::new(&mut self.body).poll_frame(context).map_ok(Frame::into_data);
-            let length = if let Poll::Ready(Some(Ok(Ok(data)))) = &frame { data.len() } else { 0 };
-            let is_first = matches!(self.stage, Stage::First);
-            let (bytes, is_charged) = outgoing.update(|state| {
-                // A small response is not tracked, so that its end is written together with it.
-                let bytes = if is_first && state.charge.is_none() { 0 } else { length };
-                (state.unwritten, state.is_encoding) = (state.unwritten + bytes, false);
-                (bytes, state.charge.is_some())
-            });
-            let end = match ready!(frame).transpose()? {
+
+            // The encoding has ended even if the inner body has no frame, or fails.
+            let polled = Pin::new(&mut self.body).poll_frame(context);
+            let data =
+                if let Poll::Ready(Some(Ok(frame))) = &polled { frame.data_ref() } else { None };
+            let Encoded { piece, is_charged } = self.on_encoded(data.map_or(0, Bytes::len));
+
+            let trailers = match ready!(polled).transpose()?.map(Frame::into_data) {
                 Some(Ok(mut data)) => {
                     self.stage = Stage::Later;
-                    if 0 < bytes {
-                        let piece = Piece { outgoing: outgoing.clone(), bytes };
+                    if let Some(piece) = piece {
                         data = Bytes::from_owner(Guarded(data, piece));
                     }
                     return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -99,12 +113,40 @@ impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
                 Some(Err(trailers)) => Some(trailers),
                 None => None,
             };
+
+            // Without a charge, nobody will reset the stream, so its end need not wait.
             if !is_charged {
-                return Poll::Ready(end.map(Ok));
+                return Poll::Ready(trailers.map(Ok));
             }
-            self.stage = Stage::End(end);
+            self.stage = Stage::End(trailers);
         }
     }
+
+    /// Records that the inner body has returned `bytes` of data, which may be 0.
+    fn on_encoded(&self, bytes: usize) -> Encoded {
+        let outgoing = &self.call.outgoing;
+        let is_first = matches!(self.stage, Stage::First);
+
+        outgoing.update(|state| {
+            state.is_encoding = false;
+            let is_charged = state.charge.is_some();
+
+            // A small response is not tracked, so that its end is written together with it.
+            if bytes == 0 || (is_first && !is_charged) {
+                return Encoded { piece: None, is_charged };
+            }
+
+            state.unwritten += bytes;
+            Encoded { piece: Some(Piece { outgoing: outgoing.clone(), bytes }), is_charged }
+        })
+    }
+}
+
+/// The state of a response after one poll of its inner body.
+struct Encoded {
+    /// The guard for the returned data, if it is tracked.
+    piece: Option<Piece>,
+    is_charged: bool,
 }
 
 impl<B> Drop for CallBody<B> {
@@ -123,11 +165,13 @@ impl State {
     /// Waits until another piece may be encoded or, at the end, until all pieces are written.
     fn poll_capacity(&mut self, context: &Context<'_>, is_end: bool) -> Poll<()> {
         let capacity = self.charge.as_ref().filter(|_| !is_end).map_or(0, Charge::amount);
+
         // An encoder has a buffer beside the new piece.
         if self.unwritten <= capacity.min(FLIGHT_BYTES).saturating_sub(2 * PIECE_BYTES) {
             self.is_encoding = !is_end;
             return Poll::Ready(());
         }
+
         self.waker = Some(context.waker().clone());
         Poll::Pending
     }
@@ -148,12 +192,15 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
                 None => return Poll::Ready(None),
             }
         }
+
+        // An empty remainder must not keep the piece alive, so the last chunk takes the buffer.
         let chunk_bytes_max = self.chunk_bytes_max;
-        // An empty remainder must not keep the piece alive.
-        let mut chunk = match self.rest.len() <= chunk_bytes_max {
-            true => std::mem::take(&mut self.rest),
-            false => self.rest.split_to(chunk_bytes_max),
+        let mut chunk = if self.rest.len() <= chunk_bytes_max {
+            std::mem::take(&mut self.rest)
+        } else {
+            self.rest.split_to(chunk_bytes_max)
         };
+
         if let Some(deadline) = &self.deadline {
             chunk = Bytes::from_owner(Guarded(chunk, deadline.clone()));
         }
@@ -162,17 +209,21 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
 
     fn is_end_stream(&self) -> bool {
         match &self.stage {
-            Stage::End(trailers) => trailers.is_none() && self.call.outgoing.state().unwritten == 0,
+            Stage::End(trailers) => {
+                trailers.is_none() && self.call.outgoing.state.lock().unwritten == 0
+            }
             Stage::First | Stage::Later => {
                 self.rest.is_empty()
                     && self.body.is_end_stream()
-                    && self.call.outgoing.state().charge.is_none()
+                    && self.call.outgoing.state.lock().charge.is_none()
             }
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (rest, body) = (self.rest.len() as u64, self.body.size_hint());
+        let rest = self.rest.len() as u64;
+        let body = self.body.size_hint();
+
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower() + rest);
         if let Some(upper) = body.upper() {

@@ -12,11 +12,11 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
-use std::time::Duration;
 
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -27,6 +27,7 @@ use self::supervisor::Registration;
 pub(crate) use self::supervisor::{Deliveries, Retained};
 use super::account::Account;
 use super::budget::{Charge, Owner};
+use super::slow_clients::Meter;
 
 /// The size of the largest response that needs no charge. The call's own charge covers it.
 pub(crate) const PREPAID_BYTES: usize = 4 * 1024;
@@ -83,24 +84,27 @@ impl Delivery {
     /// Returns a handle for a buffer that HTTP/1.1 writes as one chunk. It has a charge of its own,
     /// which ends with the handle.
     pub(crate) fn for_buffer(&self) -> Self {
-        let state = Mutex::new(State { has_begun: true, ..State::default() });
-        let account = self.outgoing.account.clone();
-        Self {
-            outgoing: Arc::new(Outgoing { state, account, ..Outgoing::default() }),
-            ..self.clone()
-        }
+        let outgoing = Outgoing {
+            state: Mutex::new(State { has_begun: true, ..State::default() }),
+            account: self.outgoing.account.clone(),
+            ..Outgoing::default()
+        };
+        Self { outgoing: Arc::new(outgoing), ..self.clone() }
     }
 
     /// Releases the call's charge, and reserves `bytes` instead. The future completes once the
     /// call holds them. The call joins the queue even if the future is not polled.
     pub(crate) fn reserve(&self, bytes: usize) -> impl Future<Output = ()> + Send + use<> {
         self.release();
-        // A stalled body is not polled. Its own task could thus not receive a granted charge.
-        let waiting = (!self.try_reserve(bytes)).then(|| {
-            let mut task = JoinSet::new();
+
+        // A stalled body is not polled, so it could not receive a granted charge. A task of its own
+        // waits instead. The set aborts that task if the future is dropped.
+        let mut waiting = None;
+        if !self.try_reserve(bytes) {
+            let task = waiting.insert(JoinSet::new());
             task.spawn(Waiting::new(self.clone()).reserve(bytes));
-            task
-        });
+        }
+
         async move {
             if let Some(mut task) = waiting {
                 task.join_next().await;
@@ -113,21 +117,30 @@ impl Delivery {
         if bytes <= PREPAID_BYTES {
             return true;
         }
-        let state = &mut *self.outgoing.state();
+
+        let state = &mut *self.outgoing.state.lock();
         let Some(charge) = &mut state.charge else {
-            let charge = self.deliveries.budget.try_reserve(self.owner, bytes);
-            return charge.map(|charge| self.install(state, charge)).is_some();
+            let budget = &self.deliveries.budget;
+            let Some(charge) = budget.try_reserve(self.owner, bytes) else { return false };
+            self.install(state, charge);
+            return true;
         };
+
+        // A stream reuses the charge of its previous message, unless others wait. A busy stream
+        // would otherwise keep its charge for ever.
         if state.is_released {
-            // A busy stream would otherwise keep its charge for ever.
             if charge.is_contended() {
                 return false;
             }
             charge.shrink_to(bytes.max(FLIGHT_BYTES));
         }
-        let fits = bytes <= charge.amount() || charge.try_grow(bytes - charge.amount());
-        state.is_released &= !fits;
-        fits
+
+        let missing = bytes.saturating_sub(charge.amount());
+        if 0 < missing && !charge.try_grow(missing) {
+            return false;
+        }
+        state.is_released = false;
+        true
     }
 
     /// Builds a response whose size is unknown in advance. If it does not fit now, it is dropped,
@@ -138,6 +151,7 @@ impl Delivery {
         bytes_of: impl Fn(&T) -> usize,
     ) -> Result<T, E> {
         loop {
+            // The block drops the response, so that it holds no memory while the call waits.
             let bytes = {
                 let built = build().await?;
                 let bytes = bytes_of(&built);
@@ -146,6 +160,7 @@ impl Delivery {
                 }
                 bytes
             };
+
             // The margin allows the data to grow while the call waits.
             self.reserve(bytes.saturating_add(bytes / 8)).await;
         }
@@ -159,13 +174,13 @@ impl Delivery {
     /// Makes `charge` the call's charge.
     pub(crate) fn hold(&self, charge: Charge) {
         if 0 < charge.amount() {
-            self.install(&mut self.outgoing.state(), charge);
+            self.install(&mut self.outgoing.state.lock(), charge);
         }
     }
 
     /// Returns the amount that the call holds and has not released.
     pub(crate) fn held(&self) -> usize {
-        let state = self.outgoing.state();
+        let state = self.outgoing.state.lock();
         state.charge.as_ref().filter(|_| !state.is_released).map_or(0, Charge::amount)
     }
 
@@ -173,7 +188,7 @@ impl Delivery {
     pub(crate) fn shrink_to(&self, bytes: usize) {
         if bytes <= PREPAID_BYTES {
             self.release();
-        } else if let Some(charge) = &mut self.outgoing.state().charge {
+        } else if let Some(charge) = &mut self.outgoing.state.lock().charge {
             charge.shrink_to(bytes);
         }
     }
@@ -184,8 +199,9 @@ impl Delivery {
     }
 
     fn install(&self, state: &mut State, charge: Charge) {
-        (state.charge, state.is_released) = (Some(charge), false);
-        (state.progressed_at, state.lag) = (Some(Instant::now()), Duration::ZERO);
+        state.charge = Some(charge);
+        state.is_released = false;
+        state.meter = Some(Meter::new(Instant::now()));
         self.register(state);
     }
 
@@ -195,7 +211,9 @@ impl Delivery {
 }
 
 /// A call that waits for the budget. The call may already hold values of the store.
-struct Waiting(Delivery);
+struct Waiting {
+    delivery: Delivery,
+}
 
 impl Waiting {
     fn new(delivery: Delivery) -> Self {
@@ -204,22 +222,26 @@ impl Waiting {
             delivery.register(state);
         });
         delivery.deliveries.waiting.fetch_add(1, Ordering::Relaxed);
-        Self(delivery)
+        Self { delivery }
     }
 
     async fn reserve(self, bytes: usize) {
-        let Delivery { outgoing, deliveries, owner } = &self.0;
-        while outgoing.state().charge.is_some() {
+        let Delivery { outgoing, deliveries, owner } = &self.delivery;
+
+        // Calls that wait for a budget while they hold a part of it could block each other.
+        while outgoing.state.lock().charge.is_some() {
             outgoing.uncharged.notified().await;
         }
-        self.0.hold(deliveries.budget.reserve(*owner, bytes).await);
+
+        let charge = deliveries.budget.reserve(*owner, bytes).await;
+        self.delivery.hold(charge);
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.0.outgoing.update(|state| state.waiting -= 1);
-        self.0.deliveries.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.delivery.outgoing.update(|state| state.waiting -= 1);
+        self.delivery.deliveries.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -247,17 +269,25 @@ struct State {
     is_encoding: bool,
     /// True once the handler has returned. From then on, the client determines the progress.
     has_begun: bool,
-    /// The time when the charge or the response began, or when the last piece was written.
-    progressed_at: Option<Instant>,
-    /// The time by which the client was behind the minimum rate at `progressed_at`.
-    lag: Duration,
+    /// The client's progress, from the first charge or the first written piece on.
+    meter: Option<Meter>,
     /// The time of the last attempt to end the response.
     aborted_at: Option<Instant>,
     /// The waker of a body that waits until a piece is written.
     waker: Option<Waker>,
 }
 
+impl State {
+    /// Records that a piece was written.
+    fn on_written(&mut self, bytes: usize, now: Instant) {
+        let charged = self.charge.as_ref().map_or(0, Charge::amount);
+        self.meter.get_or_insert(Meter::new(now)).on_written(bytes, charged, now);
+        self.unwritten -= bytes;
+    }
+}
+
 impl Outgoing {
+    /// Creates the state of the response to the call of `account`.
     pub(crate) fn new(account: &Arc<Account>) -> Arc<Self> {
         Arc::new(Self { account: Some(account.clone()), ..Self::default() })
     }
@@ -272,7 +302,7 @@ impl Outgoing {
 
     /// Resets the stream. Closes the connection if it has no streams, or if that freed nothing.
     fn abort(&self, now: Instant) {
-        let is_repeated = self.state().aborted_at.replace(now).is_some();
+        let is_repeated = self.state.lock().aborted_at.replace(now).is_some();
         let Some(account) = &self.account else { return };
         match account.task.get() {
             Some(task) if !is_repeated => task.abort(),
@@ -282,19 +312,20 @@ impl Outgoing {
 
     /// Changes the state, and ends a released charge that no piece needs.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let result = change(&mut state);
+
         let is_unused = state.is_released && state.unwritten == 0 && !state.is_encoding;
-        if state.charge.take_if(|_| is_unused).is_some() && 0 < state.waiting {
-            self.uncharged.notify_one();
+        if is_unused && state.charge.is_some() {
+            state.charge = None;
+            if 0 < state.waiting {
+                self.uncharged.notify_one();
+            }
         }
+
         if state.charge.is_none() && state.waiting == 0 {
             state.registration = None;
         }
         result
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,7 +11,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body, Frame};
 use quorate_tls::RemoteAddress;
 
-use super::supervisor::{History, PAUSE_MAX, STALL_MAX};
+use super::supervisor::History;
 use super::*;
 use crate::limits::account::Accounts;
 use crate::limits::budget::{Budget, Budgets};
@@ -19,6 +19,10 @@ use crate::limits::connections::{Connections, FIRST_CALL_MAX};
 
 /// The capacity in which one owner holds two responses.
 const CAPACITY: usize = 4 * FLIGHT_BYTES;
+
+/// The limits on a response while another call waits, and while it retains compacted values.
+const STALL_MAX: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 type Pieces = CallBody<Pin<Box<dyn Body<Data = Bytes, Error = Infallible>>>>;
 
@@ -50,7 +54,7 @@ fn unwritten(body: &mut Pieces) -> Vec<Bytes> {
 }
 
 fn is_aborted(delivery: &Delivery) -> bool {
-    delivery.outgoing.state().aborted_at.is_some()
+    delivery.outgoing.state.lock().aborted_at.is_some()
 }
 
 fn is_unused(deliveries: &Deliveries) -> bool {
@@ -85,7 +89,8 @@ async fn a_stalled_response_is_ended_only_while_another_waits() {
     let check = |now| deliveries.check(now, Retained::default(), &mut History::default());
     let (stalled, mut stalled_body) = charged(&deliveries, 9).await;
     let (reading, mut reading_body) = charged(&deliveries, 9).await;
-    let (queued, stalled_at) = (unwritten(&mut stalled_body), Instant::now());
+    let queued = unwritten(&mut stalled_body);
+    let stalled_at = Instant::now();
     check(stalled_at + Duration::from_hours(1));
     assert!(!is_aborted(&stalled) && !is_aborted(&reading));
 
@@ -150,7 +155,8 @@ async fn a_trickling_reader_gives_way_to_another_client() {
 
 #[tokio::test]
 async fn responses_may_take_turns_on_a_slow_link() {
-    let (budget, unused) = (Budget::new(CAPACITY), Budget::new(CAPACITY));
+    let budget = Budget::new(CAPACITY);
+    let unused = Budget::new(CAPACITY);
     let deliveries = Deliveries::new(budget.clone());
     let connections = Connections::new(100, FIRST_CALL_MAX);
     let slot = connections.open(connections.reserve().await, RemoteAddress::Unix(1));
@@ -158,7 +164,7 @@ async fn responses_may_take_turns_on_a_slow_link() {
     let accounts = Accounts::new(budgets, slot.connection().clone());
     let [queued, moving] = [(); 2].map(|()| {
         let outgoing = Outgoing::new(&accounts.open_only(Owner::User(1)));
-        outgoing.state().has_begun = true;
+        outgoing.state.lock().has_begun = true;
         let delivery = Delivery { outgoing, deliveries: deliveries.clone(), owner: Owner::User(1) };
         assert!(delivery.try_reserve(FLIGHT_BYTES));
         delivery
@@ -166,7 +172,7 @@ async fn responses_may_take_turns_on_a_slow_link() {
     let _exempt = deliveries.budget.reserve(Owner::User(1), CAPACITY).await;
     let _own = wait(&deliveries, Owner::User(1)).await;
     let now = Instant::now() + STALL_MAX;
-    moving.outgoing.state().on_written(0, now);
+    moving.outgoing.state.lock().on_written(0, now);
     deliveries.check(now, Retained::default(), &mut History::default());
     assert!(!is_aborted(&queued));
     deliveries.check(now + STALL_MAX, Retained::default(), &mut History::default());
@@ -175,15 +181,17 @@ async fn responses_may_take_turns_on_a_slow_link() {
 
 #[tokio::test]
 async fn excess_compacted_values_end_the_paused_and_then_the_oldest_responses() {
-    let (deliveries, mut history) = (Deliveries::new(Budget::new(1 << 30)), History::default());
+    let deliveries = Deliveries::new(Budget::new(1 << 30));
+    let mut history = History::default();
     let mut check =
         |now, bytes| deliveries.check(now, Retained { bytes, bytes_max: 9 }, &mut history);
     let mut calls = Vec::new();
     for _ in 0..3 {
         calls.push(charged(&deliveries, 9).await);
     }
-    let aborted =
-        |calls: &[(Delivery, _)]| Vec::from_iter(calls.iter().map(|it| is_aborted(&it.0)));
+    let aborted = |calls: &[(Delivery, _)]| {
+        Vec::from_iter(calls.iter().map(|(delivery, _)| is_aborted(delivery)))
+    };
     let now = Instant::now() + PAUSE_MAX;
     check(now, 9);
     assert_eq!(aborted(&calls), [false; 3]);
@@ -203,7 +211,8 @@ async fn a_response_that_does_not_fit_is_not_kept_while_it_waits() {
     let deliveries = Deliveries::new(Budget::new(CAPACITY));
     let exempt = deliveries.budget.reserve(Owner::Member, CAPACITY).await;
     let (delivery, _body) = respond(&deliveries, 1).await;
-    let (data, builds) = (Arc::new(()), AtomicUsize::new(0));
+    let data = Arc::new(());
+    let builds = AtomicUsize::new(0);
     let build = || {
         builds.fetch_add(1, Ordering::Relaxed);
         ready(Ok::<_, Infallible>(data.clone()))

@@ -19,20 +19,25 @@ impl LocalMember {
     /// Waits until the local permissions are current. Without users, the leader's confirmation is
     /// enough. The local state alone is not, because this member may have missed the enabling.
     pub(crate) async fn await_permissions(&self) -> Result<(), Error> {
-        let confirmation = async {
-            loop {
-                // A healthy member passes the barrier during this pause.
-                sleep(RETRY_PAUSE).await;
-                let Some(leader) = self.node.leadership().borrow().leader else { continue };
-                if self.node.call(leader, NO_USERS_CALL).await.is_ok_and(|it| it == NO_USERS_CALL) {
-                    return;
-                }
-                sleep(self.election_timeout).await;
-            }
-        };
         tokio::select! {
             result = self.linearize() => result,
-            () = confirmation, if !self.auth.is_enabled() => Ok(()),
+            () = self.until_leader_has_no_users(), if !self.auth.is_enabled() => Ok(()),
+        }
+    }
+
+    /// Repeats [`NO_USERS_CALL`] until the leader confirms it.
+    async fn until_leader_has_no_users(&self) {
+        loop {
+            // A healthy member passes the barrier during this pause.
+            sleep(RETRY_PAUSE).await;
+            let Some(leader) = self.node.leadership().borrow().leader else { continue };
+
+            if let Ok(answer) = self.node.call(leader, NO_USERS_CALL).await
+                && answer == NO_USERS_CALL
+            {
+                return;
+            }
+            sleep(self.election_timeout).await;
         }
     }
 
@@ -40,7 +45,7 @@ impl LocalMember {
     pub(crate) async fn confirm_no_users(&self) -> Option<Bytes> {
         self.catch_up().await.ok()?;
         self.linearize().await.ok()?;
-        (!self.auth.is_enabled()).then_some(NO_USERS_CALL)
+        if self.auth.is_enabled() { None } else { Some(NO_USERS_CALL) }
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -50,12 +55,13 @@ impl LocalMember {
     /// Passes the read barrier, unless this member has users and is stalled. Returns true if the
     /// local state is current.
     pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, Error> {
-        let stall = async {
-            self.availability.subscribe().wait_for(is_stalled).await.ok();
-        };
         if self.auth.is_enabled() && self.is_stalled() {
             return Ok(false);
         }
+
+        let stall = async {
+            self.availability.subscribe().wait_for(is_stalled).await.ok();
+        };
         tokio::select! {
             result = self.linearize() => result.map(|()| true),
             () = stall, if self.auth.is_enabled() => Ok(false),

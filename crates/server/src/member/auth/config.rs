@@ -33,8 +33,8 @@ impl AuthConfig {
 
     /// Returns false for a root password that bcrypt would truncate, or that protects nothing.
     pub(crate) fn has_valid_root_password(&self) -> bool {
-        let length = self.root_password.as_ref().map(|password| password.0.len());
-        matches!(length, None | Some(1..=PASSWORD_BYTES_MAX))
+        let Some(Password(password)) = &self.root_password else { return true };
+        (1..=PASSWORD_BYTES_MAX).contains(&password.len())
     }
 }
 
@@ -95,14 +95,17 @@ impl FromStr for TokenProvider {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once(',').unwrap_or((text, "")) {
-            ("simple", _) => Ok(Self(Provider::Simple)),
-            ("jwt", options) => Ok(Self(Provider::Jwt(Arc::new(Jwt::load(options)?)))),
-            ("", "") => Ok(Self(Provider::None)),
+        let (kind, options) = text.split_once(',').unwrap_or((text, ""));
+        let provider = match kind {
+            "simple" => Provider::Simple,
+            "jwt" => Provider::Jwt(Arc::new(Jwt::load(options)?)),
+            "" if options.is_empty() => Provider::None,
             _ => {
-                Err("the type is unknown; use simple, or jwt,sign-method=ES256,priv-key=FILE"
-                    .into())
+                let problem =
+                    "the type is unknown; use simple, or jwt,sign-method=ES256,priv-key=FILE";
+                return Err(problem.into());
             }
-        }
+        };
+        Ok(Self(provider))
     }
 }

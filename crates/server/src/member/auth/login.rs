@@ -15,10 +15,12 @@ use super::{Caller, audit};
 use crate::common::Error;
 use crate::common::methods::Row;
 use crate::member::LocalMember;
+use crate::metrics::slow;
 
 /// The maximum size of a login or a token. It is small, because any client can make one wait.
 pub(crate) const LOGIN_BYTES_MAX: usize = 8 * 1024;
 
+/// The error for a failed login at a member whose state may be old.
 const UNCONFIRMED: &str = "quorate: this member does not know the password, and has no leader or a \
                            full disk; check the password, or use another member";
 
@@ -35,7 +37,13 @@ impl<'h> Credentials<'h> {
     /// Returns the credentials. An unreadable header is treated as an invalid token.
     pub(crate) fn of(headers: &'h HeaderMap) -> Option<Self> {
         let value = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?;
-        let text = value.to_str().ok().filter(|text| text.len() <= LOGIN_BYTES_MAX).unwrap_or("");
+
+        let text = match value.to_str() {
+            Ok(text) if text.len() <= LOGIN_BYTES_MAX => text,
+            Ok(_) | Err(_) => "",
+        };
+
+        // etcd's clients send the token without a scheme.
         Some(match text.split_once(' ') {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Self::Token(token),
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => Self::Basic(pair),
@@ -53,15 +61,15 @@ pub(crate) async fn identify(
 ) -> Result<Option<Identity>, Error> {
     let identity = match Credentials::of(headers) {
         None => return Ok(None),
-        Some(Credentials::Token(token)) => member.tokens.identify(member, token, call).await,
-        Some(Credentials::Basic(pair)) => {
-            let pair = BASE64.decode(pair).unwrap_or_default();
-            let pair = str::from_utf8(&pair).ok().and_then(|pair| pair.split_once(':'));
-            let (user, password) = pair.ok_or(Denial::AuthFailed)?;
-            verify(member, user, password, client).await
+        Some(Credentials::Token(token)) => member.tokens.identify(member, token, call).await?,
+        Some(Credentials::Basic(encoded)) => {
+            let decoded = BASE64.decode(encoded).unwrap_or_default();
+            let text = str::from_utf8(&decoded).unwrap_or_default();
+            let (user, password) = text.split_once(':').ok_or(Denial::AuthFailed)?;
+            verify(member, user, password, client).await?
         }
     };
-    identity.map(Some)
+    Ok(Some(identity))
 }
 
 /// Exchanges a password for a token.
@@ -80,6 +88,7 @@ pub(crate) async fn log_in(
     }
 }
 
+/// Checks a user's password, and returns the identity at the revision of the check.
 async fn verify(
     member: &LocalMember,
     user: &str,
@@ -87,46 +96,73 @@ async fn verify(
     client: Option<RemoteAddress>,
 ) -> Result<Identity, Error> {
     let is_current = member.linearize_unless_stalled().await?;
-    let (stored, revision) = {
-        let view = member.auth.view();
-        (view.password_hash(user).cloned(), view.revision())
-    };
-    let (hash, failure) = match stored {
-        Ok(hash) => (Some(hash), Denial::AuthFailed),
-        Err(error @ Denial::AuthFailed) => (None, error),
-        Err(error @ Denial::NoPasswordUser) => (Some(PasswordHash::default()), error),
-        Err(error) => return Err(error.into()),
-    };
+    let StoredPassword { hash, revision, failure } = StoredPassword::of(member, user)?;
+
     // An unknown name may be a password that was typed into the wrong field.
     if hash.is_some() {
         audit::record_user(user);
     }
+
     // A login is slow by design.
-    crate::metrics::slow::exempt();
+    slow::exempt();
     let guess = Guess { user: user.into(), password: password.into(), hash, client };
     if member.tokens.has_provider() && member.passwords.verify(guess).await? {
         return Ok(Identity { user: user.into(), revision });
     }
+
+    // The audit log records the denial, even if the client receives another error.
     let denial = Caller::current().denial(failure);
-    // The password may be newer than the local state, so the client should try another member.
-    Err(if is_current { denial } else { Error::Unavailable(UNCONFIRMED.into()) })
+    if !is_current {
+        // The password may be newer than the local state, so the client should try another member.
+        return Err(Error::Unavailable(UNCONFIRMED.into()));
+    }
+    Err(denial)
+}
+
+/// The part of the local state against which a login is checked.
+struct StoredPassword {
+    /// The hash, if the user exists. It matches nothing if the user has no password.
+    hash: Option<PasswordHash>,
+    /// The revision of the users and roles.
+    revision: u64,
+    /// The denial for a password that does not match.
+    failure: Denial,
+}
+
+impl StoredPassword {
+    /// Looks up a user's password. Fails if users are disabled.
+    ///
+    /// An unknown name is no error yet, because it must cost one hash, like a wrong password.
+    fn of(member: &LocalMember, user: &str) -> Result<Self, Denial> {
+        let view = member.auth.view();
+        let revision = view.revision();
+
+        match view.password_hash(user) {
+            Ok(hash) => {
+                Ok(Self { hash: Some(hash.clone()), revision, failure: Denial::AuthFailed })
+            }
+            Err(failure @ Denial::AuthFailed) => Ok(Self { hash: None, revision, failure }),
+            Err(failure @ Denial::NoPasswordUser) => {
+                Ok(Self { hash: Some(PasswordHash::default()), revision, failure })
+            }
+            Err(error) => Err(error),
+        }
+    }
 }
 
 /// Creates root and enables users, unless the cluster ever had a user or a role. One log entry does
 /// both, so all members may try at once. Returns false if the member stops first.
 pub(crate) async fn bootstrap(member: &LocalMember, password: Password) -> bool {
     while member.auth.view().is_untouched() {
-        let proposal = async {
-            let password_hash = member.passwords.hash(ROOT, password.0.clone()).await?;
-            member.propose(None, Command::Bootstrap { password_hash }).await
-        };
-        let Err(error) = proposal.await else { break };
+        let Err(error) = propose_root(member, &password).await else { break };
         if member.node.halted().is_some() {
             return false;
         }
+
         tracing::warn!(%error, "failed to create the user root; retrying");
         tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
     }
+
     if !member.auth.is_enabled() {
         tracing::warn!(
             "users are disabled, so every client may do everything; the root password applies only \
@@ -134,4 +170,11 @@ pub(crate) async fn bootstrap(member: &LocalMember, password: Password) -> bool 
         );
     }
     true
+}
+
+/// Hashes root's password, and proposes the entry that creates root and enables users.
+async fn propose_root(member: &LocalMember, Password(password): &Password) -> Result<(), Error> {
+    let password_hash = member.passwords.hash(ROOT, password.clone()).await?;
+    member.propose(None, Command::Bootstrap { password_hash }).await?;
+    Ok(())
 }

@@ -4,7 +4,7 @@
 //! it reports its status. The file shows that the status needs protection too.
 
 use std::fs::{self, OpenOptions};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,25 +23,39 @@ pub(crate) fn may_exist(data_dir: &Path) -> bool {
 /// Creates and removes the file as users are enabled and disabled.
 pub(crate) async fn maintain(member: Arc<LocalMember>, data_dir: PathBuf) {
     member.caught_up.wait().await;
-    let (mut changes, mut stored) = (member.auth_changes.clone(), None);
+
+    // The first pass stores the current state, without waiting for a change.
+    let mut changes = member.auth_changes.clone();
     changes.mark_changed();
+
+    let mut stored = None;
     while changes.changed().await.is_ok() {
         let is_enabled = member.auth.is_enabled();
-        if stored != Some(is_enabled) {
-            let path = data_dir.join(FILE);
-            let is_stored = spawn_blocking(move || store(&path, is_enabled)).await;
-            stored = is_stored.unwrap_or(false).then_some(is_enabled);
+        if stored == Some(is_enabled) {
+            continue;
+        }
+
+        // After a failure, the file's state is unknown, so the next change writes it again.
+        let path = data_dir.join(FILE);
+        let is_stored = spawn_blocking(move || store(&path, is_enabled)).await.unwrap_or(false);
+        stored = is_stored.then_some(is_enabled);
+    }
+}
+
+/// Creates or removes the file. Logs a failure, and returns false for it.
+fn store(path: &Path, is_enabled: bool) -> bool {
+    let result = if is_enabled { create(path) } else { fs::remove_file(path) };
+    match result {
+        Ok(()) => true,
+        Err(error) if error.kind() == ErrorKind::NotFound => true,
+        Err(error) => {
+            tracing::warn!(%error, "cannot update {}; check the disk", path.display());
+            false
         }
     }
 }
 
-fn store(path: &Path, is_enabled: bool) -> bool {
-    let create = || OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.sync_all();
-    match if is_enabled { create() } else { fs::remove_file(path) } {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(%error, "cannot update {}; check the disk", path.display());
-            false
-        }
-        Ok(()) | Err(_) => true,
-    }
+fn create(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    file.sync_all()
 }

@@ -31,7 +31,9 @@ impl LocalMember {
     pub(crate) async fn authorize(&self, access: Access<'_>) -> Result<Option<Identity>, Error> {
         let caller = Caller::current();
         caller.audit(|audit| audit.on_access(access));
+
         if self.auth.is_enabled() {
+            // The box keeps the future small for a member without users.
             Box::pin(caller.prepare(self, access)).await?;
         }
         caller.check(self, access)
@@ -41,7 +43,9 @@ impl LocalMember {
     pub(crate) async fn authorize_read(&self, access: Access<'_>) -> Result<(), Error> {
         let caller = Caller::current();
         caller.audit(|audit| audit.on_access(access));
+
         if self.auth.is_enabled() && caller.is_unidentified() {
+            // The box keeps the future of every other read small.
             Box::pin(caller.identify(self)).await?;
         }
         caller.check(self, access).map(drop)
@@ -67,6 +71,6 @@ impl LocalMember {
 
     /// Returns the revision of the permissions, if users are enabled.
     pub(crate) fn auth_revision(&self) -> Option<u64> {
-        self.auth.is_enabled().then(|| self.auth.view().revision())
+        if self.auth.is_enabled() { Some(self.auth.view().revision()) } else { None }
     }
 }

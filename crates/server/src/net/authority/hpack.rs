@@ -17,12 +17,30 @@ pub(crate) const INVALID: [u8; 1] = [0x80];
 
 /// The name of the field that is removed.
 const NAME: &[u8] = b":authority";
+
 /// The index of [`NAME`] in the static table, where its value is empty.
 const NAME_INDEX: usize = 1;
+
 /// The index of the newest field in the dynamic table. Indexes 1 to 61 belong to the static table.
 const NEWEST: usize = 62;
+
 /// The capacity of the dynamic table: `h2` allows 4096 bytes, and a field needs at least 32.
 const FIELDS_MAX: usize = 4096 / 32;
+
+/// The number of bits with which the length of a string begins (RFC 7541, 5.2).
+const LENGTH_BITS: u32 = 7;
+
+/// The flag in the first byte of a Huffman-coded string.
+const HUFFMAN_FLAG: u8 = 0x80;
+
+/// The number of value bits in each byte that follows an integer's prefix (RFC 7541, 5.1).
+const EXTENSION_BITS: usize = 7;
+
+/// The flag in such a byte that announces a further one.
+const CONTINUATION_FLAG: u8 = 0x80;
+
+/// The maximum number of bytes after an integer's prefix. `h2` has the same limit.
+const EXTENSION_BYTES_MAX: usize = 4;
 
 /// The error for a malformed header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,116 +56,224 @@ pub(crate) struct Table {
     named: u128,
 }
 
+/// The encoding of a field (RFC 7541, 6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Representation {
+    /// A reference to a field in the table.
+    Indexed,
+    /// A literal that the client also adds to its dynamic table.
+    LiteralWithIndexing,
+    /// A new size for the dynamic table, which is not a field.
+    SizeUpdate,
+    /// A literal that does not enter the table.
+    LiteralWithoutIndexing,
+}
+
+impl Representation {
+    /// Returns the representation that the high bits of a field's first byte select.
+    fn of(first_byte: u8) -> Self {
+        match first_byte {
+            0x80.. => Self::Indexed,
+            0x40..=0x7f => Self::LiteralWithIndexing,
+            0x20..=0x3f => Self::SizeUpdate,
+            0..=0x1f => Self::LiteralWithoutIndexing,
+        }
+    }
+
+    /// Returns the number of low bits in the first byte, with which the index or the size begins.
+    fn prefix_bits(self) -> u32 {
+        match self {
+            Self::Indexed => 7,
+            Self::LiteralWithIndexing => 6,
+            Self::SizeUpdate => 5,
+            Self::LiteralWithoutIndexing => 4,
+        }
+    }
+}
+
 /// The change to one field of a block.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Edit {
     Keep,
     Remove,
-    /// Replaces the index. Holds the offset at which the old index ends, and the new index.
-    Renumber(usize, usize),
+    /// The replacement of the field's index by this one.
+    Renumber(usize),
 }
 
 impl Table {
     /// Removes each `:authority` that `h2` would reject from a header block. Returns `None` if the
     /// block needs no change.
     pub(crate) fn filter(&mut self, block: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
-        let mut reader = Reader { block, at: 0 };
+        let mut reader = Reader { block, offset: 0 };
+
+        // Most blocks need no change, so the copy begins only at the first edit.
         let mut changed: Option<Vec<u8>> = None;
-        while let Some(&first) = block.get(reader.at) {
-            let start = reader.at;
-            // The high bits of the first byte select the field's representation, and the low bits
-            // begin its index (RFC 7541, 6).
-            let (index_bits, edit) = match first {
-                0x80.. => (7, self.indexed(&mut reader)?),
-                0x40..=0x7f => (6, self.literal(&mut reader, 6)?),
-                0x20..=0x3f => {
-                    reader.number(5)?;
-                    (5, Edit::Keep)
-                }
-                0..=0x1f => (4, self.literal(&mut reader, 4)?),
-            };
-            let field = &block[start..reader.at];
+
+        while let Some(first_byte) = reader.peek() {
+            let start = reader.offset;
+            let representation = Representation::of(first_byte);
+            let index = reader.number(representation.prefix_bits())?;
+            let after_index = reader.offset;
+            let edit = self.read_field(&mut reader, representation, index)?;
+            let end = reader.offset;
+
+            if edit == Edit::Keep && changed.is_none() {
+                continue;
+            }
+
+            let out = changed.get_or_insert_with(|| block[..start].to_vec());
             match edit {
-                Edit::Keep => {
-                    if let Some(changed) = &mut changed {
-                        changed.extend_from_slice(field);
-                    }
-                }
-                Edit::Remove => {
-                    changed.get_or_insert_with(|| block[..start].to_vec());
-                }
-                Edit::Renumber(end, index) => {
-                    let changed = changed.get_or_insert_with(|| block[..start].to_vec());
-                    write_number(changed, first, index_bits, index);
-                    changed.extend_from_slice(&block[end..reader.at]);
+                Edit::Keep => out.extend_from_slice(&block[start..end]),
+                Edit::Remove => {}
+                Edit::Renumber(new_index) => {
+                    write_number(out, first_byte, representation.prefix_bits(), new_index);
+                    out.extend_from_slice(&block[after_index..end]);
                 }
             }
         }
+
         Ok(changed)
     }
 
-    /// Reads a field that is in the table.
-    fn indexed(&self, reader: &mut Reader<'_>) -> Result<Edit, Malformed> {
-        let index = reader.number(7)?;
-        if index == NAME_INDEX || self.has(self.removed, index)? {
+    /// Reads the part of a field after its `index`, and returns the change that the field needs.
+    fn read_field(
+        &mut self,
+        reader: &mut Reader<'_>,
+        representation: Representation,
+        index: usize,
+    ) -> Result<Edit, Malformed> {
+        match representation {
+            Representation::Indexed => self.edit_indexed(index),
+            Representation::SizeUpdate => Ok(Edit::Keep),
+            Representation::LiteralWithoutIndexing => Ok(self.read_literal(reader, index)?.edit),
+            Representation::LiteralWithIndexing => {
+                let literal = self.read_literal(reader, index)?;
+                self.push(literal);
+                Ok(literal.edit)
+            }
+        }
+    }
+
+    /// Returns the change to a field that is in the table.
+    fn edit_indexed(&self, index: usize) -> Result<Edit, Malformed> {
+        // The static `:authority` has an empty value, which `h2` rejects.
+        if index == NAME_INDEX || contains(self.removed, index)? {
             return Ok(Edit::Remove);
         }
-        self.renumber(index, reader.at)
+        self.renumber(index)
     }
 
-    /// Reads a literal field. `index_bits` is 6 for a literal with incremental indexing, which the
-    /// client also adds to its dynamic table.
-    fn literal(&mut self, reader: &mut Reader<'_>, index_bits: u32) -> Result<Edit, Malformed> {
-        let index = reader.number(index_bits)?;
-        let after_index = reader.at;
+    /// Reads a literal field. Its name has this `index`, or precedes the value if the index is 0.
+    fn read_literal(&self, reader: &mut Reader<'_>, index: usize) -> Result<Literal, Malformed> {
         let is_authority = match index {
             0 => reader.text()?.is_name(),
-            _ => index == NAME_INDEX || self.has(self.named, index)?,
+            NAME_INDEX => true,
+            _ => contains(self.named, index)?,
         };
         let value = reader.text()?;
+
         let edit = if is_authority && !value.is_authority() {
             Edit::Remove
-        } else if self.has(self.removed, index)? {
-            Edit::Renumber(after_index, NAME_INDEX)
+        } else if contains(self.removed, index)? {
+            // The name refers to a field that `h2` never received. The static table also has it.
+            Edit::Renumber(NAME_INDEX)
         } else {
-            self.renumber(index, after_index)?
+            self.renumber(index)?
         };
-        if index_bits == 6 {
-            self.removed = self.removed << 1 | u128::from(matches!(edit, Edit::Remove));
-            self.named = self.named << 1 | u128::from(is_authority);
-        }
-        Ok(edit)
+        Ok(Literal { is_authority, edit })
     }
 
-    /// Returns true if `index` refers to a dynamic table entry that is in the set `bits`.
-    fn has(&self, bits: u128, index: usize) -> Result<bool, Malformed> {
-        match index.checked_sub(NEWEST) {
-            None => Ok(false),
-            Some(position) if position < FIELDS_MAX => Ok(bits >> position & 1 == 1),
-            Some(_) => Err(Malformed),
-        }
+    /// Records that the client has added `literal` to its table, as the newest field.
+    fn push(&mut self, literal: Literal) {
+        self.removed = (self.removed << 1) | u128::from(literal.edit == Edit::Remove);
+        self.named = (self.named << 1) | u128::from(literal.is_authority);
     }
 
     /// Converts an index in the client's table to an index in the table of `h2`, by subtracting the
     /// number of newer removed fields.
-    fn renumber(&self, index: usize, end: usize) -> Result<Edit, Malformed> {
-        let Some(position) = index.checked_sub(NEWEST) else { return Ok(Edit::Keep) };
-        if position >= FIELDS_MAX {
-            return Err(Malformed);
-        }
-        let newer = self.removed & ((1 << position) - 1);
-        match newer.count_ones() {
+    fn renumber(&self, index: usize) -> Result<Edit, Malformed> {
+        let Some(position) = dynamic_position(index)? else { return Ok(Edit::Keep) };
+
+        let newer_fields: u128 = (1 << position) - 1;
+        match (self.removed & newer_fields).count_ones() {
             0 => Ok(Edit::Keep),
-            missing => Ok(Edit::Renumber(end, index - missing as usize)),
+            missing => Ok(Edit::Renumber(index - missing as usize)),
         }
     }
+}
+
+/// The properties of a literal field that the filter needs.
+#[derive(Clone, Copy, Debug)]
+struct Literal {
+    /// True if the field is named `:authority`.
+    is_authority: bool,
+    edit: Edit,
+}
+
+/// Returns true if `index` refers to a field of the dynamic table whose bit is set in `mask`.
+fn contains(mask: u128, index: usize) -> Result<bool, Malformed> {
+    let Some(position) = dynamic_position(index)? else { return Ok(false) };
+    Ok((mask >> position) & 1 == 1)
+}
+
+/// Returns the distance of `index` from the newest field, or `None` if it is a static index. Fails
+/// if no dynamic table can be that long.
+fn dynamic_position(index: usize) -> Result<Option<usize>, Malformed> {
+    let Some(position) = index.checked_sub(NEWEST) else { return Ok(None) };
+    if position >= FIELDS_MAX {
+        return Err(Malformed);
+    }
+    Ok(Some(position))
 }
 
 /// A cursor over a header block.
 #[derive(Debug)]
 struct Reader<'b> {
     block: &'b [u8],
-    at: usize,
+    /// The offset of the next unread byte.
+    offset: usize,
+}
+
+impl<'b> Reader<'b> {
+    /// Returns the next byte without consuming it, or `None` at the end of the block.
+    fn peek(&self) -> Option<u8> {
+        self.block.get(self.offset).copied()
+    }
+
+    fn byte(&mut self) -> Result<u8, Malformed> {
+        let byte = self.peek().ok_or(Malformed)?;
+        self.offset += 1;
+        Ok(byte)
+    }
+
+    /// Reads an integer with a prefix of `bits` bits (RFC 7541, 5.1).
+    fn number(&mut self, bits: u32) -> Result<usize, Malformed> {
+        // Only a prefix of all ones is followed by further bytes.
+        let mask = (1_u8 << bits) - 1;
+        let mut number = usize::from(self.byte()? & mask);
+        if number < usize::from(mask) {
+            return Ok(number);
+        }
+
+        for position in 0..EXTENSION_BYTES_MAX {
+            let byte = self.byte()?;
+            number += usize::from(byte & !CONTINUATION_FLAG) << (EXTENSION_BITS * position);
+            if byte & CONTINUATION_FLAG == 0 {
+                return Ok(number);
+            }
+        }
+        Err(Malformed)
+    }
+
+    /// Reads a string literal without decoding it (RFC 7541, 5.2).
+    fn text(&mut self) -> Result<Text<'b>, Malformed> {
+        let is_coded = self.peek().is_some_and(|first| first & HUFFMAN_FLAG != 0);
+        let length = self.number(LENGTH_BITS)?;
+
+        let bytes = self.block[self.offset..].get(..length).ok_or(Malformed)?;
+        self.offset += length;
+        Ok(Text { bytes, is_coded })
+    }
 }
 
 /// A string literal, which may be Huffman-coded.
@@ -157,79 +283,55 @@ struct Text<'b> {
     is_coded: bool,
 }
 
-impl<'b> Reader<'b> {
-    /// Reads an integer with a prefix of `bits` bits (RFC 7541, 5.1). Accepts at most five bytes,
-    /// like `h2`.
-    fn number(&mut self, bits: u32) -> Result<usize, Malformed> {
-        let mask = (1 << bits) - 1;
-        let mut number = usize::from(self.byte()? & mask);
-        if number < usize::from(mask) {
-            return Ok(number);
-        }
-        for position in 0..4 {
-            let byte = self.byte()?;
-            number += usize::from(byte & 0x7f) << (7 * position);
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(Malformed)
-    }
-
-    fn byte(&mut self) -> Result<u8, Malformed> {
-        let byte = *self.block.get(self.at).ok_or(Malformed)?;
-        self.at += 1;
-        Ok(byte)
-    }
-
-    fn text(&mut self) -> Result<Text<'b>, Malformed> {
-        let is_coded = self.block.get(self.at).is_some_and(|first| first & 0x80 != 0);
-        let length = self.number(7)?;
-        let bytes = self.block[self.at..].get(..length).ok_or(Malformed)?;
-        self.at += length;
-        Ok(Text { bytes, is_coded })
-    }
-}
-
 impl Text<'_> {
     /// Returns true if the string is `:authority`.
     fn is_name(self) -> bool {
-        match self.is_coded {
-            false => self.bytes == NAME,
-            true => {
-                self.bytes.len() == NAME_CODED_LEN && decode(self.bytes).as_deref() == Some(NAME)
-            }
+        if !self.is_coded {
+            return self.bytes == NAME;
         }
+
+        // The length rules out most other names without decoding them.
+        self.bytes.len() == NAME_CODED_LEN && decode(self.bytes).as_deref() == Some(NAME)
     }
 
     /// Returns true if the string is a valid authority. `h2` uses the same parser.
     fn is_authority(self) -> bool {
-        match self.is_coded {
-            false => Authority::try_from(self.bytes).is_ok(),
-            true => decode(self.bytes).is_some_and(|text| Authority::try_from(&text[..]).is_ok()),
+        if !self.is_coded {
+            return Authority::try_from(self.bytes).is_ok();
         }
+
+        let Some(text) = decode(self.bytes) else { return false };
+        Authority::try_from(&text[..]).is_ok()
     }
 }
 
-/// Writes an integer with a prefix of `bits` bits, keeping the higher bits of `first`.
-fn write_number(out: &mut Vec<u8>, first: u8, bits: u32, mut number: usize) {
+/// Writes an integer with a prefix of `bits` bits, keeping the higher bits of `first_byte`.
+fn write_number(out: &mut Vec<u8>, first_byte: u8, bits: u32, number: usize) {
     let mask = (1_u8 << bits) - 1;
-    let low = |number: usize| number.to_le_bytes()[0];
     if number < usize::from(mask) {
-        out.push(first & !mask | low(number));
+        out.push((first_byte & !mask) | low_byte(number));
         return;
     }
-    out.push(first | mask);
-    number -= usize::from(mask);
-    while number >= 0x80 {
-        out.push(low(number) | 0x80);
-        number >>= 7;
+
+    // A prefix of all ones announces the rest, which follows with its low bits first.
+    out.push(first_byte | mask);
+    let mut rest = number - usize::from(mask);
+    while rest >= usize::from(CONTINUATION_FLAG) {
+        out.push(low_byte(rest) | CONTINUATION_FLAG);
+        rest >>= EXTENSION_BITS;
     }
-    out.push(low(number));
+    out.push(low_byte(rest));
+}
+
+fn low_byte(number: usize) -> u8 {
+    number.to_le_bytes()[0]
 }
 
 /// The Huffman-coded length of [`NAME`].
 const NAME_CODED_LEN: usize = 8;
+
+/// The length of the shortest code, in bits.
+const CODE_BITS_MIN: usize = 5;
 
 /// HPACK's canonical Huffman code (RFC 7541, appendix B). Each entry has a code length in bits and
 /// the symbols of that length, sorted by code. Longer codes are omitted, because their symbols
@@ -249,55 +351,98 @@ const CODE: [(u32, &[u8]); 10] = [
 
 /// Decodes a Huffman-coded string. Returns `None` if it has a symbol that is not in [`CODE`].
 fn decode(coded: &[u8]) -> Option<Vec<u8>> {
-    let mut text = Vec::with_capacity(coded.len() * 8 / 5);
-    let bits = coded.iter().flat_map(|byte| (0..8).rev().map(move |position| byte >> position & 1));
-    let (mut code, mut length) = (0, 0);
-    for bit in bits {
-        code = code << 1 | usize::from(bit);
-        length += 1;
-        if let Some(symbol) = symbol(code, length)? {
-            text.push(symbol);
-            (code, length) = (0, 0);
+    let mut text = Vec::with_capacity(coded.len() * 8 / CODE_BITS_MIN);
+
+    // The bits since the last symbol, and their number.
+    let mut code: usize = 0;
+    let mut length: u32 = 0;
+
+    for &byte in coded {
+        for position in (0..u8::BITS).rev() {
+            let bit = (byte >> position) & 1;
+            code = (code << 1) | usize::from(bit);
+            length += 1;
+
+            match look_up(code, length) {
+                Lookup::Symbol(symbol) => {
+                    text.push(symbol);
+                    code = 0;
+                    length = 0;
+                }
+                Lookup::Incomplete => {}
+                Lookup::Unknown => return None,
+            }
         }
     }
-    // The padding in the last byte must be all ones.
-    (length < 8 && code == (1 << length) - 1).then_some(text)
+
+    // The remaining bits are the padding of the last byte, which must be all ones.
+    let is_padding = length < u8::BITS && code == (1 << length) - 1;
+    is_padding.then_some(text)
 }
 
-/// Returns the symbol with this code, or `Some(None)` if the code is incomplete.
-fn symbol(code: usize, length: u32) -> Option<Option<u8>> {
-    let (mut first, mut before) = (0, 0);
+/// The meaning of a sequence of bits in the Huffman code.
+enum Lookup {
+    Symbol(u8),
+    /// The beginning of a longer code.
+    Incomplete,
+    /// The beginning of a code that [`CODE`] omits.
+    Unknown,
+}
+
+/// Looks up the `length` bits of `code`.
+fn look_up(code: usize, length: u32) -> Lookup {
+    // In a canonical code, the codes of one length are consecutive. The first of them is the
+    // successor of the last shorter code, extended with zeros.
+    let mut first_code = 0;
+    let mut previous_bits = 0;
+
     for (bits, symbols) in CODE {
         if length < bits {
-            return Some(None);
+            return Lookup::Incomplete;
         }
-        first <<= bits - before;
-        let position = code.checked_sub(first).filter(|_| length == bits);
-        if let Some(symbol) = position.and_then(|position| symbols.get(position)) {
-            return Some(Some(*symbol));
+
+        first_code <<= bits - previous_bits;
+        if length == bits
+            && let Some(position) = code.checked_sub(first_code)
+            && let Some(&symbol) = symbols.get(position)
+        {
+            return Lookup::Symbol(symbol);
         }
-        first += symbols.len();
-        before = bits;
+
+        first_code += symbols.len();
+        previous_bits = bits;
     }
-    None
+    Lookup::Unknown
 }
 
 /// Huffman-encodes a string. Returns `None` if it has a symbol that is not in [`CODE`].
 #[cfg(test)]
 pub(crate) fn encode(text: &str) -> Option<Vec<u8>> {
     let mut bits = Vec::new();
-    for wanted in text.bytes() {
-        let (mut first, mut before, mut found) = (0, 0, None);
-        for (length, symbols) in CODE {
-            first <<= length - before;
-            let position = symbols.iter().position(|symbol| *symbol == wanted);
-            found = found.or(position.map(|position| (first + position, length)));
-            (first, before) = (first + symbols.len(), length);
-        }
-        let (code, length) = found?;
-        bits.extend((0..length).rev().map(|position| code >> position & 1 == 1));
+    for symbol in text.bytes() {
+        bits.extend(bits_of(symbol)?);
     }
     bits.resize(bits.len().next_multiple_of(8), true);
+
     let byte = |bits: &[bool]| bits.iter().fold(0, |byte, bit| byte << 1 | u8::from(*bit));
     Some(bits.chunks(8).map(byte).collect())
+}
+
+/// Returns the code of a symbol, with its highest bit first.
+#[cfg(test)]
+fn bits_of(wanted: u8) -> Option<Vec<bool>> {
+    let mut first_code: usize = 0;
+    let mut previous_bits = 0;
+
+    for (bits, symbols) in CODE {
+        first_code <<= bits - previous_bits;
+        if let Some(position) = symbols.iter().position(|symbol| *symbol == wanted) {
+            let code = first_code + position;
+            return Some((0..bits).rev().map(|shift| (code >> shift) & 1 == 1).collect());
+        }
+
+        first_code += symbols.len();
+        previous_bits = bits;
+    }
+    None
 }

@@ -22,31 +22,42 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use self::hpack::{INVALID, Table};
+use self::hpack::{INVALID, Malformed, Table};
 use crate::limits::connections::Connection;
 
 /// The length of the HTTP/2 connection preface.
 const PREFACE_LEN: usize = 24;
+
 /// The length of a frame header.
 const FRAME_HEAD_LEN: usize = 9;
+
+/// The length of the priority fields in a HEADERS frame.
+const PRIORITY_LEN: usize = 5;
+
 /// The longest payload that `h2` accepts.
 const PAYLOAD_MAX: usize = 16 * 1024;
+
 /// The maximum size of a header block. `h2` also closes the connection for a larger one.
 const BLOCK_MAX: usize = 64 * 1024;
+
 /// The size of each read while a header block is incomplete.
 const READ_MAX: usize = 4 * 1024;
 
-/// The size of a turn, and the minimum part of it that a frame uses.
+/// The size of a turn.
 const TURN_BYTES: usize = 64 * 1024;
+
+/// The minimum part of a turn that a frame uses.
 const FRAME_BYTES_MIN: usize = 512;
 
 /// The maximum number of frames in a turn.
 pub(super) const TURN_FRAMES_MAX: usize = TURN_BYTES / FRAME_BYTES_MIN;
 
+// The types of frames (RFC 9113, 6).
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const CONTINUATION: u8 = 9;
 
+// The flags of frames. `ACK` belongs to SETTINGS, and the others to header blocks.
 const ACK: u8 = 0x1;
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
@@ -58,20 +69,31 @@ const PRIORITY: u8 = 0x20;
 /// `h2` queues all frames that have arrived before it reports the first, and its queues never
 /// shrink. Between two turns, new streams are charged and their tasks empty the queues.
 #[derive(Clone, Debug)]
-pub(crate) struct Turn(Arc<AtomicUsize>);
+pub(crate) struct Turn {
+    bytes_left: Arc<AtomicUsize>,
+}
 
 impl Turn {
+    /// Returns a turn that lasts until the first call of [`Self::begin`].
+    fn unlimited() -> Self {
+        Self { bytes_left: Arc::new(AtomicUsize::new(usize::MAX)) }
+    }
+
+    /// Begins the next turn.
     pub(crate) fn begin(&self) {
-        self.0.store(TURN_BYTES, Ordering::Relaxed);
+        self.bytes_left.store(TURN_BYTES, Ordering::Relaxed);
     }
 
     fn is_over(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == 0
+        self.bytes_left.load(Ordering::Relaxed) == 0
     }
 
+    /// Deducts a frame of `length` bytes from this turn.
     fn on_frame(&self, length: usize) {
-        let left = self.0.load(Ordering::Relaxed).saturating_sub(length.max(FRAME_BYTES_MIN));
-        self.0.store(left, Ordering::Relaxed);
+        // Only the connection's task uses the counter, so the update need not be atomic.
+        let cost = length.max(FRAME_BYTES_MIN);
+        let bytes_left = self.bytes_left.load(Ordering::Relaxed);
+        self.bytes_left.store(bytes_left.saturating_sub(cost), Ordering::Relaxed);
     }
 }
 
@@ -83,13 +105,14 @@ pub(crate) struct AuthorityFilter<S> {
     /// The number of bytes to pass through unchanged before the next frame begins.
     passing: usize,
     /// The received part of an incomplete header block, or the frames for the next turn.
-    partial: Vec<u8>,
-    /// True if `partial` was retained because the turn was over.
+    retained: Vec<u8>,
+    /// True if `retained` waits for the next turn, and not for more bytes.
     is_deferred: bool,
     turn: Turn,
-    /// Filtered bytes to deliver to `h2`. The first `read` bytes were already delivered.
+    /// Filtered bytes to deliver to `h2`.
     filtered: Vec<u8>,
-    read: usize,
+    /// The number of bytes of `filtered` that were already delivered.
+    delivered: usize,
     /// The connection, until the client has acknowledged the server's settings.
     pending: Option<Arc<Connection>>,
 }
@@ -101,16 +124,16 @@ impl<S> AuthorityFilter<S> {
             stream,
             table: Table::default(),
             passing: PREFACE_LEN,
-            partial: Vec::new(),
+            retained: Vec::new(),
             is_deferred: false,
-            turn: Turn(Arc::new(usize::MAX.into())),
+            turn: Turn::unlimited(),
             filtered: Vec::new(),
-            read: 0,
+            delivered: 0,
             pending: None,
         }
     }
 
-    /// Establishes `connection` once the client acknowledges the server's settings. hyper does not
+    /// Establishes `connection` once the client acknowledges the server's settings. `h2` does not
     /// report this end of the HTTP/2 handshake.
     pub(crate) fn establishing(self, connection: Arc<Connection>) -> Self {
         Self { pending: Some(connection), ..self }
@@ -121,181 +144,121 @@ impl<S> AuthorityFilter<S> {
         self.turn.clone()
     }
 
-    /// Filters `bytes` within the buffer and returns the new length. Retains an incomplete header
-    /// block for the next call.
+    /// Filters `bytes` within the buffer, and returns the length of the part that `h2` may read.
+    /// Retains an incomplete header block, and the frames after the end of the turn.
     fn filter(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let (mut at, mut end) = (0, bytes.len());
-        while at < end {
-            let passing = self.passing.min(end - at);
-            at += passing;
+        // The bytes before `offset` are filtered. `end` moves down whenever a block shrinks.
+        let mut offset = 0;
+        let mut end = bytes.len();
+
+        loop {
+            let passing = self.passing.min(end - offset);
             self.passing -= passing;
-            if at == end {
-                break;
+            offset += passing;
+            if offset == end {
+                return Ok(offset);
             }
+
+            // The rest begins with a frame, so a turn can end here.
+            let rest = &mut bytes[offset..end];
             if self.turn.is_over() {
-                (self.partial, self.is_deferred) = (bytes[at..end].to_vec(), true);
-                return Ok(at);
+                self.retained = rest.to_vec();
+                self.is_deferred = true;
+                return Ok(offset);
             }
-            let is_ack = |frame: Frame| frame.kind == SETTINGS && frame.flags & ACK != 0;
-            if let Some(connection) =
-                self.pending.take_if(|_| Frame::read(&bytes[at..end]).is_some_and(is_ack))
-            {
-                connection.establish();
-            }
-            match Unit::read(&bytes[at..end]) {
+            self.maybe_establish(rest);
+
+            match Unit::read(rest) {
                 Unit::Other(length) => {
                     self.turn.on_frame(length);
                     self.passing = length;
                 }
-                Unit::Partial if end - at > BLOCK_MAX => {
-                    let error = "the request headers are too large";
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, error));
-                }
-                Unit::Partial => {
-                    self.partial.extend_from_slice(&bytes[at..end]);
-                    return Ok(at);
-                }
                 Unit::Block(length) => {
                     self.turn.on_frame(length);
-                    let Some(block) = filter_block(&mut self.table, &bytes[at..at + length]) else {
-                        at += length;
-                        continue;
-                    };
-                    bytes[at..at + block.len()].copy_from_slice(&block);
-                    bytes.copy_within(at + length..end, at + block.len());
-                    at += block.len();
-                    end -= length - block.len();
+                    let filtered_length = self.replace_block(rest, length);
+                    offset += filtered_length;
+                    end -= length - filtered_length;
+                }
+                Unit::Partial => {
+                    self.retain_partial(rest)?;
+                    return Ok(offset);
                 }
             }
         }
-        Ok(end)
+    }
+
+    /// Establishes the connection if `bytes` begin with the acknowledgement of its settings.
+    fn maybe_establish(&mut self, bytes: &[u8]) {
+        let Some(connection) = &self.pending else { return };
+        let Some(frame) = Frame::read(bytes) else { return };
+
+        if frame.kind == SETTINGS && frame.has_flag(ACK) {
+            connection.establish();
+            self.pending = None;
+        }
+    }
+
+    /// Filters the header block in the first `length` of `bytes`, and returns its new length. A
+    /// block never grows. If it shrinks, the bytes after it move down to close the gap.
+    fn replace_block(&mut self, bytes: &mut [u8], length: usize) -> usize {
+        let Some(frames) = filter_block(&mut self.table, &bytes[..length]) else { return length };
+
+        bytes[..frames.len()].copy_from_slice(&frames);
+        bytes.copy_within(length.., frames.len());
+        frames.len()
+    }
+
+    /// Keeps an incomplete unit until more bytes arrive. Fails if it is already too large.
+    fn retain_partial(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > BLOCK_MAX {
+            let error = "the request headers are too large";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+        }
+
+        self.retained.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Moves as many filtered bytes to `buffer` as fit.
+    fn deliver_filtered(&mut self, buffer: &mut ReadBuf<'_>) {
+        let rest = &self.filtered[self.delivered..];
+        let length = rest.len().min(buffer.remaining());
+        buffer.put_slice(&rest[..length]);
+        self.delivered += length;
+
+        // Free the buffer, so that an idle connection needs no memory for it.
+        if self.delivered == self.filtered.len() {
+            self.filtered = Vec::new();
+            self.delivered = 0;
+        }
     }
 }
 
-/// Returns true if the first bytes of an HTTP/2 connection include the start of a request.
-pub(super) fn has_request(received: &[u8]) -> bool {
-    let mut offset = PREFACE_LEN;
-    while let Some(frame) = received.get(offset..).and_then(Frame::read) {
-        if frame.kind == HEADERS {
-            return true;
-        }
-        offset += frame.length;
-    }
-    false
-}
+impl<S: AsyncRead + Unpin> AuthorityFilter<S> {
+    /// Filters the retained bytes again, with more from the stream if they are incomplete. Stores
+    /// the result in `filtered`. Fails if the stream ends within a unit.
+    fn poll_filter_retained(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut storage = [0; READ_MAX];
+        let mut more = ReadBuf::new(&mut storage);
 
-/// The next unit in a client's byte stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unit {
-    /// A complete header block, with the total length of its frames.
-    Block(usize),
-    /// An incomplete frame header or header block.
-    Partial,
-    /// Any other frame, with its length. Its payload may not have arrived yet.
-    Other(usize),
-}
-
-impl Unit {
-    fn read(bytes: &[u8]) -> Self {
-        let Some(first) = Frame::read(bytes) else { return Self::Partial };
-        if first.kind != HEADERS || first.payload_len() > PAYLOAD_MAX {
-            return Self::Other(first.length);
-        }
-        let (mut frame, mut length) = (first, first.length);
-        loop {
-            if bytes.len() < length {
-                return Self::Partial;
+        // Deferred frames may be complete, and the client may send nothing until they are answered.
+        let was_deferred = mem::take(&mut self.is_deferred);
+        if !was_deferred {
+            ready!(Pin::new(&mut self.stream).poll_read(context, &mut more))?;
+            if more.filled().is_empty() {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            if frame.flags & END_HEADERS != 0 {
-                return Self::Block(length);
-            }
-            let Some(next) = Frame::read(&bytes[length..]) else { return Self::Partial };
-            let is_next = next.kind == CONTINUATION && next.stream == first.stream;
-            if !is_next || next.payload_len() > PAYLOAD_MAX {
-                // `h2` closes the connection for this protocol error.
-                return Self::Other(length);
-            }
-            frame = next;
-            length += next.length;
         }
+
+        let mut bytes = mem::take(&mut self.retained);
+        bytes.extend_from_slice(more.filled());
+        let length = self.filter(&mut bytes)?;
+        bytes.truncate(length);
+
+        self.filtered = bytes;
+        self.delivered = 0;
+        Poll::Ready(Ok(()))
     }
-}
-
-/// A frame header.
-#[derive(Clone, Copy, Debug)]
-struct Frame {
-    /// The length of the frame, including the header.
-    length: usize,
-    kind: u8,
-    flags: u8,
-    stream: [u8; 4],
-}
-
-impl Frame {
-    fn read(bytes: &[u8]) -> Option<Self> {
-        let &[a, b, c, kind, flags, s1, s2, s3, s4] = bytes.first_chunk::<FRAME_HEAD_LEN>()?;
-        let payload = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-        Some(Self { length: FRAME_HEAD_LEN + payload, kind, flags, stream: [s1, s2, s3, s4] })
-    }
-
-    fn payload_len(self) -> usize {
-        self.length - FRAME_HEAD_LEN
-    }
-
-    /// Writes a frame with this kind and stream.
-    fn write(self, out: &mut Vec<u8>, flags: u8, payload: [&[u8]; 2]) {
-        let length = payload[0].len() + payload[1].len();
-        let length = u32::try_from(length).expect("a payload has at most 16 KiB").to_be_bytes();
-        out.extend_from_slice(&length[1..]);
-        out.extend_from_slice(&[self.kind, flags]);
-        out.extend_from_slice(&self.stream);
-        out.extend(payload.concat());
-    }
-}
-
-/// Filters the frames of a header block. Returns `None` if they need no change.
-fn filter_block(table: &mut Table, frames: &[u8]) -> Option<Vec<u8>> {
-    let first = Frame::read(frames)?;
-    let payload = &frames[FRAME_HEAD_LEN..first.length];
-    // If the padding is invalid, `h2` closes the connection.
-    let (priority, fragment) = fields(first.flags, payload)?;
-    let filtered = if first.length == frames.len() {
-        table.filter(fragment)
-    } else {
-        let mut block = fragment.to_vec();
-        let mut rest = &frames[first.length..];
-        while let Some(next) = Frame::read(rest) {
-            block.extend_from_slice(&rest[FRAME_HEAD_LEN..next.length]);
-            rest = &rest[next.length..];
-        }
-        table.filter(&block)
-    };
-    let block = match filtered {
-        Ok(None) => return None,
-        Ok(Some(block)) => block,
-        Err(_) => INVALID.to_vec(),
-    };
-    let mut out = Vec::with_capacity(frames.len());
-    let (chunk, mut rest) = block.split_at(block.len().min(PAYLOAD_MAX - priority.len()));
-    let last = |rest: &[u8]| if rest.is_empty() { END_HEADERS } else { 0 };
-    first.write(&mut out, first.flags & (END_STREAM | PRIORITY) | last(rest), [priority, chunk]);
-    while !rest.is_empty() {
-        let (chunk, after) = rest.split_at(rest.len().min(PAYLOAD_MAX));
-        Frame { kind: CONTINUATION, ..first }.write(&mut out, last(after), [chunk, &[]]);
-        rest = after;
-    }
-    Some(out)
-}
-
-/// Splits the payload of a HEADERS frame into its priority and its part of the header block.
-fn fields(flags: u8, payload: &[u8]) -> Option<(&[u8], &[u8])> {
-    let payload = if flags & PADDED == 0 {
-        payload
-    } else {
-        let (&padding, payload) = payload.split_first()?;
-        &payload[..payload.len().checked_sub(usize::from(padding))?]
-    };
-    payload.split_at_checked(if flags & PRIORITY == 0 { 0 } else { 5 })
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
@@ -306,46 +269,36 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            if this.read < this.filtered.len() {
-                let rest = &this.filtered[this.read..];
-                let length = rest.len().min(buffer.remaining());
-                buffer.put_slice(&rest[..length]);
-                this.read += length;
-                if this.read == this.filtered.len() {
-                    (this.filtered, this.read) = (Vec::new(), 0);
-                }
+            if this.delivered < this.filtered.len() {
+                this.deliver_filtered(buffer);
                 return Poll::Ready(Ok(()));
             }
+
+            // The task only yields. The socket may never wake it for the next turn.
             if this.turn.is_over() {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if this.partial.is_empty() {
-                let start = buffer.filled().len();
-                ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
-                let arrived = &mut buffer.filled_mut()[start..];
-                if arrived.is_empty() {
-                    return Poll::Ready(Ok(()));
-                }
-                let left = this.filter(arrived)?;
-                buffer.set_filled(start + left);
-                if left > 0 {
-                    return Poll::Ready(Ok(()));
-                }
-            } else {
-                let mut more = [0; READ_MAX];
-                let mut more = ReadBuf::new(&mut more);
-                if !mem::take(&mut this.is_deferred) {
-                    ready!(Pin::new(&mut this.stream).poll_read(context, &mut more))?;
-                    if more.filled().is_empty() {
-                        return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
-                    }
-                }
-                let mut bytes = mem::take(&mut this.partial);
-                bytes.extend_from_slice(more.filled());
-                let left = this.filter(&mut bytes)?;
-                bytes.truncate(left);
-                (this.filtered, this.read) = (bytes, 0);
+
+            if !this.retained.is_empty() {
+                ready!(this.poll_filter_retained(context))?;
+                continue;
+            }
+
+            // In the usual case, the bytes are filtered in the caller's buffer, without a copy.
+            let start = buffer.filled().len();
+            ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
+            let arrived = &mut buffer.filled_mut()[start..];
+            if arrived.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+
+            let length = this.filter(arrived)?;
+            buffer.set_filled(start + length);
+
+            // If all bytes were retained, returning would signal the end of the stream.
+            if length > 0 {
+                return Poll::Ready(Ok(()));
             }
         }
     }
@@ -378,6 +331,178 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityFilter<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+/// Returns true if the first bytes of an HTTP/2 connection include the start of a request.
+pub(super) fn has_request(received: &[u8]) -> bool {
+    let mut offset = PREFACE_LEN;
+    while let Some(frame) = received.get(offset..).and_then(Frame::read) {
+        if frame.kind == HEADERS {
+            return true;
+        }
+        offset += frame.length;
+    }
+    false
+}
+
+/// The next unit in a client's byte stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unit {
+    /// A complete header block, with the total length of its frames.
+    Block(usize),
+    /// An incomplete frame header or header block.
+    Partial,
+    /// Any other frame, with its length. Its payload may not have arrived yet.
+    Other(usize),
+}
+
+impl Unit {
+    /// Identifies the unit with which `bytes` begin.
+    fn read(bytes: &[u8]) -> Self {
+        let Some(first) = Frame::read(bytes) else { return Self::Partial };
+
+        // A frame that is too long also passes unchanged, because `h2` rejects it.
+        if first.kind != HEADERS || first.payload_len() > PAYLOAD_MAX {
+            return Self::Other(first.length);
+        }
+
+        let mut last = first;
+        let mut length = first.length;
+        loop {
+            if bytes.len() < length {
+                return Self::Partial;
+            }
+            if last.has_flag(END_HEADERS) {
+                return Self::Block(length);
+            }
+
+            let Some(next) = Frame::read(&bytes[length..]) else { return Self::Partial };
+            let continues_block = next.kind == CONTINUATION && next.stream == first.stream;
+            if !continues_block || next.payload_len() > PAYLOAD_MAX {
+                // `h2` closes the connection for this protocol error.
+                return Self::Other(length);
+            }
+
+            last = next;
+            length += next.length;
+        }
+    }
+}
+
+/// A frame header (RFC 9113, 4.1).
+#[derive(Clone, Copy, Debug)]
+struct Frame {
+    /// The length of the frame, including the header.
+    length: usize,
+    kind: u8,
+    flags: u8,
+    stream: [u8; 4],
+}
+
+impl Frame {
+    /// Parses the header with which `bytes` begin. Returns `None` if it is incomplete.
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let head = *bytes.first_chunk::<FRAME_HEAD_LEN>()?;
+        let [high, middle, low, kind, flags, stream @ ..] = head;
+
+        let payload_len = (usize::from(high) << 16) | (usize::from(middle) << 8) | usize::from(low);
+        Some(Self { length: FRAME_HEAD_LEN + payload_len, kind, flags, stream })
+    }
+
+    fn payload_len(self) -> usize {
+        self.length - FRAME_HEAD_LEN
+    }
+
+    fn has_flag(self, flag: u8) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// Writes a frame with this kind and stream. Its payload is the concatenation of `parts`.
+    fn write(self, out: &mut Vec<u8>, flags: u8, parts: &[&[u8]]) {
+        let payload = parts.concat();
+        let length = u32::try_from(payload.len()).expect("a payload has at most 16 KiB");
+
+        // The length has only three bytes.
+        out.extend_from_slice(&length.to_be_bytes()[1..]);
+        out.extend_from_slice(&[self.kind, flags]);
+        out.extend_from_slice(&self.stream);
+        out.extend(payload);
+    }
+}
+
+/// The payload of a HEADERS frame, without its padding (RFC 9113, 6.2).
+struct HeadersPayload<'a> {
+    /// The priority fields, which are empty if the frame has none.
+    priority: &'a [u8],
+    /// The first part of the header block.
+    fragment: &'a [u8],
+}
+
+impl<'a> HeadersPayload<'a> {
+    /// Splits the `payload` of `frame`. Returns `None` if it is too short for the frame's flags.
+    fn read(frame: Frame, mut payload: &'a [u8]) -> Option<Self> {
+        if frame.has_flag(PADDED) {
+            let (&padding, rest) = payload.split_first()?;
+            let length = rest.len().checked_sub(usize::from(padding))?;
+            payload = &rest[..length];
+        }
+
+        let priority_len = if frame.has_flag(PRIORITY) { PRIORITY_LEN } else { 0 };
+        let (priority, fragment) = payload.split_at_checked(priority_len)?;
+        Some(Self { priority, fragment })
+    }
+}
+
+/// Filters the frames of a header block. Returns `None` if they need no change.
+fn filter_block(table: &mut Table, frames: &[u8]) -> Option<Vec<u8>> {
+    let first = Frame::read(frames)?;
+    let continuations = &frames[first.length..];
+
+    // If the padding is invalid, `h2` closes the connection.
+    let payload = HeadersPayload::read(first, &frames[FRAME_HEAD_LEN..first.length])?;
+
+    // A field can span frames, so a block of several frames must be joined first.
+    let filtered = if continuations.is_empty() {
+        table.filter(payload.fragment)
+    } else {
+        table.filter(&join_fragments(payload.fragment, continuations))
+    };
+    let block = match filtered {
+        Ok(None) => return None,
+        Ok(Some(block)) => block,
+        Err(Malformed) => INVALID.to_vec(),
+    };
+
+    let mut out = Vec::with_capacity(frames.len());
+    write_block(&mut out, first, payload.priority, &block);
+    Some(out)
+}
+
+/// Returns `first_fragment`, followed by the payloads of the frames in `continuations`.
+fn join_fragments(first_fragment: &[u8], mut continuations: &[u8]) -> Vec<u8> {
+    let mut block = first_fragment.to_vec();
+    while let Some(frame) = Frame::read(continuations) {
+        block.extend_from_slice(&continuations[FRAME_HEAD_LEN..frame.length]);
+        continuations = &continuations[frame.length..];
+    }
+    block
+}
+
+/// Writes `block` as a frame like `headers`, and as many CONTINUATION frames as it needs.
+fn write_block(out: &mut Vec<u8>, headers: Frame, priority: &[u8], block: &[u8]) {
+    let end_flag = |rest: &[u8]| if rest.is_empty() { END_HEADERS } else { 0 };
+
+    // The new frame has no padding, so it loses that flag.
+    let kept_flags = headers.flags & (END_STREAM | PRIORITY);
+    let (fragment, mut rest) = block.split_at(block.len().min(PAYLOAD_MAX - priority.len()));
+    headers.write(out, kept_flags | end_flag(rest), &[priority, fragment]);
+
+    let continuation = Frame { kind: CONTINUATION, ..headers };
+    while !rest.is_empty() {
+        let (fragment, after) = rest.split_at(rest.len().min(PAYLOAD_MAX));
+        continuation.write(out, end_flag(after), &[fragment]);
+        rest = after;
     }
 }
 

@@ -57,6 +57,7 @@ impl Encoder {
         let added = self.newest_first.iter().enumerate();
         let added = added.map(|(position, (name, value))| (62 + position, &name[..], &value[..]));
         let same_name: Vec<_> = known.chain(added).filter(|&(_, known, _)| known == name).collect();
+
         let same = same_name.iter().find(|&&(_, _, known)| known == value);
         if let Some(&(index, _, _)) = same
             && self.rng.below(4) > 0
@@ -64,17 +65,20 @@ impl Encoder {
             number(block, 0x80, 7, index);
             return;
         }
+
         let (kind, bits) = *self.rng.one_of(&[(0x40, 6), (0x40, 6), (0x00, 4), (0x10, 4)]);
         let index = match self.rng.below(3) {
             0 => 0,
             _ if same_name.is_empty() => 0,
             _ => self.rng.one_of(&same_name).0,
         };
+
         number(block, kind, bits, index);
         if index == 0 {
             self.text(block, name);
         }
         self.text(block, value);
+
         if kind == 0x40 {
             self.newest_first.push_front((name.to_owned(), value.to_owned()));
             self.shrink();
@@ -115,6 +119,7 @@ fn number(block: &mut Vec<u8>, kind: u8, bits: u32, number: usize) {
         block.push(kind | u8::try_from(number).unwrap());
         return;
     }
+
     block.push(kind | u8::try_from(mask).unwrap());
     let mut rest = number - mask;
     while rest >= 128 {
@@ -127,13 +132,17 @@ fn number(block: &mut Vec<u8>, kind: u8, bits: u32, number: usize) {
 /// Splits a header block into frames at random, with random padding and priority flags.
 fn frames(rng: &mut Rng, stream: u32, block: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let (mut rest, mut kind) = (block, HEADERS);
+    let mut rest = block;
+    let mut kind = HEADERS;
+
     // `h2` accepts at most five frames.
     for position in 0.. {
         let is_last = position == 3 || rng.below(3) > 0;
         let length = if is_last { rest.len() } else { rng.below(rest.len() + 1) };
         let (part, after) = rest.split_at(length);
-        let (mut payload, mut flags) = (part.to_vec(), 0);
+
+        let mut payload = part.to_vec();
+        let mut flags = 0;
         if kind == HEADERS {
             flags |= END_STREAM;
             if rng.below(4) == 0 {
@@ -149,13 +158,15 @@ fn frames(rng: &mut Rng, stream: u32, block: &[u8]) -> Vec<u8> {
         if after.is_empty() {
             flags |= END_HEADERS;
         }
-        let stream = stream.to_be_bytes();
-        let frame = Frame { length: 0, kind, flags, stream };
-        frame.write(&mut bytes, flags, [&payload, &[]]);
+
+        let frame = Frame { length: 0, kind, flags, stream: stream.to_be_bytes() };
+        frame.write(&mut bytes, flags, &[&payload[..]]);
         if after.is_empty() {
             break;
         }
-        (rest, kind) = (after, CONTINUATION);
+
+        rest = after;
+        kind = CONTINUATION;
     }
     bytes
 }
@@ -183,11 +194,13 @@ fn serve(stream: tokio::io::DuplexStream) -> mpsc::UnboundedReceiver<Seen> {
         let text = |value: &http::HeaderValue| value.to_str().unwrap().to_owned();
         let mut fields: Vec<_> =
             request.headers().iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+
         fields.sort();
         let seen = (uri.path().to_owned(), uri.authority().map(Authority::to_string), fields);
         sender.send(seen).unwrap();
         async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) }
     });
+
     tokio::spawn(async move {
         let stream = TokioIo::new(AuthorityFilter::new(stream));
         http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
@@ -200,11 +213,13 @@ async fn all_calls_arrive(seed: u64) {
     let mut seen = serve(server);
     let (mut answers, mut client) = split(client);
     tokio::spawn(async move { tokio::io::copy(&mut answers, &mut tokio::io::sink()).await });
+
     let mut rng = Rng(seed);
     let mut encoder =
         Encoder { rng: Rng(seed + 1000), newest_first: VecDeque::new(), bytes_max: 4096 };
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
     let mut expected = Vec::new();
+
     for call in 0..60 {
         let path = format!("/{}", rng.below(5));
         let authority = (rng.below(5) > 0).then(|| *rng.one_of(&AUTHORITIES));
@@ -212,6 +227,7 @@ async fn all_calls_arrive(seed: u64) {
         if let Some(authority) = authority {
             pseudo.insert(rng.below(pseudo.len() + 1), (":authority", authority));
         }
+
         let mut fields = Vec::new();
         for name in ["user-agent", "a", "b", "c"] {
             let letters = [3, 30, 300][rng.below(3)];
@@ -219,6 +235,7 @@ async fn all_calls_arrive(seed: u64) {
                 fields.push((name.to_owned(), format!("{}", rng.below(3)).repeat(letters)));
             }
         }
+
         let mut block = Vec::new();
         if rng.below(10) == 0 {
             let size = *rng.one_of(&[0, 100, 500, 4096]);
@@ -231,6 +248,7 @@ async fn all_calls_arrive(seed: u64) {
             encoder.write(&mut block, name, value);
         }
         bytes.extend(frames(&mut rng, 2 * call + 1, &block));
+
         // Split the stream at random positions.
         let length = rng.below(bytes.len() + 1);
         client.write_all(&bytes[..length]).await.unwrap();
@@ -239,11 +257,13 @@ async fn all_calls_arrive(seed: u64) {
             client.write_all(&bytes).await.unwrap();
             bytes.clear();
         }
+
         tokio::task::yield_now().await;
         fields.sort();
         let authority = authority.filter(|authority| Authority::try_from(*authority).is_ok());
         expected.push((path, authority.map(str::to_owned), fields));
     }
+
     client.write_all(&bytes).await.unwrap();
     for (call, expected) in expected.into_iter().enumerate() {
         assert_eq!(seen.recv().await, Some(expected), "seed {seed}, call {call}");
@@ -265,6 +285,7 @@ async fn answer(frames: &[u8]) -> Vec<u8> {
     client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     // The server may close the connection before it has received everything.
     client.write_all(frames).await.ok();
+
     let mut bytes = Vec::new();
     answers.read_to_end(&mut bytes).await.unwrap();
     drop(seen);
@@ -283,10 +304,12 @@ async fn a_malformed_header_block_ends_the_connection() {
         &[0x40, 10, b'a'],
         &[0x41],
     ];
+
     for block in blocks {
         let mut frames = Vec::new();
         let frame = Frame { length: 0, kind: HEADERS, flags: 0, stream: [0, 0, 0, 1] };
-        frame.write(&mut frames, END_HEADERS | END_STREAM, [block, &[]]);
+        frame.write(&mut frames, END_HEADERS | END_STREAM, &[block]);
+
         let answer = answer(&frames).await;
         // The frame type is GOAWAY, with no flags and stream 0.
         let goaway = answer.windows(6).any(|head| head == [7, 0, 0, 0, 0, 0]);
@@ -298,11 +321,12 @@ async fn a_malformed_header_block_ends_the_connection() {
 async fn a_header_block_without_an_end_is_not_collected_for_ever() {
     let mut frames = Vec::new();
     let frame = Frame { length: 0, kind: HEADERS, flags: 0, stream: [0, 0, 0, 1] };
-    frame.write(&mut frames, 0, [&[0x82], &[]]);
+    frame.write(&mut frames, 0, &[&[0x82]]);
     for _ in 0..100 {
         let more = Frame { kind: CONTINUATION, ..frame };
-        more.write(&mut frames, 0, [&[0x82; 1000], &[]]);
+        more.write(&mut frames, 0, &[&[0x82; 1000]]);
     }
+
     answer(&frames).await;
 }
 
@@ -312,6 +336,7 @@ fn only_a_frame_of_headers_is_a_request() {
     // The payload of these settings resembles the start of a request.
     bytes.extend([0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, HEADERS, 0, 0]);
     bytes.extend([0, 0, 40, HEADERS, 0, 0, 0, 0, 1]);
+
     assert!(has_request(&bytes));
     assert!((0..bytes.len()).all(|length| !has_request(&bytes[..length])));
 }
@@ -321,8 +346,11 @@ fn a_burst_of_small_frames_arrives_unchanged_in_several_turns() {
     let frame = [0, 0, 1, 0, 0, 0, 0, 0, 1, 7];
     let sent = [&[0; PREFACE_LEN][..], &frame.repeat(300)].concat();
     let mut filter = AuthorityFilter::new(&sent[..]);
-    let (mut context, mut space) = (Context::from_waker(std::task::Waker::noop()), [0; 4096]);
+
+    let mut context = Context::from_waker(std::task::Waker::noop());
+    let mut space = [0; 4096];
     let mut received = ReadBuf::new(&mut space);
+
     for frames in [128, 256, 300] {
         filter.turn().begin();
         while received.filled().len() < sent.len()

@@ -6,9 +6,10 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Stream;
@@ -18,45 +19,50 @@ const BATCH_BYTES_MAX: usize = 32 * 1024;
 
 /// A handle to a stream whose writes are batched.
 #[derive(Clone)]
-pub(super) struct Batched(Arc<Mutex<State>>);
-
-struct State {
-    stream: Box<dyn Stream>,
-    batch: Vec<u8>,
-    /// True once [`Batched::poll_send`] has taken over the flushes.
-    defers: bool,
+pub(super) struct Batched {
+    state: Arc<Mutex<State>>,
 }
 
 impl Batched {
     pub(super) fn new(stream: Box<dyn Stream>) -> Self {
-        Self(Arc::new(Mutex::new(State { stream, batch: Vec::new(), defers: false })))
+        let state = State { stream, batch: Vec::new(), defers_flushes: false };
+        Self { state: Arc::new(Mutex::new(state)) }
     }
 
     /// Writes the batch. After the first call, only this method and a shutdown flush the stream.
     pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.state();
-        state.defers = true;
+        let mut state = self.state.lock();
+        state.defers_flushes = true;
         state.poll_flush(context)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
+struct State {
+    stream: Box<dyn Stream>,
+    /// The bytes that were accepted, but not yet written to `stream`.
+    batch: Vec<u8>,
+    /// True once [`Batched::poll_send`] has taken over the flushes.
+    defers_flushes: bool,
+}
+
 impl State {
+    /// Writes the whole batch to the stream, and keeps its buffer for further writes.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.batch.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.batch))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                count => drop(self.batch.drain(..count)),
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, &self.batch))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            self.batch.drain(..written);
         }
         Poll::Ready(Ok(()))
     }
 
+    /// Writes the whole batch, and flushes the stream.
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_drain(context))?;
+
+        // Free the buffer, so that an idle connection needs no memory for it.
         self.batch = Vec::new();
         Pin::new(&mut self.stream).poll_flush(context)
     }
@@ -68,7 +74,8 @@ impl AsyncRead for Batched {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.state().stream).poll_read(context, buffer)
+        let mut state = self.state.lock();
+        Pin::new(&mut state.stream).poll_read(context, buffer)
     }
 }
 
@@ -86,16 +93,21 @@ impl AsyncWrite for Batched {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.batch.len() == BATCH_BYTES_MAX {
             ready!(state.poll_drain(context))?;
         }
-        let (before, batch) = (state.batch.len(), &mut state.batch);
-        batch.reserve_exact(BATCH_BYTES_MAX - before);
+
+        // One allocation of the full size serves all writes of this turn.
+        let batch = &mut state.batch;
+        let length_before = batch.len();
+        batch.reserve_exact(BATCH_BYTES_MAX - length_before);
+
         for part in parts {
-            batch.extend_from_slice(&part[..part.len().min(BATCH_BYTES_MAX - batch.len())]);
+            let length = part.len().min(BATCH_BYTES_MAX - batch.len());
+            batch.extend_from_slice(&part[..length]);
         }
-        Poll::Ready(Ok(batch.len() - before))
+        Poll::Ready(Ok(batch.len() - length_before))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -103,12 +115,15 @@ impl AsyncWrite for Batched {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.state();
-        if state.defers { Poll::Ready(Ok(())) } else { state.poll_flush(context) }
+        let mut state = self.state.lock();
+        if state.defers_flushes {
+            return Poll::Ready(Ok(()));
+        }
+        state.poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         ready!(state.poll_flush(context))?;
         Pin::new(&mut state.stream).poll_shutdown(context)
     }
@@ -128,7 +143,8 @@ mod tests {
         let (near, mut far) = duplex(100);
         let mut batched = Batched::new(Box::new(near));
         poll_fn(|context| batched.poll_send(context)).await.unwrap();
-        let bytes = Vec::from_iter((0..=u8::MAX).cycle().take(2 * BATCH_BYTES_MAX));
+
+        let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(2 * BATCH_BYTES_MAX).collect();
         let taken = batched.write(&bytes).await.unwrap();
         batched.flush().await.unwrap();
         assert!(far.read_u8().now_or_never().is_none(), "the flush is deferred");

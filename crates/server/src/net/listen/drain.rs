@@ -30,11 +30,13 @@ impl Dismissal {
     /// Waits until the member begins to drain or to stop.
     pub(super) async fn wait(&mut self, member: &LocalMember) {
         let drained = async {
+            // A client that connected during a drain may stay until the next one.
             if self.was_draining {
-                member.until(|now| !now.is_draining()).await;
+                member.until(|availability| !availability.is_draining()).await;
             }
             member.until(quorate_node::Availability::is_draining).await;
         };
+
         tokio::select! {
             () = drained => {}
             _ = self.is_stopping.wait_for(|is_stopping| *is_stopping) => {}
@@ -42,24 +44,46 @@ impl Dismissal {
     }
 }
 
-/// Waits until the server may begin to speak on a new connection.
+/// A connection on which the server may begin to speak.
+pub(super) struct Admitted {
+    /// The stream, with all received bytes still unread.
+    pub(super) stream: Box<dyn Stream>,
+    pub(super) dismissal: Dismissal,
+}
+
+/// Waits until the server may begin to speak on a new connection. Fails if the client disconnects.
+///
+/// Only HTTP/2 connections to a draining member wait, until they send a request or it recovers.
 pub(super) async fn admit(
     member: &LocalMember,
     mut stream: Box<dyn Stream>,
     is_http2: bool,
-) -> io::Result<(Box<dyn Stream>, Dismissal)> {
-    let mut was_draining = member.availability().is_draining();
-    if was_draining && is_http2 {
+) -> io::Result<Admitted> {
+    let mut is_draining = member.availability().is_draining();
+
+    if is_draining && is_http2 {
         let mut received = Vec::with_capacity(BYTES_MAX);
-        while was_draining && !has_request(&received) && received.len() < BYTES_MAX {
+        while is_draining && may_await_settings(&received) {
             tokio::select! {
-                count = stream.read_buf(&mut received) => if count? == 0 {
-                    return Err(ErrorKind::UnexpectedEof.into());
-                },
-                () = member.until(|now| !now.is_draining()) => was_draining = false,
+                count = stream.read_buf(&mut received) => {
+                    if count? == 0 {
+                        return Err(ErrorKind::UnexpectedEof.into());
+                    }
+                }
+                () = member.until(|availability| !availability.is_draining()) => {
+                    is_draining = false;
+                }
             }
         }
         stream = rewind(stream, received);
     }
-    Ok((stream, Dismissal { is_stopping: member.is_stopping.subscribe(), was_draining }))
+
+    let is_stopping = member.is_stopping.subscribe();
+    let dismissal = Dismissal { is_stopping, was_draining: is_draining };
+    Ok(Admitted { stream, dismissal })
+}
+
+/// Returns true if a client that has sent only these bytes may be waiting for the SETTINGS frame.
+fn may_await_settings(received: &[u8]) -> bool {
+    !has_request(received) && received.len() < BYTES_MAX
 }

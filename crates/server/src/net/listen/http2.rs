@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
@@ -16,14 +16,16 @@ use futures_util::FutureExt;
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE};
-use http::{HeaderValue, Request, Response};
+use http::response::Parts;
+use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Body as _;
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
 use tonic::codegen::StdError;
 
 use super::batch::Batched;
-use super::inbox::{self, Collector};
+use super::inbox::{self, Collector, Opened};
 use super::socket::Socket;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service};
 use crate::common::ResponseFuture;
@@ -39,6 +41,7 @@ const STREAM_WINDOW_MAX: u32 = 1024 * 1024;
 /// The number of full windows that the budget for streams holds, unless they have the minimum size.
 const WINDOWS_IN_BUDGET: usize = 2048;
 
+/// The receive window of a connection, which is the largest that HTTP/2 allows.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// The size limit of a request's headers.
@@ -52,20 +55,30 @@ const BLOCK_STREAMS: usize = 128;
 
 /// Returns the settings of connections.
 pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
-    let window = u32::try_from(budgets.streams.capacity() / WINDOWS_IN_BUDGET).unwrap_or(u32::MAX);
     let mut builder = Builder::new();
     builder
-        .initial_window_size(1 << window.clamp(STREAM_WINDOW_MIN, STREAM_WINDOW_MAX).ilog2())
+        .initial_window_size(stream_window(budgets))
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(HEADER_BYTES_MAX)
         // Each turn accepts all new streams, so a client may cancel any number of calls at once.
         .max_pending_accept_reset_streams(TURN_FRAMES_MAX)
         .max_send_buffer_size(SEND_BUFFER_BYTES);
+
     // As in etcd, the maximum is not announced. Some clients read the setting as a signed number.
     if streams_max < u32::MAX {
         builder.max_concurrent_streams(streams_max);
     }
     builder
+}
+
+/// Returns the size of a stream's receive window, in bytes.
+fn stream_window(budgets: &Budgets) -> u32 {
+    let share = budgets.streams.capacity() / WINDOWS_IN_BUDGET;
+    let share = u32::try_from(share).unwrap_or(u32::MAX);
+    let window = share.clamp(STREAM_WINDOW_MIN, STREAM_WINDOW_MAX);
+
+    // An inbox grows in powers of two. Rounding down keeps a full one within the window.
+    1 << window.ilog2()
 }
 
 /// The charge for `h2`'s table of a connection's streams, which never shrinks.
@@ -75,6 +88,7 @@ pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
 #[derive(Debug)]
 pub(super) struct StreamTable {
     budget: Budget,
+    /// The charges for all blocks but the first.
     blocks: Vec<Charge>,
 }
 
@@ -82,16 +96,22 @@ impl StreamTable {
     /// Returns the budget for all tables, in streams. It admits twice as many as can be open, so
     /// only a client that fills one connection after another exceeds its share.
     pub(super) fn budget(budgets: &Budgets) -> Budget {
-        Budget::new(budgets.streams.capacity() / CALL_BYTES * 2)
+        let open_streams_max = budgets.streams.capacity() / CALL_BYTES;
+        Budget::new(open_streams_max * 2)
     }
 
     pub(super) fn new(budget: Budget) -> Self {
         Self { budget, blocks: Vec::new() }
     }
 
+    /// Returns the number of entries that are paid for.
+    fn capacity(&self) -> usize {
+        (self.blocks.len() + 1) * BLOCK_STREAMS
+    }
+
     /// Charges the table for `streams` entries. Returns false if they do not fit.
     fn try_grow_to(&mut self, streams: usize, owner: impl Fn() -> Owner) -> bool {
-        while (self.blocks.len() + 1) * BLOCK_STREAMS < streams {
+        while self.capacity() < streams {
             let Some(block) = self.budget.try_reserve(owner(), BLOCK_STREAMS) else { return false };
             self.blocks.push(block);
         }
@@ -107,45 +127,51 @@ impl StreamTable {
 /// The ended calls whose headers or resets `h2` may still hold, because the client is not reading.
 type Unread = Arc<Mutex<Vec<Arc<Account>>>>;
 
+/// The handles to the layers below `h2`, which owns the stream itself.
+pub(super) struct Layers {
+    pub(super) socket: Socket,
+    pub(super) output: Batched,
+    pub(super) turn: Turn,
+}
+
 /// A future that serves a connection until it closes.
 pub(super) struct Served {
     connection: Connection<AuthorityFilter<Batched>, Chunk>,
-    socket: Socket,
-    output: Batched,
+    layers: Layers,
     service: Service,
-    turn: Turn,
     table: StreamTable,
     unread: Unread,
     /// The number of rejections that `h2` may still hold.
     unread_refusals: usize,
     pings: Option<PingPong>,
+    /// The timer for the next check of the client's activity.
     timer: Pin<Box<Sleep>>,
+    /// True if the last check found the client silent, and sent a PING.
     has_pinged: bool,
 }
 
 impl Served {
     pub(super) fn new(
         mut connection: Connection<AuthorityFilter<Batched>, Chunk>,
-        (socket, output): (Socket, Batched),
+        layers: Layers,
         service: Service,
-        turn: Turn,
         table: StreamTable,
     ) -> Self {
-        let (pings, timer) = (connection.ping_pong(), Box::pin(sleep(KEEPALIVE_INTERVAL)));
-        let (unread, unread_refusals, has_pinged) = Default::default();
-        socket.take_has_received();
+        let pings = connection.ping_pong();
+
+        // The bytes of the handshake do not count as activity in the first interval.
+        layers.socket.take_has_received();
+
         Self {
             connection,
-            socket,
-            output,
+            layers,
             service,
-            turn,
             table,
-            unread,
-            unread_refusals,
+            unread: Unread::default(),
+            unread_refusals: 0,
             pings,
-            timer,
-            has_pinged,
+            timer: Box::pin(sleep(KEEPALIVE_INTERVAL)),
+            has_pinged: false,
         }
     }
 
@@ -158,79 +184,120 @@ impl Served {
     /// call, so a slow client knows that it may send its later calls to another member.
     pub(super) fn close(&mut self) {
         self.connection.abrupt_shutdown(Reason::NO_ERROR);
+
+        // One poll writes the frame, unless the socket is full.
         drop(self.now_or_never());
     }
 
+    /// Starts the task of a new call, or rejects the call if its state does not fit the budget.
     fn on_request(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {
         let Service { router, client, accounts } = &self.service;
         let is_grpc = is_grpc(&request);
+
         // The gateway and REST have larger futures, and buffers for JSON.
-        let bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES } + head_bytes(&request);
+        let state_bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES };
+        let bytes = state_bytes + head_bytes(&request);
         let Some(account) = accounts.open(router.presumed_owner(client), bytes) else {
             router.member.metrics.refused_calls.increment();
             self.unread_refusals += 1;
             sender.send_response(refusal(&request), true).ok();
             return;
         };
-        let unread = self.socket.is_blocked().then(|| self.unread.clone());
-        let (request, collector) = inbox::open(request, &account);
+
+        // If the client is not reading, `h2` may hold the response after the call has ended.
+        let is_blocked = self.layers.socket.is_blocked();
+        let unread = if is_blocked { Some(self.unread.clone()) } else { None };
+
+        let Opened { request, collector } = inbox::open(request, &account);
         let response = router.respond(request, client, &account);
         let exchange =
             Exchange { sender, account: account.clone(), unread, is_grpc, is_complete: false };
-        account.task.set(tokio::spawn(exchange.run(response, collector)).abort_handle()).ok();
+
+        let task = tokio::spawn(exchange.run(response, collector));
+        account.task.set(task.abort_handle()).ok();
+    }
+
+    /// Charges the table for the streams that `h2` now holds. Fails if they do not fit.
+    fn charge_table(&mut self) -> Result<(), h2::Error> {
+        let Service { router, client, accounts } = &self.service;
+        let streams = accounts.open_calls() + self.unread_refusals;
+
+        let capacity_before = self.table.capacity();
+        if !self.table.try_grow_to(streams, || router.presumed_owner(client)) {
+            return Err(Reason::ENHANCE_YOUR_CALM.into());
+        }
+
+        let has_grown = self.table.capacity() > capacity_before;
+        if has_grown && self.table.is_in_the_way() {
+            self.shut_down();
+        }
+        Ok(())
     }
 
     /// Sends a PING to a silent client. Completes if that client stays silent.
     fn poll_dead(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // The loop polls the timer again after its reset, which registers the waker.
         loop {
             ready!(self.timer.as_mut().poll(context));
+
+            // An idle connection with a large table could keep a new one from growing.
             if self.table.is_in_the_way() {
                 self.shut_down();
             }
-            let is_silent = !self.socket.take_has_received();
+
+            // Any received byte counts as an answer.
+            let is_silent = !self.layers.socket.take_has_received();
             if is_silent && self.has_pinged {
                 return Poll::Ready(());
             }
+
             self.has_pinged = is_silent;
-            if let Some(pings) = self.pings.as_mut().filter(|_| is_silent) {
-                // Any received byte is an answer. `h2` sends a PING only after the last
-                // answer was taken.
-                drop(pings.poll_pong(context));
-                pings.send_ping(Ping::opaque()).ok();
+            if is_silent {
+                self.send_ping(context);
             }
+
             let pause = if is_silent { KEEPALIVE_TIMEOUT } else { KEEPALIVE_INTERVAL };
             self.timer.as_mut().reset(Instant::now() + pause);
         }
+    }
+
+    fn send_ping(&mut self, context: &mut Context<'_>) {
+        let Some(pings) = &mut self.pings else { return };
+
+        // `h2` sends a PING only after the last answer was taken.
+        drop(pings.poll_pong(context));
+        pings.send_ping(Ping::opaque()).ok();
     }
 }
 
 impl Future for Served {
     type Output = Result<(), StdError>;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if self.poll_dead(context).is_ready() {
+    /// Runs one turn: receives a bounded number of frames, starts the new calls, and writes.
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        if this.poll_dead(context).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        self.turn.begin();
-        while let Poll::Ready(accepted) = self.connection.poll_accept(context) {
-            let Some((request, sender)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
-            self.on_request(request, sender);
-            let Self { service, table, unread_refusals, .. } = &mut *self;
-            let streams = service.accounts.open_calls() + *unread_refusals;
-            let blocks = table.blocks.len();
-            if !table.try_grow_to(streams, || service.router.presumed_owner(&service.client)) {
-                return Poll::Ready(Err(h2::Error::from(Reason::ENHANCE_YOUR_CALM).into()));
-            }
-            if table.blocks.len() > blocks && table.is_in_the_way() {
-                self.shut_down();
-            }
+
+        // Accepting also drives all reads and writes of `h2`.
+        this.layers.turn.begin();
+        while let Poll::Ready(accepted) = this.connection.poll_accept(context) {
+            let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
+            let (request, sender) = accepted?;
+            this.on_request(request, sender);
+            this.charge_table()?;
         }
-        if let Poll::Ready(Err(error)) = self.output.poll_send(context) {
+
+        // If the socket is full, this registers the waker, and a later turn writes the rest.
+        if let Poll::Ready(Err(error)) = this.layers.output.poll_send(context) {
             return Poll::Ready(Err(error.into()));
         }
-        if !self.socket.is_blocked() {
-            *self.unread.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();
-            self.unread_refusals = 0;
+
+        // If the socket has accepted everything, `h2` no longer holds the ended calls.
+        if !this.layers.socket.is_blocked() {
+            *this.unread.lock() = Vec::new();
+            this.unread_refusals = 0;
         }
         Poll::Pending
     }
@@ -243,10 +310,12 @@ struct Exchange {
     /// The list that keeps the account, if the call began while the client was not reading.
     unread: Option<Unread>,
     is_grpc: bool,
+    /// True once `h2` has the end of the response.
     is_complete: bool,
 }
 
 impl Exchange {
+    /// Serves the call. While the call waits, collects the frames that its handler has not read.
     async fn run(mut self, response: ResponseFuture, collector: Collector) {
         let mut responded = pin!(self.respond(response));
         poll_fn(|context| {
@@ -266,46 +335,57 @@ impl Exchange {
             response = self.account.clone().scope(response) => response,
             _ = poll_fn(|context| self.sender.poll_reset(context)) => return None,
         };
-        let (mut stream, mut body) = self.send_head(response)?;
-        let mut has_chunks = false;
-        while !self.is_complete {
-            let frame = poll_fn(|context| match stream.poll_reset(context) {
-                Poll::Ready(_) => Poll::Ready(None),
-                Poll::Pending => Pin::new(&mut body).poll_frame(context).map(Some),
-            });
-            let (data, is_last) = match frame.await?.transpose().ok()?.map(|it| it.into_data()) {
-                Some(Ok(data)) => (data, body.is_end_stream()),
-                Some(Err(frame)) => {
-                    stream.send_trailers(frame.into_trailers().ok()?).ok()?;
-                    break;
-                }
-                None => (Bytes::new(), true),
-            };
-            self.send_data(&mut stream, data, is_last).await?;
-            (self.is_complete, has_chunks) = (is_last, true);
-        }
-        if has_chunks {
-            // The chunks keep the account, and only until they are written.
-            self.unread = None;
-        }
-        self.is_complete = true;
-        Some(())
+
+        let (head, body) = response.into_parts();
+        let stream = self.send_head(head, &body)?;
+        self.send_body(stream, body).await
     }
 
-    fn send_head(&mut self, response: Response<Body>) -> Option<(SendStream<Chunk>, Body)> {
-        let (mut head, body) = response.into_parts();
+    /// Sends the headers, which complete the response if `body` is empty.
+    fn send_head(&mut self, mut head: Parts, body: &Body) -> Option<SendStream<Chunk>> {
         let is_empty = body.is_end_stream();
+
         if !self.is_grpc {
+            // HTTP/2 forbids this header (RFC 9113, 8.2.2).
             head.headers.remove(CONNECTION);
+
+            // Unlike hyper, `h2` adds neither a date nor a length.
             let date = httpdate::fmt_http_date(SystemTime::now());
             head.headers.insert(DATE, HeaderValue::try_from(date).ok()?);
-            if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
+            if !is_empty && let Some(length) = body.size_hint().exact() {
                 head.headers.insert(CONTENT_LENGTH, length.into());
             }
         }
+
         let stream = self.sender.send_response(Response::from_parts(head, ()), is_empty).ok()?;
         self.is_complete = is_empty;
-        Some((stream, body))
+        Some(stream)
+    }
+
+    /// Sends the data and the trailers of `body`. Returns `None` if it or the stream fails.
+    async fn send_body(&mut self, mut stream: SendStream<Chunk>, mut body: Body) -> Option<()> {
+        let mut has_chunks = false;
+        while !self.is_complete {
+            let part = poll_fn(|context| poll_body(&mut body, &mut stream, context)).await?;
+            match part {
+                BodyPart::Data { data, is_last } => {
+                    self.send_data(&mut stream, data, is_last).await?;
+                    self.is_complete = is_last;
+                    has_chunks = true;
+                }
+                BodyPart::Trailers(trailers) => {
+                    stream.send_trailers(trailers).ok()?;
+                    self.is_complete = true;
+                }
+            }
+        }
+
+        // Chunks keep the account themselves, until they are written. The list of unread calls
+        // would keep it for as long as other responses fill the socket.
+        if has_chunks {
+            self.unread = None;
+        }
+        Some(())
     }
 
     /// Passes `h2` only as much as the client's window admits. The rest stays in this task, which
@@ -317,14 +397,19 @@ impl Exchange {
         is_last: bool,
     ) -> Option<()> {
         loop {
+            // Empty data needs no capacity, but is sent too, because it may end the stream.
             stream.reserve_capacity(rest.len());
             let mut capacity = stream.capacity();
             while capacity == 0 && !rest.is_empty() {
-                capacity = poll_fn(|context| stream.poll_capacity(context)).await?.ok()?;
+                let granted = poll_fn(|context| stream.poll_capacity(context)).await?;
+                capacity = granted.ok()?;
             }
+
             let data = rest.split_to(capacity.min(rest.len()));
             let chunk = Chunk { data, _account: self.account.clone() };
-            stream.send_data(chunk, is_last && rest.is_empty()).ok()?;
+            let ends_stream = is_last && rest.is_empty();
+            stream.send_data(chunk, ends_stream).ok()?;
+
             if rest.is_empty() {
                 return Some(());
             }
@@ -338,10 +423,40 @@ impl Drop for Exchange {
             // etcd's clients resume a stream after this error.
             self.sender.send_reset(Reason::INTERNAL_ERROR);
         }
+
         if let Some(unread) = &self.unread {
-            unread.lock().unwrap_or_else(PoisonError::into_inner).push(self.account.clone());
+            unread.lock().push(self.account.clone());
         }
     }
+}
+
+/// The next part of a response's body.
+enum BodyPart {
+    Data { data: Bytes, is_last: bool },
+    Trailers(HeaderMap),
+}
+
+/// Polls the next part of `body`. Returns `None` if it fails, or if the client resets `stream`.
+fn poll_body(
+    body: &mut Body,
+    stream: &mut SendStream<Chunk>,
+    context: &mut Context<'_>,
+) -> Poll<Option<BodyPart>> {
+    // A body such as an idle watch may never be ready, so a reset must also wake the task.
+    if stream.poll_reset(context).is_ready() {
+        return Poll::Ready(None);
+    }
+
+    let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(context)) else {
+        // The body has not announced its end, so an empty frame must end the stream.
+        return Poll::Ready(Some(BodyPart::Data { data: Bytes::new(), is_last: true }));
+    };
+    let Ok(frame) = frame else { return Poll::Ready(None) };
+
+    Poll::Ready(match frame.into_data() {
+        Ok(data) => Some(BodyPart::Data { data, is_last: body.is_end_stream() }),
+        Err(frame) => frame.into_trailers().ok().map(BodyPart::Trailers),
+    })
 }
 
 /// A part of a response. Its call stays charged until it is written.
@@ -371,10 +486,15 @@ mod tests {
     #[test]
     fn a_client_cannot_leave_large_tables_on_many_connections() {
         let budget = Budget::new(4000);
-        let (mut first, mut second) = (StreamTable::new(budget.clone()), StreamTable::new(budget));
+        let mut first = StreamTable::new(budget.clone());
+        let mut second = StreamTable::new(budget);
         let owner = || Owner::Anonymous;
-        assert!(first.try_grow_to(2000, owner) && first.try_grow_to(1, owner));
-        assert!(second.try_grow_to(BLOCK_STREAMS, owner) && !second.try_grow_to(2000, owner));
+
+        assert!(first.try_grow_to(2000, owner));
+        assert!(first.try_grow_to(1, owner));
+        assert!(second.try_grow_to(BLOCK_STREAMS, owner));
+        assert!(!second.try_grow_to(2000, owner));
+
         drop(first);
         assert!(second.try_grow_to(2000, owner));
     }
@@ -387,6 +507,7 @@ mod tests {
             assert!(table.try_grow_to(3000, || Owner::Connection(number)));
             table
         });
+
         let kept: Vec<_> = tables.filter(|table| !table.is_in_the_way()).collect();
         assert_eq!(kept.len(), 2);
     }

@@ -8,35 +8,49 @@
 use std::fmt::Display;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use h2::RecvStream;
-use http::Request;
 use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, Request};
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::limits::account::{Account, Cover};
 
-/// Returns a request whose body reads from an inbox, and the collector of that inbox.
-pub(super) fn open(
-    request: Request<RecvStream>,
-    account: &Arc<Account>,
-) -> (Request<Body>, Collector) {
+/// The two ends of an inbox.
+pub(super) struct Opened {
+    /// The request, whose body reads from the inbox.
+    pub(super) request: Request<Body>,
+    pub(super) collector: Collector,
+}
+
+/// Creates the inbox of a request, unless it has no body. Unread data is charged to `account`.
+pub(super) fn open(request: Request<RecvStream>, account: &Arc<Account>) -> Opened {
     if request.body().is_end_stream() {
-        return (request.map(|_| Body::empty()), Collector(Weak::new()));
+        let request = request.map(|_| Body::empty());
+        return Opened { request, collector: Collector { inbox: Weak::new() } };
     }
-    let (head, stream) = request.into_parts();
+
     // `h2` ensures that the body has this length.
-    let length = head.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
-    let (source, cover) = (Source::Open(stream), account.cover());
-    let inbox = Inbox { source, unread: Vec::new(), cover, reader: None, is_drained: false };
-    let inbox = Arc::new(Mutex::new(inbox));
-    let collector = Collector(Arc::downgrade(&inbox));
-    (Request::from_parts(head, Body::new(Reader { inbox, length })), collector)
+    let (head, stream) = request.into_parts();
+    let length = content_length(&head.headers);
+
+    let inbox = Arc::new(Mutex::new(Inbox {
+        source: Source::Open(stream),
+        unread: Vec::new(),
+        cover: account.cover(),
+        reader: None,
+        is_drained: false,
+    }));
+
+    let collector = Collector { inbox: Arc::downgrade(&inbox) };
+    let body = Body::new(Reader { inbox, length });
+    Opened { request: Request::from_parts(head, body), collector }
 }
 
 /// Converts an error of the connection.
@@ -44,9 +58,18 @@ pub(super) fn unreadable(error: impl Display) -> Status {
     Status::cancelled(format!("the body cannot be read: {error}"))
 }
 
+/// Returns the announced length of a body, in bytes.
+fn content_length(headers: &HeaderMap) -> Option<u64> {
+    let text = headers.get(CONTENT_LENGTH)?.to_str().ok()?;
+    text.parse().ok()
+}
+
+/// The data of one stream that its handler has not read.
 struct Inbox {
     source: Source,
+    /// The collected data, which precedes the frames that `source` still holds.
     unread: Vec<u8>,
+    /// The charge for `unread`.
     cover: Cover,
     /// The task that waits for data.
     reader: Option<Waker>,
@@ -54,6 +77,7 @@ struct Inbox {
     is_drained: bool,
 }
 
+/// The state of the stream that fills an inbox.
 enum Source {
     Open(RecvStream),
     Ended,
@@ -64,76 +88,105 @@ impl Inbox {
     /// Takes the next frame from `h2`. Returns `None` at the end, or after a failure.
     fn poll_source(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Source::Open(stream) = &mut self.source else { return Poll::Ready(None) };
-        self.source = match ready!(stream.poll_data(context)) {
+
+        match ready!(stream.poll_data(context)) {
             Some(Ok(data)) => return Poll::Ready(Some(data)),
-            Some(Err(error)) => Source::Failed(unreadable(error).into()),
-            None => Source::Ended,
-        };
+            Some(Err(error)) => self.source = Source::Failed(Box::new(unreadable(error))),
+            None => self.source = Source::Ended,
+        }
         Poll::Ready(None)
     }
 
+    /// Passes the next data to the handler. Reports the end or a failure after all data.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let data = if self.unread.is_empty() {
-            let polled = self.poll_source(context);
-            self.is_drained = polled.is_pending();
-            self.reader = self.is_drained.then(|| context.waker().clone());
-            ready!(polled)
-        } else {
-            self.cover.try_resize(0);
-            Some(mem::take(&mut self.unread).into())
+        let Some(data) = ready!(self.poll_data(context)) else {
+            return Poll::Ready(match &self.source {
+                Source::Failed(status) => Some(Err(Status::clone(status))),
+                Source::Open(_) | Source::Ended => None,
+            });
         };
-        Poll::Ready(match (data, &mut self.source) {
-            (Some(data), Source::Open(stream)) => Some(
-                stream
-                    .flow_control()
-                    .release_capacity(data.len())
-                    .map_err(unreadable)
-                    .map(|()| data),
-            ),
-            (Some(data), Source::Ended | Source::Failed(_)) => Some(Ok(data)),
-            (None, Source::Failed(status)) => Some(Err(Status::clone(status))),
-            (None, Source::Open(_) | Source::Ended) => None,
-        })
+
+        // The window opens only here, which bounds the size of the inbox.
+        if let Source::Open(stream) = &mut self.source {
+            stream.flow_control().release_capacity(data.len()).map_err(unreadable)?;
+        }
+        Poll::Ready(Some(Ok(data)))
+    }
+
+    /// Takes all collected data, or else the next frame from `h2`.
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if !self.unread.is_empty() {
+            self.cover.try_resize(0);
+            let data = mem::take(&mut self.unread);
+            return Poll::Ready(Some(data.into()));
+        }
+
+        // `h2` keeps only one waker. The collector may replace it, and must then wake the reader.
+        let polled = self.poll_source(context);
+        self.is_drained = polled.is_pending();
+        self.reader = if self.is_drained { Some(context.waker().clone()) } else { None };
+        polled
+    }
+
+    /// Appends a copy of `data` to the collected data. Returns false if it does not fit the budget.
+    fn try_append(&mut self, data: &[u8]) -> bool {
+        let length = self.unread.len();
+        let capacity = (length + data.len()).next_power_of_two();
+        if !self.cover.try_resize(capacity) {
+            return false;
+        }
+
+        // The buffer must not grow by more than was charged.
+        self.unread.reserve_exact(capacity - length);
+        self.unread.extend_from_slice(data);
+        true
+    }
+
+    /// Discards all data, and makes the body fail.
+    fn on_overflow(&mut self) {
+        let status = Status::from(self.cover.account().on_overflow());
+        self.source = Source::Failed(Box::new(status));
+        self.unread = Vec::new();
+        self.cover.try_resize(0);
     }
 }
 
-fn lock(inbox: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
-    inbox.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The handle with which a stream's task fills an inbox. `h2` discards the data of a dropped body.
-pub(super) struct Collector(Weak<Mutex<Inbox>>);
+pub(super) struct Collector {
+    inbox: Weak<Mutex<Inbox>>,
+}
 
 impl Collector {
     /// Moves the unread frames to the inbox. If they do not fit the budget, the body fails.
     pub(super) fn collect(&self, context: &mut Context<'_>) {
-        let Some(inbox) = self.0.upgrade() else { return };
-        let inbox = &mut *lock(&inbox);
-        // The reader's task wakes up for the next frame. If it does not read then, this call does.
+        let Some(shared) = self.inbox.upgrade() else { return };
+        let mut inbox = shared.lock();
+
+        // If the handler has just read everything in this task, `h2` already has this waker. The
+        // next frame wakes the task. If the handler does not read it then, the next call does.
         let is_drained = mem::take(&mut inbox.is_drained);
-        if is_drained && inbox.reader.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
+        let is_this_task = |reader: &Waker| reader.will_wake(context.waker());
+        if is_drained && inbox.reader.as_ref().is_some_and(is_this_task) {
             return;
         }
+
         while let Poll::Ready(data) = inbox.poll_source(context) {
             if let Some(reader) = inbox.reader.take() {
                 reader.wake();
             }
+
             let Some(data) = data else { return };
-            let length = inbox.unread.len();
-            let capacity = (length + data.len()).next_power_of_two();
-            if inbox.cover.try_resize(capacity) {
-                inbox.unread.reserve_exact(capacity - length);
-                inbox.unread.extend_from_slice(&data);
-            } else {
-                let status = Status::from(inbox.cover.account().on_overflow());
-                (inbox.source, inbox.unread) = (Source::Failed(status.into()), Vec::new());
-                inbox.cover.try_resize(0);
+            if !inbox.try_append(&data) {
+                inbox.on_overflow();
+
+                // A handler that waits for memory registers no waker for an overflow.
                 context.waker().wake_by_ref();
             }
         }
     }
 }
 
+/// The body of a request, which reads from an inbox.
 struct Reader {
     inbox: Arc<Mutex<Inbox>>,
     /// The number of remaining bytes, if the client has announced it.
@@ -148,14 +201,20 @@ impl hyper::body::Body for Reader {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let read = lock(&self.inbox).poll_read(context);
-        read.map_ok(|data| {
-            self.length = self.length.map(|length| length.saturating_sub(data.len() as u64));
-            Frame::data(data)
-        })
+        let polled = self.inbox.lock().poll_read(context);
+        let Some(read) = ready!(polled) else { return Poll::Ready(None) };
+        let data = read?;
+
+        if let Some(length) = &mut self.length {
+            *length = length.saturating_sub(data.len() as u64);
+        }
+        Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.length.map_or_else(SizeHint::default, SizeHint::with_exact)
+        match self.length {
+            Some(length) => SizeHint::with_exact(length),
+            None => SizeHint::default(),
+        }
     }
 }

@@ -33,8 +33,9 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use self::batch::Batched;
+use self::drain::Admitted;
 use self::handshake::Acceptor;
-use self::http2::{Served, StreamTable};
+use self::http2::{Layers, Served, StreamTable};
 use self::socket::Socket;
 use self::websocket::Upgrade;
 use super::authority::AuthorityFilter;
@@ -60,6 +61,8 @@ const OPENING_LEN: usize = 24 + 9;
 /// The idle time before the server sends a PING. A client that does not respond is disconnected, so
 /// that a suspended client does not hold response memory for long.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 60);
+
+/// The time in which a client must respond to a PING.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time that an idle client has to disconnect during a graceful shutdown.
@@ -95,26 +98,35 @@ pub enum Scope {
 }
 
 /// Returns a future that accepts and serves connections until it is dropped, or the member stops.
+///
+/// Fails if the listener accepts TLS but `tls` is missing, or if the system denies a resource.
 pub(crate) fn serve(
-    ClientListener { socket, scope, accepts_tls, accepts_clear_text }: ClientListener,
+    listener: ClientListener,
     tls: Option<&Tls>,
     router: Arc<Router>,
     connections: &ConnectionTables,
     streams_max: u32,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
-    let acceptor = accepts_tls.then(|| Acceptor::new(tls)).transpose()?;
+    let ClientListener { socket, scope, accepts_tls, accepts_clear_text } = listener;
+    let acceptor = if accepts_tls { Some(Acceptor::new(tls)?) } else { None };
+
+    // The metrics URLs need no login, so they have their own, smaller limits.
+    let is_for_metrics = scope == Scope::Probes;
+    let streams_max = if is_for_metrics { METRICS_STREAMS_MAX } else { streams_max };
+    let connections = if is_for_metrics { &connections.metrics } else { &connections.clients };
+
     let mut http1 = http1::Builder::new();
-    http1.timer(TokioTimer::new()).header_read_timeout(FIRST_CALL_MAX);
+    http1.timer(TokioTimer::new());
+    http1.header_read_timeout(FIRST_CALL_MAX);
     http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
-    let streams_max = if scope == Scope::Probes { METRICS_STREAMS_MAX } else { streams_max };
+
     let http2 = http2::builder(&router.member.budgets, streams_max);
     let tables = StreamTable::budget(&router.member.budgets);
-    let listener =
-        Arc::new(Listener { router, scope, acceptor, accepts_clear_text, http1, http2, tables });
-    let mut is_stopping = listener.router.member.is_stopping.subscribe();
-    let connections =
-        if scope == Scope::Probes { &connections.metrics } else { &connections.clients };
-    let accepting = listener.accept_all(socket.incoming()?, connections.clone());
+
+    let mut is_stopping = router.member.is_stopping.subscribe();
+    let listener = Listener { router, scope, acceptor, accepts_clear_text, http1, http2, tables };
+    let accepting = Arc::new(listener).accept_all(socket.incoming()?, connections.clone());
+
     Ok(async move {
         tokio::select! {
             () = accepting => {}
@@ -127,6 +139,7 @@ pub(crate) fn serve(
 struct Listener {
     router: Arc<Router>,
     scope: Scope,
+    /// The TLS side, if clients may use TLS.
     acceptor: Option<Acceptor>,
     accepts_clear_text: bool,
     http1: http1::Builder,
@@ -135,32 +148,15 @@ struct Listener {
     tables: Budget,
 }
 
-/// A byte stream in clear text or with TLS.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
-/// Returns a stream that delivers the `consumed` bytes again.
-fn rewind(stream: impl Stream + 'static, consumed: Vec<u8>) -> Box<dyn Stream> {
-    let (reader, writer) = tokio::io::split(stream);
-    Box::new(tokio::io::join(Cursor::new(consumed).chain(reader), writer))
-}
-
-/// A connection that is ready for HTTP.
-struct Transport {
-    stream: Box<dyn Stream>,
-    is_http2: bool,
-    /// A future that completes once the client should reconnect with newer certificates.
-    outdated: BoxFuture<'static, ()>,
-}
-
 impl Listener {
+    /// Accepts connections forever, and serves each in its own task.
     async fn accept_all(
         self: Arc<Self>,
         socket: quorate_tls::Incoming,
         connections: Arc<Connections>,
     ) {
         loop {
+            // At the limit, new connections wait in the kernel, where they need no descriptor.
             let permit = connections.reserve().await;
             let (stream, address) = match socket.accept().await {
                 Ok(accepted) => accepted,
@@ -171,147 +167,263 @@ impl Listener {
                 }
             };
             let slot = connections.open(permit, address);
+
             // No browser can connect to a Unix socket, which has no such address.
             let via = match stream.local_addr() {
                 Ok(address) if address.ip().to_canonical().is_loopback() => Via::Loopback,
                 Ok(_) | Err(_) => Via::Network,
             };
-            let (connection, is_tls) = (slot.connection().clone(), self.acceptor.is_some());
-            let client = Client { connection, scope: self.scope, via, is_tls, certificate: None };
+            let client = Client {
+                connection: slot.connection().clone(),
+                scope: self.scope,
+                via,
+                // If the port also accepts clear text, the first byte corrects this.
+                is_tls: self.acceptor.is_some(),
+                certificate: None,
+            };
+
             tokio::spawn(self.clone().serve(Socket::new(stream), client, slot));
         }
     }
 
-    /// Leads a connection through its stages.
+    /// Serves a connection from its first byte to its end.
     async fn serve(self: Arc<Self>, socket: Socket, mut client: Client, mut slot: Slot) {
-        let admitted = async {
-            if client.is_tls && self.accepts_clear_text {
-                client.is_tls = socket.peek().await? == [HANDSHAKE_RECORD];
-            }
-            let Some(acceptor) = self.acceptor.as_ref().filter(|_| client.is_tls) else {
-                let is_http2 = socket.peek().await? == PREFACE;
-                return if is_http2 { socket.wait_for_bytes(OPENING_LEN).await } else { Ok(()) };
-            };
-            handshake::wait_for_hello(&socket).await?;
-            acceptor.wait_for_threads().await;
-            Ok(())
-        };
-        if let Some(Ok(())) = slot.unless_ended(admitted).await {
+        let opening = slot.unless_ended(self.wait_for_opening(&socket, &mut client)).await;
+        if let Some(Ok(())) = opening {
+            // The client is not to blame for the time that it waited for the handshake threads.
             slot.restart_deadline();
+
             // The box keeps the task small before this step.
             Box::pin(self.serve_http(&socket, client, &slot)).await;
         }
+
         if slot.connection().is_evicted() {
             self.router.member.metrics.displaced_connections.increment();
         }
     }
 
-    /// Performs the handshake, if any, and detects the version of HTTP.
+    /// Waits until the client has sent its first bytes, and a TLS handshake can begin if it needs
+    /// one. The bytes stay in the kernel, so a silent client needs no buffer.
+    async fn wait_for_opening(&self, socket: &Socket, client: &mut Client) -> io::Result<()> {
+        if client.is_tls && self.accepts_clear_text {
+            client.is_tls = socket.peek().await? == [HANDSHAKE_RECORD];
+        }
+
+        if let Some(acceptor) = self.acceptor_for(client) {
+            handshake::wait_for_hello(socket).await?;
+            acceptor.wait_for_threads().await;
+            return Ok(());
+        }
+
+        let is_http2 = socket.peek().await? == PREFACE;
+        if is_http2 {
+            socket.wait_for_bytes(OPENING_LEN).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the TLS side of this listener, if `client` uses TLS.
+    fn acceptor_for(&self, client: &Client) -> Option<&Acceptor> {
+        if client.is_tls { self.acceptor.as_ref() } else { None }
+    }
+
+    /// Serves a connection whose first bytes have arrived, until either side closes it.
+    async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot) {
+        let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
+        let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
+
+        let member = &*self.router.member;
+        let admitted = slot.unless_ended(drain::admit(member, stream, is_http2)).await;
+        let Some(Ok(Admitted { stream, mut dismissal })) = admitted else { return };
+
+        // A shutdown waits until `dismissal` is dropped, so it must outlive the connection.
+        let dismissed = pin!(dismissal.wait(member));
+        let signals = EndSignals { slot, outdated, dismissed };
+
+        let accounts = Accounts::new(member.budgets.clone(), slot.connection().clone());
+        let service = Service { router: self.router.clone(), client, accounts };
+        if is_http2 {
+            self.serve_http2(socket, stream, service, signals).await;
+        } else {
+            self.serve_http1(socket, stream, service, signals).await;
+        }
+    }
+
+    /// Performs the TLS handshake, if any, and detects the version of HTTP.
     async fn open(&self, socket: Socket, client: &mut Client) -> io::Result<Transport> {
-        let Some(acceptor) = self.acceptor.as_ref().filter(|_| client.is_tls) else {
-            let (is_http2, outdated) = (socket.peek().await? == PREFACE, future::pending().boxed());
+        let Some(acceptor) = self.acceptor_for(client) else {
+            let is_http2 = socket.peek().await? == PREFACE;
+            // Clear text depends on no certificate.
+            let outdated = future::pending().boxed();
             return Ok(Transport { stream: Box::new(socket), is_http2, outdated });
         };
+
         let accepted = acceptor.accept(socket).await;
-        let (member, address) = (&self.router.member, client.connection.address);
-        let mut stream = accepted.inspect_err(|error| {
-            let failures = &member.metrics.failed_handshakes;
-            failures.increment();
-            member.security.on_failed_handshake(address, error, failures.value());
-        })?;
-        member.metrics.handshakes.increment();
-        client.certificate =
-            stream.certificate().filter(|_| acceptor.tls.config().client_cert_auth);
+        let mut stream = accepted.inspect_err(|error| self.on_failed_handshake(client, error))?;
+        self.router.member.metrics.handshakes.increment();
+
+        // The certificate's common name may act as a user only with `client_cert_auth`.
+        if acceptor.tls.config().client_cert_auth {
+            client.certificate = stream.certificate();
+        }
+
         let outdated = stream.outdated().boxed();
         if stream.is_http2() {
             return Ok(Transport { stream: Box::new(stream), is_http2: true, outdated });
         }
+
         // Some clients and proxies use HTTP/2 without announcing it through ALPN.
         let mut first = [0; PREFACE.len()];
         stream.read_exact(&mut first).await?;
-        Ok(Transport { stream: rewind(stream, first.into()), is_http2: first == PREFACE, outdated })
+        let is_http2 = first == PREFACE;
+        Ok(Transport { stream: rewind(stream, first.into()), is_http2, outdated })
     }
 
-    /// Serves a connection until either side closes it.
-    async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot) {
-        let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
-        let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
-        let member = &*self.router.member;
-        let admitted = slot.unless_ended(drain::admit(member, stream, is_http2)).await;
-        let Some(Ok((stream, mut dismissal))) = admitted else { return };
-        let mut dismissed = pin!(dismissal.wait(member));
-        let accounts = Accounts::new(member.budgets.clone(), slot.connection().clone());
-        let service = Service { router: self.router.clone(), client, accounts };
-        if is_http2 {
-            let output = Batched::new(stream);
-            let stream =
-                AuthorityFilter::new(output.clone()).establishing(slot.connection().clone());
-            let (turn, table) = (stream.turn(), StreamTable::new(self.tables.clone()));
-            let opened = tokio::select! {
-                biased;
-                opened = slot.unless_ended(self.http2.handshake(stream)) => opened,
-                () = &mut dismissed => None,
-            };
-            let Some(Ok(connection)) = opened else { return };
-            let mut served =
-                Served::new(connection, (socket.clone(), output), service, turn, table);
-            let shut_down = |served: Pin<&mut Served>| served.get_mut().shut_down();
-            if !until_end(slot, outdated, dismissed, Pin::new(&mut served), shut_down).await {
-                served.close();
+    /// Counts and logs a failed TLS handshake.
+    fn on_failed_handshake(&self, client: &Client, error: &io::Error) {
+        let member = &self.router.member;
+        let failures = &member.metrics.failed_handshakes;
+        failures.increment();
+        member.security.on_failed_handshake(client.connection.address, error, failures.value());
+    }
+
+    /// Performs the HTTP/2 handshake, and serves the connection until it ends.
+    async fn serve_http2(
+        &self,
+        socket: &Socket,
+        stream: Box<dyn Stream>,
+        service: Service,
+        mut signals: EndSignals<'_, impl Future<Output = ()>>,
+    ) {
+        let slot = signals.slot;
+        let output = Batched::new(stream);
+        let filter = AuthorityFilter::new(output.clone()).establishing(slot.connection().clone());
+        let turn = filter.turn();
+
+        let opened = tokio::select! {
+            biased;
+            opened = slot.unless_ended(self.http2.handshake(filter)) => opened,
+            () = &mut signals.dismissed => None,
+        };
+        let Some(Ok(connection)) = opened else { return };
+
+        let layers = Layers { socket: socket.clone(), output, turn };
+        let table = StreamTable::new(self.tables.clone());
+        let mut served = Served::new(connection, layers, service, table);
+
+        let has_closed = until_end(signals, &mut served, Served::shut_down).await;
+        if !has_closed {
+            served.close();
+        }
+    }
+
+    /// Serves an HTTP/1 connection, and the WebSocket that it may become, until it ends.
+    async fn serve_http1(
+        &self,
+        socket: &Socket,
+        stream: Box<dyn Stream>,
+        service: Service,
+        signals: EndSignals<'_, impl Future<Output = ()>>,
+    ) {
+        let service = Arc::new(service);
+        let upgrade = Upgrade::default();
+        let handler = service_fn(|request| service.respond_http1(request, &upgrade));
+        let connection = self.http1.serve_connection(TokioIo::new(stream), handler);
+        let mut served = upgrade.after(Box::pin(connection.with_upgrades()));
+
+        let ended = until_end(signals, &mut served, |served| {
+            // After an upgrade, hyper no longer has the connection.
+            if let Some(connection) = &mut served.connection {
+                connection.as_mut().graceful_shutdown();
             }
-        } else {
-            let (service, upgrade) = (Arc::new(service), Upgrade::default());
-            let service = service_fn(|request| service.respond_http1(request, &upgrade));
-            let served = self.http1.serve_connection(TokioIo::new(stream), service);
-            let served = pin!(upgrade.after(Box::pin(served.with_upgrades())));
-            let served = until_end(slot, outdated, dismissed, served, |served| {
-                if let Some(connection) = &mut served.get_mut().connection {
-                    connection.as_mut().graceful_shutdown();
-                }
-            });
-            tokio::select! {
-                _ = served => {}
-                () = socket.disconnected() => {}
-            }
+        });
+
+        // hyper can miss a disconnect during a long call.
+        tokio::select! {
+            _ = ended => {}
+            () = socket.disconnected() => {}
         }
     }
 }
 
+/// A byte stream in clear text or with TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Returns a stream that delivers the `consumed` bytes again.
+fn rewind(stream: impl Stream + 'static, consumed: Vec<u8>) -> Box<dyn Stream> {
+    let (reader, writer) = tokio::io::split(stream);
+    let reader = Cursor::new(consumed).chain(reader);
+    Box::new(tokio::io::join(reader, writer))
+}
+
+/// A connection that is ready for HTTP.
+struct Transport {
+    stream: Box<dyn Stream>,
+    is_http2: bool,
+    /// A future that completes once the client should reconnect with newer certificates.
+    outdated: BoxFuture<'static, ()>,
+}
+
+/// The events upon which the server ends a connection.
+struct EndSignals<'a, D> {
+    /// The slot, which reports an eviction, a stalled client or a missing first call.
+    slot: &'a Slot,
+    /// A future that completes once the client should reconnect with newer certificates.
+    outdated: BoxFuture<'static, ()>,
+    /// A future that completes once the member begins to drain or to stop.
+    dismissed: Pin<&'a mut D>,
+}
+
 /// Serves a connection until the client closes it or the server evicts or dismisses it. Its
 /// active calls may then still finish. Returns false if the connection has not closed by itself.
-async fn until_end<S: Future<Output = Result<(), E>>, E: Display>(
-    slot: &Slot,
-    outdated: BoxFuture<'_, ()>,
-    dismissed: impl Future<Output = ()>,
-    mut served: Pin<&mut S>,
-    shut_down: impl Fn(Pin<&mut S>),
+///
+/// `shut_down` begins a graceful shutdown, and may be called more than once.
+async fn until_end<S: Future<Output = Result<(), E>> + Unpin, E: Display>(
+    signals: EndSignals<'_, impl Future<Output = ()>>,
+    served: &mut S,
+    shut_down: impl Fn(&mut S),
 ) -> bool {
-    let report = |served: Result<(), E>| {
-        if let Err(error) = served {
-            tracing::debug!(%error, "client connection failed");
-        }
-        true
-    };
-    let (mut outdated, mut dismissed) = (outdated.fuse(), pin!(dismissed));
+    let EndSignals { slot, outdated, mut dismissed } = signals;
+
+    // An outdated connection is served until it closes, so the loop polls this future again.
+    let mut outdated = outdated.fuse();
     loop {
         tokio::select! {
-            served = served.as_mut() => return report(served),
-            () = &mut outdated => shut_down(served.as_mut()),
+            result = &mut *served => {
+                log_failure(result);
+                return true;
+            }
+            () = &mut outdated => shut_down(served),
             () = &mut dismissed => break,
             () = slot.end() => break,
         }
     }
+
+    // An anonymous caller must not keep the slot that a new connection needs.
     let connection = slot.connection();
     if connection.is_evicted_anonymous() {
         return false;
     }
+
+    // The grace period repeats as long as the connection has calls that may finish.
     loop {
-        shut_down(served.as_mut());
-        match timeout(GRACE_PERIOD, served.as_mut()).await {
-            Ok(served) => return report(served),
-            Err(_) if connection.can_end() => return false,
-            Err(_) => {}
+        shut_down(served);
+        if let Ok(result) = timeout(GRACE_PERIOD, &mut *served).await {
+            log_failure(result);
+            return true;
         }
+        if connection.can_end() {
+            return false;
+        }
+    }
+}
+
+/// Logs the error with which a connection has closed, if any.
+fn log_failure(result: Result<(), impl Display>) {
+    if let Err(error) = result {
+        tracing::debug!(%error, "client connection failed");
     }
 }
 
@@ -323,6 +435,7 @@ struct Service {
 }
 
 impl Service {
+    /// Serves an HTTP/1 request. If it opens a WebSocket, stores that session in `upgrade`.
     fn respond_http1(
         self: &Arc<Self>,
         request: Request<Incoming>,
@@ -337,13 +450,18 @@ impl Service {
 
     /// Serves the only active call of a connection.
     fn respond(&self, request: Request<Body>) -> ResponseFuture {
-        let account = self.accounts.open_only(self.router.presumed_owner(&self.client));
+        let owner = self.router.presumed_owner(&self.client);
+        let account = self.accounts.open_only(owner);
+
+        // A request without a body is already complete.
         if request.body().is_end_stream() {
             account.connection().establish();
         }
+
         let response = self.router.respond(request, &self.client, &account);
         Box::pin(async move {
             let response = account.clone().scope(response).await;
+
             // The request of a stream never ends, so its acceptance establishes the connection.
             if response.as_ref().is_ok_and(|response| response.status().is_success()) {
                 account.connection().establish();

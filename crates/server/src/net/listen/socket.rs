@@ -21,52 +21,68 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// A handle to a socket, which closes when its last handle is dropped.
 #[derive(Clone, Debug)]
-pub(super) struct Socket(Arc<Shared>);
+pub(super) struct Socket {
+    shared: Arc<Shared>,
+}
 
 #[derive(Debug)]
 struct Shared {
     stream: TcpStream,
+    /// True if bytes were read since the last call of [`Socket::take_has_received`].
     has_received: AtomicBool,
+    /// True if the last write had to wait for the client.
     is_blocked: AtomicBool,
 }
 
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        let (has_received, is_blocked) = Default::default();
-        Self(Arc::new(Shared { stream, has_received, is_blocked }))
+        let shared = Shared {
+            stream,
+            has_received: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
+        };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Returns true if bytes were read since the last call.
     pub(super) fn take_has_received(&self) -> bool {
-        self.0.has_received.swap(false, Ordering::Relaxed)
+        self.shared.has_received.swap(false, Ordering::Relaxed)
     }
 
     /// Returns true if the last write had to wait for the client.
     pub(super) fn is_blocked(&self) -> bool {
-        self.0.is_blocked.load(Ordering::Relaxed)
+        self.shared.is_blocked.load(Ordering::Relaxed)
     }
 
     /// Waits until `count` unread bytes have arrived, and leaves them in the kernel. Fails if the
     /// client disconnects first.
     pub(super) async fn wait_for_bytes(&self, count: usize) -> io::Result<()> {
-        let check = || match ioctl_fionread(&self.0.stream)? < count as u64 {
-            true => Err(ErrorKind::WouldBlock.into()),
-            false => Ok(()),
-        };
+        let stream = &self.shared.stream;
         loop {
-            let ready = self.0.stream.ready(Interest::READABLE).await?;
-            match self.0.stream.try_io(Interest::READABLE, check) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock && !ready.is_read_closed() => {}
-                checked => return checked,
+            let ready = stream.ready(Interest::READABLE).await?;
+
+            // `WouldBlock` clears the readiness, so that the next round waits for more bytes.
+            let checked = stream.try_io(Interest::READABLE, || {
+                if ioctl_fionread(stream)? < count as u64 {
+                    return Err(ErrorKind::WouldBlock.into());
+                }
+                Ok(())
+            });
+
+            let may_get_more = !ready.is_read_closed();
+            if would_block(&checked) && may_get_more {
+                continue;
             }
+            return checked;
         }
     }
 
     /// Returns the next `N` bytes without consuming them.
     pub(super) async fn peek<const N: usize>(&self) -> io::Result<[u8; N]> {
         self.wait_for_bytes(N).await?;
+
         let mut bytes = [0; N];
-        self.0.stream.peek(&mut bytes).await?;
+        self.shared.stream.peek(&mut bytes).await?;
         Ok(bytes)
     }
 
@@ -75,35 +91,48 @@ impl Socket {
     /// HTTP/1 has no PING. Also, hyper stops reading if any byte follows the current request, and
     /// then misses a disconnect. A long call, such as an idle watch, would then never end.
     pub(super) async fn disconnected(&self) {
+        let stream = &self.shared.stream;
+
         let probes =
             TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_TIMEOUT);
-        if let Err(error) = SockRef::from(&self.0.stream).set_tcp_keepalive(&probes) {
+        if let Err(error) = SockRef::from(stream).set_tcp_keepalive(&probes) {
             tracing::debug!(%error, "failed to enable TCP keep-alive");
         }
+
         let mut is_open = true;
         while is_open {
-            let ready = self.0.stream.ready(Interest::READABLE).await;
+            let ready = stream.ready(Interest::READABLE).await;
             is_open = ready.is_ok_and(|ready| !ready.is_read_closed());
+
             // The last pause lets hyper handle an ordinary disconnect.
             sleep(CHECK_PAUSE).await;
         }
     }
 
+    /// Calls `send` once the socket is writable, and records whether it has to wait for the client.
     fn poll_send(
         &self,
         context: &mut Context<'_>,
         send: impl Fn(&TcpStream) -> io::Result<usize>,
     ) -> Poll<io::Result<usize>> {
+        let stream = &self.shared.stream;
         loop {
-            ready!(self.0.stream.poll_write_ready(context))?;
-            let sent = send(&self.0.stream);
-            let is_blocked = sent.as_ref().is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
-            self.0.is_blocked.store(is_blocked, Ordering::Relaxed);
+            // A blocked write clears the readiness, so the next round registers the waker here.
+            ready!(stream.poll_write_ready(context))?;
+
+            let sent = send(stream);
+            let is_blocked = would_block(&sent);
+            self.shared.is_blocked.store(is_blocked, Ordering::Relaxed);
             if !is_blocked {
                 return Poll::Ready(sent);
             }
         }
     }
+}
+
+/// Returns true if an operation must be repeated once the socket is ready again.
+fn would_block<T>(result: &io::Result<T>) -> bool {
+    result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 impl AsyncRead for Socket {
@@ -112,21 +141,27 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let stream = &self.shared.stream;
         loop {
-            ready!(self.0.stream.poll_read_ready(context))?;
-            // A short read has emptied the socket. `WouldBlock` clears its readiness, which saves
-            // one system call for each request.
+            ready!(stream.poll_read_ready(context))?;
+
             let mut is_short = false;
-            let read = self.0.stream.try_io(Interest::READABLE, || {
-                let count = self.0.stream.try_read_buf(buffer)?;
-                self.0.has_received.store(true, Ordering::Relaxed);
-                is_short = 0 < count && 0 < buffer.remaining();
+            let read = stream.try_io(Interest::READABLE, || {
+                let count = stream.try_read_buf(buffer)?;
+                self.shared.has_received.store(true, Ordering::Relaxed);
+
+                // A short read has emptied the socket. `WouldBlock` clears its readiness, which
+                // saves one system call for each request.
+                is_short = count > 0 && buffer.remaining() > 0;
                 if is_short { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
-            match read {
-                Err(_) if is_short => return Poll::Ready(Ok(())),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                read => return Poll::Ready(read),
+
+            // A short read has succeeded, although it reported `WouldBlock`.
+            if is_short {
+                return Poll::Ready(Ok(()));
+            }
+            if !would_block(&read) {
+                return Poll::Ready(read);
             }
         }
     }
@@ -158,6 +193,6 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(SockRef::from(&self.0.stream).shutdown(Shutdown::Write))
+        Poll::Ready(SockRef::from(&self.shared.stream).shutdown(Shutdown::Write))
     }
 }

@@ -26,12 +26,13 @@ pub(super) enum Condition {
 impl Condition {
     /// Parses the precondition from the request headers, if present.
     pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
-        let wanted = only(headers, &header::IF_MATCH)?;
-        let unwanted = only(headers, &header::IF_NONE_MATCH)?;
-        match (wanted, unwanted) {
+        let if_match = single_header(headers, &header::IF_MATCH)?;
+        let if_none_match = single_header(headers, &header::IF_NONE_MATCH)?;
+
+        match (if_match, if_none_match) {
             (None, None) => Ok(None),
             (Some("*"), None) => Ok(Some(Self::Present)),
-            (Some(value), None) => tag(value).map(|revision| Some(Self::Unchanged(revision))),
+            (Some(tag), None) => Ok(Some(Self::Unchanged(parse_tag(tag)?))),
             (None, Some("*")) => Ok(Some(Self::Absent)),
             (None, Some(_)) => Err(ApiError::bad_request("If-None-Match: only * is supported")),
             (Some(_), Some(_)) => {
@@ -42,7 +43,8 @@ impl Condition {
 
     /// Converts the precondition to a transaction comparison.
     pub(super) fn compare(self, key: Bytes) -> Compare {
-        let (target, result, union) = match self {
+        // The creation revision of a missing key is 0.
+        let (target, result, operand) = match self {
             Self::Absent => {
                 (CompareTarget::Create, CompareResult::Equal, TargetUnion::CreateRevision(0))
             }
@@ -53,11 +55,12 @@ impl Condition {
                 (CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(revision))
             }
         };
+
         Compare {
             result: result.into(),
             target: target.into(),
             key,
-            target_union: Some(union),
+            target_union: Some(operand),
             ..Compare::default()
         }
     }
@@ -81,25 +84,40 @@ pub(super) fn with_etag(mut response: Response, revision: i64) -> Response {
     response
 }
 
-/// Returns the value of a header, and fails if the header is repeated.
-fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, ApiError> {
+/// Returns the value of a header. Fails if the header is repeated, or is not ASCII.
+fn single_header<'h>(
+    headers: &'h HeaderMap,
+    name: &HeaderName,
+) -> Result<Option<&'h str>, ApiError> {
     let mut values = headers.get_all(name).iter();
-    let value = match (values.next(), values.next()) {
-        (None, _) => return Ok(None),
-        (Some(value), None) => value.to_str().ok(),
-        (Some(_), Some(_)) => None,
-    };
-    let bad = || ApiError::bad_request(format!("{name}: send the header once, in ASCII"));
-    value.map(|value| Some(value.trim())).ok_or_else(bad)
+    let Some(value) = values.next() else { return Ok(None) };
+    let is_repeated = values.next().is_some();
+
+    match value.to_str() {
+        Ok(text) if !is_repeated => Ok(Some(text.trim())),
+        Ok(_) | Err(_) => {
+            Err(ApiError::bad_request(format!("{name}: send the header once, in ASCII")))
+        }
+    }
 }
 
-/// Parses the revision in an ETag.
-fn tag(value: &str) -> Result<i64, ApiError> {
-    let digits = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    let digits = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_digit()));
-    let revision = digits.and_then(|digits| digits.parse().ok()).filter(|revision| *revision > 0);
+/// Parses the ETag in `If-Match`, and returns its revision.
+fn parse_tag(tag: &str) -> Result<i64, ApiError> {
     let hint = "If-Match: use one quoted revision, as in the ETag header, or *";
-    revision.ok_or_else(|| ApiError::bad_request(hint))
+    quoted_revision(tag).ok_or_else(|| ApiError::bad_request(hint))
+}
+
+/// Parses a positive number in quotes.
+fn quoted_revision(tag: &str) -> Option<i64> {
+    let digits = tag.strip_prefix('"')?.strip_suffix('"')?;
+
+    // The parser would accept a sign.
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    let revision: i64 = digits.parse().ok()?;
+    if revision > 0 { Some(revision) } else { None }
 }
 
 #[cfg(test)]
@@ -141,9 +159,11 @@ mod tests {
             &[("if-none-match", "\"7\"")],
             &[("if-match", "*"), ("if-none-match", "*")],
         ];
+
         for pairs in wrong {
             assert_eq!(of(pairs), Err(StatusCode::BAD_REQUEST), "{pairs:?}");
         }
+
         assert_eq!(of(&[("if-match", "\"99999999999999999999\"")]), Err(StatusCode::BAD_REQUEST));
     }
 }

@@ -27,6 +27,7 @@ impl Expiry {
     /// Parses the lifetime from the query string.
     pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
         let Params { ttl, lease } = query(uri)?;
+
         match (ttl, lease) {
             (None, None) => Ok(Self::Never),
             (Some(ttl), None) => Ok(Self::After(ttl)),

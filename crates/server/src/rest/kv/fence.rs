@@ -33,6 +33,7 @@ impl FencingToken {
     /// Parses the token from the query string, if present.
     pub(super) fn of(uri: &Uri) -> Result<Option<Self>, ApiError> {
         let Params { fence_key, fence_token } = query(uri)?;
+
         match (fence_key, fence_token) {
             (None, None) => Ok(None),
             (Some(key), Some(token)) if !key.is_empty() => {
@@ -48,6 +49,7 @@ impl FencingToken {
     /// reads the holder's key for [`Self::check`].
     pub(super) fn guard(&self, txn: &mut TxnRequest) {
         txn.compare.push(locks::is_claimed(self.key.clone(), self.token));
+
         let read = RangeRequest { key: self.key.clone(), keys_only: true, ..Default::default() };
         txn.failure.push(super::op(request_op::Request::RequestRange(read)));
     }
@@ -57,13 +59,17 @@ impl FencingToken {
         if reply.succeeded {
             return Ok(());
         }
+
         let last = reply.responses.last().and_then(|op| op.response.as_ref());
         let Some(response_op::Response::ResponseRange(found)) = last else {
             return Err(Error::Mismatch.into());
         };
+
+        // The token is still valid, so the write's own precondition has failed.
         if found.kvs.iter().any(|pair| pair.create_revision == self.token) {
             return Ok(());
         }
+
         let error = "the fencing token is stale, so nothing was changed; acquire the lock again";
         Err(ApiError::new(StatusCode::LOCKED, error))
     }

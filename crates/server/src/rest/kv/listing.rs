@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
+use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 
 use super::etag::with_etag;
@@ -27,6 +28,7 @@ use crate::rest::{Reply, Web, response};
 
 /// The default number of pairs on a page.
 const LIMIT_DEFAULT: usize = 1_000;
+
 /// The maximum number of pairs on a page.
 const LIMIT_MAX: usize = 10_000;
 
@@ -52,38 +54,76 @@ struct Params {
 pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
-    let page = params.page.as_deref().map(Cursor::of_token).transpose()?;
-    let response = match kv::page(&web.member, range(&params, page.as_ref())?, PAGE_BYTES).await {
-        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(watch::compacted(&web)),
-        response => response?,
+    let cursor = match &params.page {
+        Some(token) => Some(Cursor::of_token(token)?),
+        None => None,
     };
-    let revision = page.map_or_else(|| super::revision(&response.header), |page| page.revision);
-    let RangeResponse { kvs, count, more, .. } = response;
-    let next = kvs.last().filter(|_| more).map(|pair| Cursor { revision, key: pair.key.clone() });
+
+    let request = range(&params, cursor.as_ref())?;
+    let page = match kv::page(&web.member, request, PAGE_BYTES).await {
+        Ok(page) => page,
+        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(watch::compacted(&web)),
+        Err(error) => return Err(error.into()),
+    };
+
+    // The header has the store's current revision, but a later page is read at that of the first.
+    let revision = match cursor {
+        Some(cursor) => cursor.revision,
+        None => super::revision(&page.header),
+    };
+
     let body = response::fields(StatusCode::OK, |json| {
-        json.field("revision", revision).field("count", count).field("more", next.is_some());
-        if let Some(next) = next {
-            next.write_token(json.name("next"));
-        }
-        if !params.count_only {
-            json.name("pairs").array(kvs, move |json, pair| {
-                json.object(|json| {
-                    let value = (!params.keys_only).then_some(pair.value);
-                    write_pair(json, pair.key, value, encoding)
-                        .field("revision", pair.mod_revision)
-                        .optional("lease", LeaseId::of(pair.lease));
-                });
-            });
-        }
+        write_page(json, page, revision, &params, encoding);
     });
     Ok(with_etag(body.line(&web.member), revision))
 }
 
+/// Writes the fields of a page that was read at `revision`.
+fn write_page(
+    json: &mut Json,
+    page: RangeResponse,
+    revision: i64,
+    params: &Params,
+    encoding: Encoding,
+) {
+    let next = match page.kvs.last() {
+        Some(last) if page.more => Some(Cursor { revision, key: last.key.clone() }),
+        Some(_) | None => None,
+    };
+
+    json.field("revision", revision);
+    json.field("count", page.count);
+    json.field("more", next.is_some());
+    if let Some(next) = next {
+        next.write_token(json.name("next"));
+    }
+
+    if !params.count_only {
+        let keys_only = params.keys_only;
+        json.name("pairs").array(page.kvs, move |json, pair| {
+            write_listed_pair(json, pair, keys_only, encoding);
+        });
+    }
+}
+
+/// Writes one element of a page.
+fn write_listed_pair(json: &mut Json, pair: KeyValue, keys_only: bool, encoding: Encoding) {
+    let value = if keys_only { None } else { Some(pair.value) };
+
+    json.object(|json| {
+        write_pair(json, pair.key, value, encoding)
+            .field("revision", pair.mod_revision)
+            .optional("lease", LeaseId::of(pair.lease));
+    });
+}
+
+/// The query parameter of `DELETE /kv`.
 #[derive(Debug, Deserialize)]
 struct DeleteParams {
     prefix: Option<String>,
 }
 
+/// The response to `DELETE /kv`.
 #[derive(Serialize)]
 struct Removed {
     deleted: i64,
@@ -93,42 +133,51 @@ struct Removed {
 pub(crate) async fn remove(web: Web, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
     let fence = FencingToken::of(request.uri())?;
-    let DeleteParams { prefix } = query(request.uri())?;
-    let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
-    let prefix = prefix.ok_or_else(|| ApiError::bad_request(hint))?;
+
+    let DeleteParams { prefix: Some(prefix) } = query(request.uri())? else {
+        let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
+        return Err(ApiError::bad_request(hint));
+    };
+
     let (key, range_end) = prefix_range(prefix.as_bytes());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     let reply = super::delete_range(&web, session, fence, delete).await?;
+
     let removed = Removed { deleted: reply.deleted };
     Ok(with_etag(response::ok(&removed), super::revision(&reply.header)))
 }
 
 /// Builds the range request for a page.
-fn range(params: &Params, page: Option<&Cursor>) -> Result<RangeRequest, ApiError> {
+fn range(params: &Params, cursor: Option<&Cursor>) -> Result<RangeRequest, ApiError> {
     let limit = params.limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         let error = format!("limit={limit}: use a number from 1 to {LIMIT_MAX}");
         return Err(ApiError::bad_request(error));
     }
-    let after = match (page, &params.after) {
+
+    let after = match (cursor, &params.after) {
         (None, None) => None,
-        (Some(page), None) => Some(page.key.to_vec()),
+        (Some(cursor), None) => Some(cursor.key.to_vec()),
         (None, Some(after)) => Some(after.clone().into_bytes()),
         (Some(_), Some(_)) => {
             return Err(ApiError::bad_request("after and page: send one of the two"));
         }
     };
+
     let (mut key, range_end) = prefix_range(params.prefix.as_bytes());
     if let Some(mut after) = after {
-        // Appending a zero byte yields the smallest greater key.
+        // Appending a zero byte yields the smallest greater key. The page still may not begin
+        // before the prefix.
         after.push(0);
         key = key.max(after.into());
     }
+
     Ok(RangeRequest {
         key,
         range_end,
         limit: i64::try_from(limit).expect("the limit was checked"),
-        revision: page.map_or(0, |page| page.revision),
+        // The revision 0 selects the current one.
+        revision: cursor.map_or(0, |cursor| cursor.revision),
         keys_only: params.keys_only,
         count_only: params.count_only,
         ..RangeRequest::default()
@@ -143,23 +192,36 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Writes the cursor as a URL-safe token.
+    /// Writes the cursor as a URL-safe token: the revision and the key, in base64.
     fn write_token(mut self, json: &mut Json) -> &mut Json {
-        // Nine bytes need no padding, so the rest of the key can stay shared.
-        let first = self.key.split_to(self.key.len().min(1));
-        let start = URL_SAFE_NO_PAD.encode([&self.revision.to_be_bytes(), &first[..]].concat());
-        json.raw("\"").raw(&start).unquoted(Value(Form::Base64Url, self.key)).raw("\"")
+        // The revision and one byte of the key are nine bytes, which end a group of base64. The
+        // rest of the key can thus be encoded separately, and stays shared until then.
+        let first_byte = self.key.split_to(self.key.len().min(1));
+        let start = [&self.revision.to_be_bytes(), &first_byte[..]].concat();
+
+        json.raw("\"");
+        json.raw(&URL_SAFE_NO_PAD.encode(start));
+        json.unquoted(Value::new(Form::Base64Url, self.key));
+        json.raw("\"")
     }
 
+    /// Parses the `page` parameter.
     fn of_token(token: &str) -> Result<Self, ApiError> {
-        let bytes = URL_SAFE_NO_PAD.decode(token).ok();
-        let cursor = bytes.as_deref().and_then(|bytes| {
-            let (revision, key) = bytes.split_first_chunk()?;
-            let revision = Some(i64::from_be_bytes(*revision)).filter(|revision| *revision > 0)?;
-            Some(Self { revision, key: Bytes::copy_from_slice(key) })
-        });
         let hint = "page: invalid token; use the `next` field of the previous page";
-        cursor.ok_or_else(|| ApiError::bad_request(hint))
+        Self::decode(token).ok_or_else(|| ApiError::bad_request(hint))
+    }
+
+    /// Reverses [`Self::write_token`]. Returns `None` if the token is malformed.
+    fn decode(token: &str) -> Option<Self> {
+        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+        let (revision, key) = bytes.split_first_chunk()?;
+
+        let revision = i64::from_be_bytes(*revision);
+        if revision <= 0 {
+            return None;
+        }
+
+        Some(Self { revision, key: Bytes::copy_from_slice(key) })
     }
 }
 
@@ -171,14 +233,16 @@ pub(crate) fn write_pair(
     value: Option<Bytes>,
     encoding: Encoding,
 ) -> &mut Json {
-    match str::from_utf8(&key) {
-        Ok(_) => json.name("key").value(Value(Form::Text, key)),
-        Err(_) => json.name("key_base64").value(Value(Form::Base64, key)),
-    };
+    if str::from_utf8(&key).is_ok() {
+        json.name("key").value(Value::new(Form::Text, key));
+    } else {
+        json.name("key_base64").value(Value::new(Form::Base64, key));
+    }
+
     let Some(value) = value else { return json };
     match encoding.shown(&value) {
-        Ok(form) => json.name("value").value(Value(form, value)),
-        Err(_) => json.name("value_base64").value(Value(Form::Base64, value)),
+        Ok(form) => json.name("value").value(Value::new(form, value)),
+        Err(_) => json.name("value_base64").value(Value::new(Form::Base64, value)),
     }
 }
 
@@ -192,6 +256,7 @@ mod tests {
             let (key, end) = prefix_range(prefix);
             (key.to_vec(), end.to_vec())
         };
+
         assert_eq!(of(b"a/"), (b"a/".to_vec(), b"a0".to_vec()));
         assert_eq!(of(b"a\xff\xff"), (b"a\xff\xff".to_vec(), b"b".to_vec()));
         assert_eq!(of(b"\xff"), (b"\xff".to_vec(), b"\0".to_vec()));
@@ -205,6 +270,7 @@ mod tests {
             let token = Json::text_of(|json| cursor.clone().write_token(json));
             assert_eq!(Cursor::of_token(token.trim_matches('"')).unwrap(), cursor);
         }
+
         for bad in ["", "AAAA", "====", "%", "AAAAAAAAAAA"] {
             assert!(Cursor::of_token(bad).is_err(), "{bad}");
         }
@@ -217,12 +283,15 @@ mod tests {
             after: Some(after.into()),
             ..Params::default()
         };
+
         let begin = |after: &str| range(&params(after), None).unwrap().key;
         assert_eq!(begin("b1"), "b1\0");
         assert_eq!(begin("a"), "b");
         assert_eq!(begin("c"), "c\0", "the range is empty");
+
         let both = Cursor { revision: 2, key: "b".into() };
         assert!(range(&params("b"), Some(&both)).is_err());
+
         for limit in [0, LIMIT_MAX + 1] {
             assert!(range(&Params { limit: Some(limit), ..Params::default() }, None).is_err());
         }
@@ -235,6 +304,7 @@ mod tests {
         };
         assert_eq!(json(b"\0\xff", Encoding::Text), r#""key_base64":"/w==","value_base64":"AP8=""#);
         assert_eq!(json(b"\0\xff", Encoding::Base64), r#""key_base64":"/w==","value":"AP8=""#);
+
         let key = Json::text_of(|json| write_pair(json, "k".into(), None, Encoding::Json));
         assert_eq!(key, r#""key":"k""#);
     }

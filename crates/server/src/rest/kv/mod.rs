@@ -41,28 +41,42 @@ const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
 
 /// Handles `PUT /kv`, which sets all pairs of an object atomically.
 pub(super) async fn put_all(web: Web, request: Request) -> Reply {
-    let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
+    let expiry = Expiry::of(request.uri())?;
+    let fence = FencingToken::of(request.uri())?;
     let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
-    let invalid = |error| bad_json(&error, OBJECT_EXAMPLE);
+
+    let puts = parse_puts(&body, encoding, web.member.limits.txn_ops_max)?;
+    let txn = TxnRequest { success: puts, ..TxnRequest::default() };
+
+    let Transacted { lease, reply } = transact(&web, session, fence, expiry, txn).await?;
+    Ok(written(lease, revision(&reply.header)))
+}
+
+/// Parses a JSON object into one put for each pair. Fails if it has more than `pairs_max` pairs.
+fn parse_puts(
+    body: &[u8],
+    encoding: Encoding,
+    pairs_max: usize,
+) -> Result<Vec<RequestOp>, ApiError> {
     // Short pairs need many times their size once they are parsed, so count them first.
-    let (count, most) = (json::count_pairs(&body).map_err(invalid)?, web.member.limits.txn_ops_max);
-    if count > most {
+    let count = json::count_pairs(body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
+    if count > pairs_max {
         let error = format!(
-            "the object has {count} pairs, and {most} is the limit (--max-txn-ops); split the \
-             request"
+            "the object has {count} pairs, and {pairs_max} is the limit (--max-txn-ops); split \
+             the request"
         );
         return Err(ApiError::bad_request(error));
     }
-    let pairs = json::pairs(&body).map_err(invalid)?;
-    let put = |(key, raw): (String, Box<RawValue>)| {
-        let (key, value) = (key.into(), encoding.bytes(&raw)?);
-        let put = PutRequest { key, value, ..PutRequest::default() };
-        Ok(op(request_op::Request::RequestPut(put)))
-    };
-    let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
-    let txn = TxnRequest { success, ..TxnRequest::default() };
-    let (lease, reply) = transact(&web, session, fence, expiry, txn).await?;
-    Ok(written(lease, revision(&reply.header)))
+
+    let pairs = json::pairs(body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
+
+    let mut puts = Vec::with_capacity(pairs.len());
+    for (key, raw_value) in pairs {
+        let value = encoding.bytes(&raw_value)?;
+        let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
+        puts.push(op(request_op::Request::RequestPut(put)));
+    }
+    Ok(puts)
 }
 
 /// The response to a put.
@@ -72,9 +86,9 @@ struct Written {
     lease: Option<LeaseId>,
 }
 
-fn written(lease: i64, revision: i64) -> Response {
-    let body = Written { lease: LeaseId::of(lease) };
-    with_etag(response::ok(&body), revision)
+/// Returns the response to a put that was applied at `revision`.
+fn written(lease: Option<LeaseId>, revision: i64) -> Response {
+    with_etag(response::ok(&Written { lease }), revision)
 }
 
 /// The body of `PUT /kv/K`.
@@ -92,41 +106,55 @@ pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiErro
         let error = "ttl and lease are query parameters; remove them from the body";
         return Err(ApiError::bad_request(error));
     };
+
     encoding.bytes(&value)
 }
 
 /// Handles `PUT /kv/K`.
 pub(super) async fn write(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
     let condition = Condition::of(request.headers())?;
-    let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
+    let expiry = Expiry::of(request.uri())?;
+    let fence = FencingToken::of(request.uri())?;
     let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
-    let (key, value) = (Bytes::from(key), value_of(&body, encoding)?);
+
+    let key = Bytes::from(key);
+    let value = value_of(&body, encoding)?;
     let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
-    let txn = match (condition, expiry, &fence) {
-        (None, Expiry::Never, None) => {
-            let response = kv::put(&web.member, session, put).await?;
-            return Ok(written(0, revision(&response.header)));
-        }
-        (None, _, _) => txn_of(request_op::Request::RequestPut(put)),
-        (Some(condition), _, _) => {
-            change_if(condition, key.clone(), request_op::Request::RequestPut(put))
-        }
-    };
-    let (lease, reply) = transact(&web, session, fence, expiry, txn).await?;
-    match condition.filter(|_| !reply.succeeded) {
-        Some(condition) => precondition_failed(&web, condition, key, &reply, encoding),
-        None => Ok(written(lease, revision(&reply.header))),
+
+    // A put without any option needs no transaction.
+    let is_plain = condition.is_none() && fence.is_none() && matches!(expiry, Expiry::Never);
+    if is_plain {
+        let response = kv::put(&web.member, session, put).await?;
+        return Ok(written(None, revision(&response.header)));
     }
+
+    let change = request_op::Request::RequestPut(put);
+    let txn = match condition {
+        Some(condition) => change_if(condition, key.clone(), change),
+        None => txn_of(change),
+    };
+
+    let Transacted { lease, reply } = transact(&web, session, fence, expiry, txn).await?;
+    if let Some(condition) = condition
+        && !reply.succeeded
+    {
+        return precondition_failed(&web, condition, key, &reply, encoding);
+    }
+
+    Ok(written(lease, revision(&reply.header)))
 }
 
 /// Handles `GET /kv/K`.
 pub(super) async fn read(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
     let encoding = Encoding::of(request.uri())?;
+
     let Some(pair) = find(&web, &key).await? else { return Err(no_key(&key)) };
-    let value = Value(encoding.shown(&pair.value)?, pair.value);
+    let form = encoding.shown(&pair.value)?;
+
     let body = response::fields(StatusCode::OK, |json| {
-        json.name("key").value(Value(Form::Text, pair.key));
-        json.name("value").value(value).optional("lease", LeaseId::of(pair.lease));
+        json.name("key").value(Value::new(Form::Text, pair.key));
+        json.name("value").value(Value::new(form, pair.value));
+        json.optional("lease", LeaseId::of(pair.lease));
     });
     Ok(with_etag(body.line(&web.member), pair.mod_revision))
 }
@@ -138,6 +166,7 @@ pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) 
     let encoding = Encoding::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
     let Params { previous } = query(request.uri())?;
+
     let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
     let removed = match condition {
         None => delete_range(&web, session, fence, delete).await?,
@@ -145,23 +174,33 @@ pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) 
             let key = delete.key.clone();
             let change = request_op::Request::RequestDeleteRange(delete);
             let txn = change_if(condition, key.clone(), change);
-            let (_, reply) = transact(&web, session, fence, Expiry::Never, txn).await?;
+
+            let reply = transact(&web, session, fence, Expiry::Never, txn).await?.reply;
             if !reply.succeeded {
                 return precondition_failed(&web, condition, key, &reply, encoding);
             }
             removed_by(reply)?
         }
     };
+
     if removed.deleted == 0 {
         return Err(no_key(&key));
     }
+
+    Ok(deleted(&web, removed, encoding))
+}
+
+/// Returns the response to the deletion of one key, with its last value if the client wants it.
+fn deleted(web: &Web, removed: DeleteRangeResponse, encoding: Encoding) -> Response {
+    let previous = removed.prev_kvs.into_iter().next();
+
     let body = response::fields(StatusCode::OK, |json| {
         // Binary data falls back to base64 instead of an error, because the key is already deleted.
-        if let Some(pair) = removed.prev_kvs.into_iter().next() {
+        if let Some(pair) = previous {
             write_pair(json, pair.key, Some(pair.value), encoding);
         }
     });
-    Ok(with_etag(body.line(&web.member), revision(&removed.header)))
+    with_etag(body.line(&web.member), revision(&removed.header))
 }
 
 /// The query parameters of `DELETE /kv/K`.
@@ -180,20 +219,24 @@ fn precondition_failed(
     reply: &TxnResponse,
     encoding: Encoding,
 ) -> Reply {
+    // The transaction of `change_if` reads the key if the condition fails.
     let first = reply.responses.first().and_then(|op| op.response.as_ref());
     let Some(response_op::Response::ResponseRange(found)) = first else {
         return Err(Error::Mismatch.into());
     };
-    let found = found.kvs.first();
+    let current = found.kvs.first();
+
     let body = response::fields(StatusCode::PRECONDITION_FAILED, |json| {
         json.field("error", condition.precondition_failed());
-        write_pair(json, key, found.map(|pair| pair.value.clone()), encoding);
+        write_pair(json, key, current.map(|pair| pair.value.clone()), encoding);
     });
     let response = body.line(&web.member);
-    Ok(match found {
-        Some(pair) => with_etag(response, pair.mod_revision),
-        None => response,
-    })
+
+    // The ETag lets the client retry without reading the key again.
+    match current {
+        Some(pair) => Ok(with_etag(response, pair.mod_revision)),
+        None => Ok(response),
+    }
 }
 
 fn no_key(key: &str) -> ApiError {
@@ -203,9 +246,11 @@ fn no_key(key: &str) -> ApiError {
 /// Returns the pair with this key, if the key exists.
 pub(super) async fn find(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
     let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
-    Ok(kv::range(&web.member, None, range).await?.kvs.into_iter().next())
+    let found = kv::range(&web.member, None, range).await?;
+    Ok(found.kvs.into_iter().next())
 }
 
+/// Builds the request that deletes exactly this key.
 pub(super) fn delete_one(key: &str) -> DeleteRangeRequest {
     let key = Bytes::copy_from_slice(key.as_bytes());
     DeleteRangeRequest { key, ..DeleteRangeRequest::default() }
@@ -218,11 +263,13 @@ async fn delete_range(
     fence: Option<FencingToken>,
     delete: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, ApiError> {
+    // Only a transaction can compare the token.
     if fence.is_some() {
         let txn = txn_of(request_op::Request::RequestDeleteRange(delete));
-        let (_, reply) = transact(web, session, fence, Expiry::Never, txn).await?;
+        let reply = transact(web, session, fence, Expiry::Never, txn).await?.reply;
         return removed_by(reply);
     }
+
     Ok(kv::delete_range(&web.member, session, delete).await?)
 }
 
@@ -230,47 +277,62 @@ fn op(request: request_op::Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
+/// Builds a transaction that applies a change without a condition.
 fn txn_of(change: request_op::Request) -> TxnRequest {
     TxnRequest { success: vec![op(change)], ..TxnRequest::default() }
 }
 
 /// Builds a transaction that changes a key if `condition` holds, and reads the key otherwise.
 fn change_if(condition: Condition, key: Bytes, change: request_op::Request) -> TxnRequest {
-    let look = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+
     TxnRequest {
         compare: vec![condition.compare(key)],
         success: vec![op(change)],
-        failure: vec![op(request_op::Request::RequestRange(look))],
+        failure: vec![op(request_op::Request::RequestRange(read))],
     }
 }
 
-/// Executes a transaction with an expiry for its puts, and also returns their lease. Fails if the
-/// fencing token is stale.
+/// The result of [`transact`].
+struct Transacted {
+    /// The lease of the transaction's puts.
+    lease: Option<LeaseId>,
+    reply: TxnResponse,
+}
+
+/// Executes a transaction with an expiry for its puts. Fails if the fencing token is stale.
 async fn transact(
     web: &Web,
     session: Option<RequestHeader>,
     fence: Option<FencingToken>,
     expiry: Expiry,
     mut txn: TxnRequest,
-) -> Result<(i64, TxnResponse), ApiError> {
+) -> Result<Transacted, ApiError> {
     if let Some(fence) = &fence {
         fence.guard(&mut txn);
     }
-    let (lease, reply) = match expiry {
-        Expiry::Never => (0, kv::write_txn(&web.member, session, txn).await?),
+
+    let transacted = match expiry {
+        Expiry::Never => {
+            let reply = kv::write_txn(&web.member, session, txn).await?;
+            Transacted { lease: None, reply }
+        }
         Expiry::After(Ttl(ttl)) => {
             let leased = leases::grant_for_txn(&web.member, session, ttl, txn).await?;
-            (leased.lease, leased.txn)
+            Transacted { lease: LeaseId::of(leased.lease), reply: leased.txn }
         }
         Expiry::With(LeaseId(id)) => {
             set_lease(&mut txn, id);
-            (id, kv::write_txn(&web.member, session, txn).await?)
+            let reply = kv::write_txn(&web.member, session, txn).await?;
+            Transacted { lease: LeaseId::of(id), reply }
         }
     };
+
     if let Some(fence) = &fence {
-        fence.check(&reply)?;
+        fence.check(&transacted.reply)?;
     }
-    Ok((lease, reply))
+
+    Ok(transacted)
 }
 
 /// Extracts the result of a delete from a transaction response.
@@ -279,6 +341,7 @@ fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, ApiError> {
     let Some(response_op::Response::ResponseDeleteRange(removed)) = first else {
         return Err(Error::Mismatch.into());
     };
+
     Ok(removed)
 }
 

@@ -20,6 +20,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -31,15 +32,14 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use quorate_store::{Event, Notification};
+use quorate_store::{Event, Events, Notification};
 use serde::{Deserialize, Serialize};
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use super::listing::write_pair;
 use crate::api::watch;
-use crate::common::Error;
-use crate::common::prefix_range;
+use crate::common::{Error, prefix_range};
 use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use crate::member::LocalMember;
 use crate::member::watches::Watch;
@@ -51,9 +51,11 @@ use crate::rest::{Reply, Web, response};
 
 /// The default interval between `progress` lines on an idle stream.
 const HEARTBEAT_DEFAULT_MS: u64 = 5_000;
-/// The allowed range for `heartbeat_ms`.
-const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
 
+/// The allowed range for `heartbeat_ms`.
+const HEARTBEAT_MS: RangeInclusive<u64> = 100..=60_000;
+
+/// The query parameters of `GET /watch`.
 #[derive(Debug, Deserialize)]
 struct Params {
     #[serde(default)]
@@ -61,6 +63,19 @@ struct Params {
     /// The start revision, which defaults to the next revision.
     revision: Option<i64>,
     heartbeat_ms: Option<u64>,
+}
+
+impl Params {
+    /// Returns the interval between `progress` lines. Fails if it is outside [`HEARTBEAT_MS`].
+    fn heartbeat(&self) -> Result<Duration, ApiError> {
+        let heartbeat_ms = self.heartbeat_ms.unwrap_or(HEARTBEAT_DEFAULT_MS);
+        if !HEARTBEAT_MS.contains(&heartbeat_ms) {
+            let error = format!("heartbeat_ms={heartbeat_ms}: use a number from 100 to 60000");
+            return Err(ApiError::bad_request(error));
+        }
+
+        Ok(Duration::from_millis(heartbeat_ms))
+    }
 }
 
 /// A line of the stream that is not a change.
@@ -83,37 +98,35 @@ const COMPACTED: &str =
 
 /// Handles `GET /watch`.
 pub(crate) async fn stream(web: Web, uri: Uri) -> Reply {
+    // A watch lasts as long as its client wants, so it is never a slow request.
     crate::metrics::slow::exempt();
+
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
-    let heartbeat = params.heartbeat_ms.unwrap_or(HEARTBEAT_DEFAULT_MS);
-    if !HEARTBEAT_MS.contains(&heartbeat) {
-        let error = format!("heartbeat_ms={heartbeat}: use a number from 100 to 60000");
-        return Err(ApiError::bad_request(error));
-    }
+    let heartbeat = params.heartbeat()?;
+
     let (key, range_end) = prefix_range(params.prefix.as_bytes());
     let request = WatchCreateRequest { key, range_end, ..Default::default() };
-    let (watch, revision) = match watch::range(&web.member, request, params.revision).await {
+    let (watch, start_revision) = match watch::range(&web.member, request, params.revision).await {
+        Ok(started) => started,
         Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(compacted(&web)),
-        watched => watched?,
+        Err(error) => return Err(error.into()),
     };
+
     let mut stream = Box::new(Stream {
         watch,
         delivery: web.member.delivery(),
         member: web.member,
         encoding,
-        heartbeat: Duration::from_millis(heartbeat),
-        before: revision - 1,
+        heartbeat,
+        base_revision: start_revision - 1,
         lines: Json::lines(),
         is_ending: false,
     });
+
     // The first line confirms that the watch is established.
-    stream.write(&Line::Progress { revision: stream.before });
-    let pieces = stream::unfold(stream, |mut stream| async move {
-        Some((Ok::<_, Infallible>(stream.next_piece().await?), stream))
-    });
-    let kind = HeaderValue::from_static("application/x-ndjson");
-    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response())
+    stream.write(&Line::Progress { revision: stream.base_revision });
+    Ok(stream.into_response())
 }
 
 /// Returns the 410 response for a request that needs compacted history.
@@ -123,11 +136,12 @@ pub(crate) fn compacted(web: &Web) -> Response {
         error: &'static str,
         compacted: i64,
     }
+
     let compacted = web.member.reader.compacted();
     response::with_status(StatusCode::GONE, &Gone { error: COMPACTED, compacted })
 }
 
-/// One watch.
+/// The state of one watch, which produces the body of its response.
 struct Stream {
     member: Arc<LocalMember>,
     watch: Watch,
@@ -135,7 +149,7 @@ struct Stream {
     heartbeat: Duration,
     delivery: Delivery,
     /// The revision before the start revision.
-    before: i64,
+    base_revision: i64,
     /// The unsent lines.
     lines: Json,
     /// True if the last line was written.
@@ -143,22 +157,40 @@ struct Stream {
 }
 
 impl Stream {
+    /// Returns the response whose body polls this watch.
+    fn into_response(self: Box<Self>) -> Response {
+        let pieces = stream::unfold(self, |mut stream| async move {
+            let piece = stream.next_piece().await?;
+            Some((Ok::<_, Infallible>(piece), stream))
+        });
+
+        let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))];
+        (StatusCode::OK, headers, Body::from_stream(pieces)).into_response()
+    }
+
+    /// Waits for the next piece of the body. Returns `None` after the last line.
     async fn next_piece(&mut self) -> Option<Bytes> {
         loop {
+            // A watch that is far behind always has lines ready, so yield to other clients.
             consume_budget().await;
+
+            // Without a charge, a piece must stay within the prepaid size.
             let bytes_max = if self.delivery.held() == 0 { PREPAID_BYTES } else { PIECE_BYTES };
             let piece = self.lines.next_piece(bytes_max);
             if piece.is_some() || self.is_ending {
                 return piece;
             }
+
+            // All lines are encoded, so their charge can end once the client has read them.
             self.delivery.release();
+
             let member = self.member.clone();
             let written = tokio::select! {
                 written = self.write_next() => written,
                 error = member.drained() => Err(error.into()),
             };
-            if let Err(last) = written {
-                self.write(&last);
+            if let Err(last_line) = written {
+                self.write(&last_line);
                 self.is_ending = true;
             }
         }
@@ -166,65 +198,99 @@ impl Stream {
 
     /// Waits for the next lines, and writes them. If the watch has ended, returns its last line.
     async fn write_next(&mut self) -> Result<(), Line> {
-        let mut heartbeat = pin!(sleep(self.heartbeat));
-        let notification = loop {
-            // Many streams could not all keep their events while they wait, so they wait first.
-            if self.delivery.is_congested() {
-                self.delivery.reserve(2 * FLIGHT_BYTES).await;
-            }
-            tokio::select! {
-                biased;
-                next = self.next_or_wake() => if let Some(next) = next { break next? },
-                // The box keeps an idle stream small.
-                () = &mut heartbeat => return Box::pin(self.request_progress()).await,
-            }
+        let Some(notification) = self.next_notification().await? else {
+            // The box keeps an idle stream small.
+            return Box::pin(self.request_progress()).await;
         };
+
         match notification {
-            Notification::Events { events, .. } => {
-                let bytes = events.bytes() + FLIGHT_BYTES;
-                if PREPAID_BYTES < events.encoded_len()
-                    && !self.delivery.try_reserve(bytes)
-                    && self.delivery.held() == 0
-                {
-                    self.delivery.reserve(bytes).await;
-                }
-                let encoding = self.encoding;
-                self.lines.each(events, move |json, event| write_event(json, &event, encoding));
-            }
+            Notification::Events { events, .. } => self.write_events(events).await,
             Notification::Progress { revision, .. } => self.write(&Line::Progress { revision }),
             Notification::Compacted { .. } => {
                 let compacted = self.member.reader.compacted();
                 return Err(Line::Compacted { compacted, error: COMPACTED });
             }
         }
+
         Ok(())
     }
 
-    /// Returns the next notification if it is ready. Otherwise waits for a change without a charge.
+    /// Waits for the next notification. Returns `None` if the heartbeat is due first.
+    async fn next_notification(&mut self) -> Result<Option<Notification>, Error> {
+        let mut heartbeat = pin!(sleep(self.heartbeat));
+
+        loop {
+            // If many streams wait for memory, they cannot all keep their events meanwhile. They
+            // therefore reserve before they take any.
+            if self.delivery.is_congested() {
+                self.delivery.reserve(2 * FLIGHT_BYTES).await;
+            }
+
+            let next = tokio::select! {
+                biased;
+                next = self.next_or_wake() => next,
+                () = &mut heartbeat => return Ok(None),
+            };
+            if let Some(notification) = next {
+                return notification.map(Some);
+            }
+        }
+    }
+
+    /// Returns the next notification if it is ready. Otherwise releases the charge, and returns
+    /// `None` at the next wake-up, so that the caller can reserve before it takes the events.
     async fn next_or_wake(&mut self) -> Option<Result<Notification, Error>> {
         let mut was_polled = false;
+
         poll_fn(|context| {
-            if std::mem::replace(&mut was_polled, true) {
+            if was_polled {
                 return Poll::Ready(None);
             }
-            let next = self.watch.poll_next(context);
-            if next.is_pending() {
-                self.delivery.release();
+            was_polled = true;
+
+            match self.watch.poll_next(context) {
+                Poll::Ready(Ok(notification)) => Poll::Ready(Some(Ok(notification))),
+                Poll::Ready(Err((_, denial))) => Poll::Ready(Some(Err(Error::from(denial)))),
+                Poll::Pending => {
+                    self.delivery.release();
+                    Poll::Pending
+                }
             }
-            next.map(|next| Some(next.map_err(|(_, denial)| Error::from(denial))))
         })
         .await
     }
 
+    /// Reserves the memory for a list of events, and writes one line for each.
+    async fn write_events(&mut self, events: Events) {
+        let is_prepaid = events.encoded_len() <= PREPAID_BYTES;
+        if !is_prepaid {
+            let bytes = events.bytes() + FLIGHT_BYTES;
+            let is_reserved = self.delivery.try_reserve(bytes);
+
+            // A stream that has reserved in advance keeps that charge, and does not wait again.
+            if !is_reserved && self.delivery.held() == 0 {
+                self.delivery.reserve(bytes).await;
+            }
+        }
+
+        let encoding = self.encoding;
+        self.lines.each(events, move |json, event| write_event(json, &event, encoding));
+    }
+
     /// Requests a `progress` line once the leader has confirmed that this member is up to date.
     async fn request_progress(&mut self) -> Result<(), Line> {
-        let error = "cannot reach the leader; try another member";
-        self.member.linearize().await.map_err(|_| Line::Error { error: error.to_owned() })?;
-        // The store reports no progress until the start revision exists.
-        match self.member.reader.revision() <= self.before {
-            true => self.write(&Line::Progress { revision: self.before }),
-            false => self.watch.stream.request_progress(),
+        if self.member.linearize().await.is_err() {
+            let error = "cannot reach the leader; try another member".to_owned();
+            return Err(Line::Error { error });
         }
+
+        // The store reports no progress until the start revision exists.
+        if self.member.reader.revision() <= self.base_revision {
+            self.write(&Line::Progress { revision: self.base_revision });
+        } else {
+            self.watch.stream.request_progress();
+        }
+
         Ok(())
     }
 
@@ -233,12 +299,16 @@ impl Stream {
     }
 }
 
+/// Writes the line for a put or a deletion.
 fn write_event(json: &mut Json, event: &Event, encoding: Encoding) {
-    let (pair, is_put) = (event.pair(), !event.is_delete());
+    let pair = event.pair();
+    let kind = if event.is_delete() { "delete" } else { "put" };
+    let value = if event.is_delete() { None } else { Some(pair.value) };
+
     json.object(|json| {
-        json.field("type", if is_put { "put" } else { "delete" });
-        write_pair(json, pair.key, is_put.then_some(pair.value), encoding)
-            .field("revision", pair.mod_revision);
+        json.field("type", kind);
+        write_pair(json, pair.key, value, encoding);
+        json.field("revision", pair.mod_revision);
     });
     json.raw("\n");
 }

@@ -34,35 +34,39 @@ struct Params {
 impl Encoding {
     /// Parses the encoding from the query string.
     pub(crate) fn of(uri: &Uri) -> Result<Self, ApiError> {
-        query(uri).map(|Params { encoding }| encoding)
+        let Params { encoding } = query(uri)?;
+        Ok(encoding)
     }
 
     /// Decodes a request value into the bytes to store.
     pub(crate) fn bytes(self, raw: &RawValue) -> Result<Bytes, ApiError> {
         let text = json::stored(raw).map_err(|error| ApiError::bad_request(error.to_string()))?;
+
         let is_string = raw.get().starts_with('"');
+        if self != Self::Json && !is_string {
+            let error = format!("the value {} must be a string", raw.get());
+            return Err(ApiError::bad_request(error));
+        }
+
         match self {
-            Self::Json => Ok(text.into()),
-            Self::Text if is_string => Ok(text.into()),
-            Self::Base64 if is_string => match STANDARD.decode(&text) {
+            Self::Json | Self::Text => Ok(text.into()),
+            Self::Base64 => match STANDARD.decode(&text) {
                 Ok(bytes) => Ok(bytes.into()),
                 Err(error) => Err(ApiError::bad_request(format!("invalid base64: {error}"))),
             },
-            Self::Text | Self::Base64 => {
-                let error = format!("the value {} must be a string", raw.get());
-                Err(ApiError::bad_request(error))
-            }
         }
     }
 
-    /// Chooses the form of stored bytes in a response.
+    /// Chooses the form of stored bytes in a response. Fails if they are binary, unless the
+    /// encoding is base64.
     pub(crate) fn shown(self, bytes: &[u8]) -> Result<Form, ApiError> {
         let form = match self {
-            Self::Json => form(json::shown(bytes)),
+            Self::Json => form_of(json::shown(bytes)),
             Self::Text if str::from_utf8(bytes).is_ok() => Some(Form::Text),
             Self::Text => None,
             Self::Base64 => Some(Form::Base64),
         };
+
         let error = "the value is not UTF-8; request it with ?encoding=base64";
         form.ok_or_else(|| ApiError::new(StatusCode::NOT_ACCEPTABLE, error))
     }
@@ -71,10 +75,12 @@ impl Encoding {
 /// Encodes a message for a response. Binary messages use base64. The message was already removed
 /// from its topic, so returning an error would lose it.
 pub(crate) fn shown_message(bytes: Bytes) -> Value {
-    Value(form(json::shown_message(&bytes)).unwrap_or(Form::Base64), bytes)
+    let form = form_of(json::shown_message(&bytes)).unwrap_or(Form::Base64);
+    Value::new(form, bytes)
 }
 
-fn form(shown: Shown<'_>) -> Option<Form> {
+/// Returns the form that shows bytes as they are, or `None` if they are binary.
+fn form_of(shown: Shown<'_>) -> Option<Form> {
     match shown {
         Shown::Value(_) => Some(Form::Json),
         Shown::Text(_) => Some(Form::Text),
@@ -99,7 +105,8 @@ mod tests {
     }
 
     fn shown(encoding: Encoding, bytes: &'static [u8]) -> Option<String> {
-        let value = Value(encoding.shown(bytes).ok()?, bytes.into());
+        let form = encoding.shown(bytes).ok()?;
+        let value = Value::new(form, bytes.into());
         Some(Json::text_of(|json| json.value(value)))
     }
 
@@ -109,6 +116,7 @@ mod tests {
         assert_eq!(of("?other=1"), Ok(Encoding::Json));
         assert_eq!(of("?encoding=text"), Ok(Encoding::Text));
         assert_eq!(of("?encoding=base64"), Ok(Encoding::Base64));
+
         for bad in ["?encoding=", "?encoding=hex", "?encoding", "?encoding=text&encoding=json"] {
             assert_eq!(of(bad), Err(StatusCode::BAD_REQUEST), "{bad}");
         }
@@ -134,6 +142,7 @@ mod tests {
         assert_eq!(shown(Encoding::Base64, b"\x00\xff").unwrap(), "\"AP8=\"");
         assert_eq!(shown(Encoding::Json, b"\xff"), None);
         assert_eq!(shown(Encoding::Text, b"\xff"), None);
+
         let message = Json::text_of(|json| json.value(shown_message(vec![0, 255].into())));
         assert_eq!(message, "\"AP8=\"");
     }

@@ -14,8 +14,10 @@ use crate::rest::error::ApiError;
 
 /// The header's name.
 const NAME: &str = "idempotency-key";
+
 /// The maximum length of a key.
 const LENGTH_MAX: usize = 255;
+
 /// The domain separator that is hashed before the key. Changing it would invalidate all remembered
 /// keys.
 const DOMAIN: &[u8] = b"quorate idempotency key\n";
@@ -27,24 +29,36 @@ pub(crate) fn has_request_id(headers: &HeaderMap) -> bool {
 
 /// Returns the request's identity from its idempotency key or session header, if it has either.
 pub(crate) fn session(headers: &HeaderMap) -> Result<Option<RequestHeader>, ApiError> {
+    let session_header = session::of(headers)?;
+
     let mut keys = headers.get_all(NAME).iter();
-    let numbered = session::of(headers)?;
-    let Some(key) = keys.next() else { return Ok(numbered) };
-    let bad = |what| ApiError::bad_request(format!("Idempotency-Key: {what}"));
-    if numbered.is_some() {
-        return Err(bad("the request also has a quorate-request header; send one of the two"));
+    let Some(key) = keys.next() else { return Ok(session_header) };
+
+    if session_header.is_some() {
+        return Err(bad_key("the request also has a quorate-request header; send one of the two"));
     }
     if keys.next().is_some() {
-        return Err(bad("the header is repeated; send it once"));
+        return Err(bad_key("the header is repeated; send it once"));
     }
+
     let key = key.as_bytes();
-    if !(1..=LENGTH_MAX).contains(&key.len()) || !key.iter().all(u8::is_ascii_graphic) {
-        return Err(bad("use 1 to 255 visible ASCII characters, without spaces"));
+    let has_valid_length = (1..=LENGTH_MAX).contains(&key.len());
+    if !has_valid_length || !key.iter().all(u8::is_ascii_graphic) {
+        return Err(bad_key("use 1 to 255 visible ASCII characters, without spaces"));
     }
+
+    Ok(Some(RequestHeader::of_key(client_id(key))))
+}
+
+/// Returns the id under which the log remembers a key: the first half of its hash.
+fn client_id(key: &[u8]) -> ClientId {
     let hash = Sha256::new().chain_update(DOMAIN).chain_update(key).finalize();
     let (half, _) = hash.split_first_chunk::<16>().expect("it has 32 bytes");
-    let client = ClientId::new(u128::from_be_bytes(*half));
-    Ok(Some(RequestHeader::of_key(client)))
+    ClientId::new(u128::from_be_bytes(*half))
+}
+
+fn bad_key(problem: &str) -> ApiError {
+    ApiError::bad_request(format!("Idempotency-Key: {problem}"))
 }
 
 #[cfg(test)]
@@ -64,10 +78,13 @@ mod tests {
     #[test]
     fn a_key_names_one_request() {
         assert_eq!(of(&[]).unwrap(), None);
+
         let first = of(&[b"8e03978e-40d5-43e8-bc93-6894a57f9324"]).unwrap().unwrap();
         assert!(first.is_key());
+
         let again = of(&[b"8e03978e-40d5-43e8-bc93-6894a57f9324"]).unwrap().unwrap();
         assert_eq!(first, again);
+
         let other = of(&[b"8e03978e-40d5-43e8-bc93-6894a57f9325"]).unwrap().unwrap();
         assert_ne!(first.client, other.client);
     }
@@ -90,6 +107,7 @@ mod tests {
         for case in cases {
             assert!(of(case).is_err(), "{case:?}");
         }
+
         assert!(of(&[&long[..255]]).is_ok());
     }
 }

@@ -22,6 +22,7 @@ use crate::limits::upload::{UploadError, read_json};
 /// The maximum `wait_ms`. It is short, so that clients notice a failed member.
 const WAIT_MS_MAX: u64 = 60_000;
 
+/// The query parameter of a long poll.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Wait {
@@ -31,43 +32,52 @@ struct Wait {
 /// Parses the maximum duration of a long poll from the query string.
 pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
     let Wait { wait_ms } = query(uri)?;
-    if WAIT_MS_MAX < wait_ms {
+    if wait_ms > WAIT_MS_MAX {
         let error =
             format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
         return Err(ApiError::bad_request(error));
     }
+
+    // A long poll is slow on purpose, so it does not belong in the log of slow requests.
     if wait_ms > 0 {
         crate::metrics::slow::exempt();
     }
+
     Ok(Duration::from_millis(wait_ms))
 }
 
 /// Returns true if the request may wait for another client.
 pub(crate) fn is_long_poll(uri: &Uri) -> bool {
-    uri.query().is_some() && query(uri).is_ok_and(|Wait { wait_ms }| 0 < wait_ms)
+    if uri.query().is_none() {
+        return false;
+    }
+
+    query(uri).is_ok_and(|Wait { wait_ms }| wait_ms > 0)
 }
 
 /// Reads the whole body, and fails if it exceeds `bytes_max`.
 pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
-    let whole = read_json(request.into_body(), &Account::current(), bytes_max).await;
-    whole.map(Bytes::from).map_err(|error| read_error(error).and_close())
+    match read_json(request.into_body(), &Account::current(), bytes_max).await {
+        Ok(body) => Ok(Bytes::from(body)),
+        Err(error) => Err(read_error(error).and_close()),
+    }
 }
 
 /// Converts an error from reading a body.
 fn read_error(error: UploadError) -> ApiError {
-    match error {
+    let status = match error {
         UploadError::TooLarge { limit, .. } => {
-            ApiError::too_large(format!("the body exceeds the limit of {limit} bytes"))
+            return ApiError::too_large(format!("the body exceeds the limit of {limit} bytes"));
         }
-        UploadError::Failed(status) if status.code() == Code::DeadlineExceeded => {
-            ApiError::new(StatusCode::REQUEST_TIMEOUT, status.message())
-        }
-        UploadError::Failed(status)
-            if [Code::ResourceExhausted, Code::Unavailable].contains(&status.code()) =>
-        {
-            ApiError::too_many_requests()
-        }
-        UploadError::Failed(status) => ApiError::bad_request(status.message()),
+        UploadError::Failed(status) => status,
+    };
+
+    if status.code() == Code::DeadlineExceeded {
+        ApiError::new(StatusCode::REQUEST_TIMEOUT, status.message())
+    } else if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) {
+        ApiError::too_many_requests()
+    } else {
+        ApiError::bad_request(status.message())
     }
 }
 
@@ -78,6 +88,7 @@ pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T,
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(bad_json(&"expected an object, got an array", example));
     }
+
     serde_json::from_slice(body).map_err(|error| bad_json(&error, example))
 }
 
@@ -100,8 +111,9 @@ mod tests {
     use crate::limits::account::tests::{USER, accounts};
 
     async fn outcome(body: Body, bytes_max: usize) -> Result<Bytes, StatusCode> {
-        let read = accounts(0).open_only(USER).scope(read(Request::new(body), bytes_max)).await;
-        read.map_err(|failure| failure.into_response().status())
+        let reading = read(Request::new(body), bytes_max);
+        let result = accounts(0).open_only(USER).scope(reading).await;
+        result.map_err(|failure| failure.into_response().status())
     }
 
     #[tokio::test]
@@ -111,6 +123,7 @@ mod tests {
         for bytes in [11, 20, 21, 1000] {
             assert_eq!(of(bytes).await, Err(StatusCode::PAYLOAD_TOO_LARGE));
         }
+
         for bytes in [11, 1000] {
             let chunked = outcome(Body::new(Letters(bytes)), 10).await;
             assert_eq!(chunked, Err(StatusCode::PAYLOAD_TOO_LARGE));
@@ -147,6 +160,7 @@ mod tests {
             ),
             (std::io::Error::other("gone").into(), StatusCode::BAD_REQUEST),
         ];
+
         for (error, status) in cases {
             let body = http_body_util::StreamBody::new(Once(Some(error)));
             assert_eq!(outcome(Body::new(body), 10).await, Err(status));

@@ -22,38 +22,66 @@ use crate::rest::error::ApiError;
 const NAME_CHARS_MAX: usize = 64;
 
 /// The parameters of each documented route, such as `GET /kv/{key}`.
-static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
+static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(documented_names);
+
+/// Reads the names of each route's query parameters from the OpenAPI document.
+fn documented_names() -> BTreeMap<String, Vec<String>> {
     let document: Value = serde_json::from_str(OPENAPI).expect("the document is JSON");
-    let name = |listed: &Value| {
-        let pointer = listed["$ref"].as_str().and_then(|reference| reference.strip_prefix('#'));
-        let parameter = pointer.and_then(|pointer| document.pointer(pointer)).unwrap_or(listed);
-        parameter["name"].as_str().filter(|_| parameter["in"] == "query").map(str::to_owned)
-    };
+
     let mut routes = BTreeMap::new();
     for (path, item) in document["paths"].as_object().expect("the document has paths") {
         for (method, operation) in item.as_object().expect("a path has methods") {
-            let names = operation["parameters"].as_array().into_iter().flatten().filter_map(name);
-            routes.insert(format!("{} {path}", method.to_uppercase()), names.collect());
+            let route = format!("{} {path}", method.to_uppercase());
+            routes.insert(route, query_names(&document, operation));
         }
     }
     routes
-});
+}
+
+/// Returns the names of an operation's query parameters, without those in its path and headers.
+fn query_names(document: &Value, operation: &Value) -> Vec<String> {
+    let Some(parameters) = operation["parameters"].as_array() else { return Vec::new() };
+
+    let mut names = Vec::new();
+    for listed in parameters {
+        let parameter = referenced(document, listed).unwrap_or(listed);
+        if parameter["in"] == "query"
+            && let Some(name) = parameter["name"].as_str()
+        {
+            names.push(name.to_owned());
+        }
+    }
+    names
+}
+
+/// Returns the target of `value`, if it is a reference to another part of the document.
+fn referenced<'d>(document: &'d Value, value: &Value) -> Option<&'d Value> {
+    let pointer = value["$ref"].as_str()?.strip_prefix('#')?;
+    document.pointer(pointer)
+}
 
 /// Parses the query string. An error names the parameter and its expected form.
 pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
-    Query::try_from_uri(uri).map(|Query(params)| params).map_err(|rejection| {
-        // axum reports the name only in its text: "…: NAME: cause" or "…: missing field `NAME`".
-        let text = rejection.body_text();
-        let subject = text.split(": ").nth(1).unwrap_or_default();
-        let (name, problem) = match subject.strip_prefix("missing field ") {
-            Some(quoted) => (quoted.trim_matches('`'), "missing"),
-            None => (subject, "invalid"),
-        };
-        let form = expected_form(name);
-        ApiError::bad_request(format!("the query parameter {name:?} is {problem}; use {form}"))
-    })
+    match Query::<T>::try_from_uri(uri) {
+        Ok(Query(params)) => Ok(params),
+        Err(rejection) => Err(parse_error(&rejection.body_text())),
+    }
 }
 
+/// Converts the text with which axum has rejected a query.
+fn parse_error(rejection: &str) -> ApiError {
+    // axum reports the name only in its text: "…: NAME: cause" or "…: missing field `NAME`".
+    let subject = rejection.split(": ").nth(1).unwrap_or_default();
+    let (name, problem) = match subject.strip_prefix("missing field ") {
+        Some(quoted) => (quoted.trim_matches('`'), "missing"),
+        None => (subject, "invalid"),
+    };
+
+    let form = expected_form(name);
+    ApiError::bad_request(format!("the query parameter {name:?} is {problem}; use {form}"))
+}
+
+/// Describes the valid values of a parameter.
 fn expected_form(name: &str) -> &'static str {
     match name {
         "ttl" => "a positive number of seconds without a unit, such as ttl=30",
@@ -71,26 +99,44 @@ fn expected_form(name: &str) -> &'static str {
 
 /// Rejects a query with a repeated parameter, or with one that `route` lacks. Probes are exempt.
 pub(crate) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
-    // Without a route, the error should concern the path or the method.
-    if uri.query().is_none() || !route.contains('/') || is_probe(uri.path()) {
+    if uri.query().is_none() {
         return Ok(());
     }
-    let known = NAMES.get(&route.replace("{*", "{")).map_or(&[][..], Vec::as_slice);
+
+    // Without a route, the error should concern the path or the method.
+    let has_route = route.contains('/');
+    if !has_route || is_probe(uri.path()) {
+        return Ok(());
+    }
+
+    // The router writes a wildcard as `{*key}`, and the document as `{key}`.
+    let documented_route = route.replace("{*", "{");
+    let known = NAMES.get(&documented_route).map(Vec::as_slice).unwrap_or_default();
+
     let pairs: Vec<(String, String)> = query(uri)?;
     for (position, (name, _)) in pairs.iter().enumerate() {
         if !known.contains(name) {
-            let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-            let advice = match known {
-                [] => "this request has no parameters".to_owned(),
-                _ => format!("use one of {}", known.join(", ")),
-            };
-            let error = format!("the query parameter {name:?} is unknown; {advice}");
-            return Err(ApiError::bad_request(error));
+            return Err(unknown_parameter(name, known));
         }
-        if pairs[..position].iter().any(|(earlier, _)| earlier == name) {
+
+        let is_repeated = pairs[..position].iter().any(|(earlier, _)| earlier == name);
+        if is_repeated {
             let error = format!("the query parameter {name:?} is repeated; send it once");
             return Err(ApiError::bad_request(error));
         }
     }
+
     Ok(())
+}
+
+/// Returns the error for a parameter that is not among the `known` ones.
+fn unknown_parameter(name: &str, known: &[String]) -> ApiError {
+    let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+    let advice = if known.is_empty() {
+        "this request has no parameters".to_owned()
+    } else {
+        format!("use one of {}", known.join(", "))
+    };
+
+    ApiError::bad_request(format!("the query parameter {name:?} is unknown; {advice}"))
 }

@@ -9,8 +9,8 @@
 mod writer;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_auth::{Access, Error};
 use quorate_tls::RemoteAddress;
 use serde::Serialize;
@@ -59,13 +59,15 @@ impl Text {
 
 impl Serialize for Text {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (kept, rest) = self.0.split_at(self.0.len().min(TEXT_BYTES_MAX));
-        let ellipsis = if rest.is_empty() { "" } else { "..." };
+        let Self(bytes) = self;
+        let kept = &bytes[..bytes.len().min(TEXT_BYTES_MAX)];
+        let ellipsis = if bytes.len() > TEXT_BYTES_MAX { "..." } else { "" };
         serializer.collect_str(&format_args!("{}{ellipsis}", kept.escape_ascii()))
     }
 }
 
 impl Record {
+    /// Adds the keys or the name that an access refers to.
     fn add_access(&mut self, access: Access<'_>) {
         match access {
             Access::Read(key, end) | Access::Write(key, end) => self.add_key(key, end),
@@ -95,15 +97,22 @@ impl Record {
         self.names.insert(field, Text::of(name));
     }
 
+    /// Adds a key or a range, unless the line has it. Past [`KEYS_MAX`], only sets `more_keys`.
     fn add_key(&mut self, key: &[u8], range_end: &[u8]) {
         if self.more_keys {
             return;
         }
-        let range_end = (!range_end.is_empty()).then(|| Text::of(range_end));
-        match (Key { key: Text::of(key), range_end }) {
-            key if self.keys.contains(&key) => {}
-            key if self.keys.len() < KEYS_MAX => self.keys.push(key),
-            _ => self.more_keys = true,
+
+        let range_end = if range_end.is_empty() { None } else { Some(Text::of(range_end)) };
+        let key = Key { key: Text::of(key), range_end };
+        if self.keys.contains(&key) {
+            return;
+        }
+
+        if self.keys.len() < KEYS_MAX {
+            self.keys.push(key);
+        } else {
+            self.more_keys = true;
         }
     }
 }
@@ -123,41 +132,49 @@ impl Audit {
     }
 
     pub(crate) fn on_user(&self, user: &str) {
-        self.record().user.get_or_insert_with(|| Text::of(user));
+        self.record.lock().user.get_or_insert_with(|| Text::of(user));
     }
 
     pub(crate) fn on_access(&self, access: Access<'_>) {
-        self.record().add_access(access);
+        self.record.lock().add_access(access);
     }
 
     /// Adds a denial to the call's line. If the response has begun, writes another line.
     pub(crate) fn on_denial(&self, error: Error) {
-        let mut record = self.record();
-        if record.denied.replace(error.to_string()).is_none() && !record.result.is_empty() {
+        let mut record = self.record.lock();
+        let is_first_denial = record.denied.is_none();
+        record.denied = Some(error.to_string());
+
+        let is_written = !record.result.is_empty();
+        if is_written && is_first_denial {
             self.log.write(Record { result: "Ended".to_owned(), ..record.clone() });
         }
     }
 
     /// Writes the line for a watcher of a stream.
     pub(crate) fn on_watcher(&self, range: (&[u8], &[u8]), result: &str, denied: Option<Error>) {
-        let Record { user, address, call, .. } = self.record().clone();
-        let (result, denied) = (result.to_owned(), denied.map(|error| error.to_string()));
-        let mut record = Record { user, address, call, result, denied, ..Record::default() };
-        record.add_key(range.0, range.1);
+        let Record { user, address, call, .. } = self.record.lock().clone();
+        let mut record = Record {
+            user,
+            address,
+            call,
+            result: result.to_owned(),
+            denied: denied.map(|error| error.to_string()),
+            ..Record::default()
+        };
+
+        let (key, range_end) = range;
+        record.add_key(key, range_end);
         self.log.write(record);
     }
 
     /// Writes the call's line, unless it has been written.
     pub(crate) fn finish(&self, result: &str) {
-        let mut record = self.record();
+        let mut record = self.record.lock();
         if record.result.is_empty() {
             result.clone_into(&mut record.result);
             self.log.write(record.clone());
         }
-    }
-
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -169,12 +186,12 @@ impl Drop for Audit {
 
 /// Records a key or a range of the current call.
 pub(crate) fn record_key(key: &[u8], range_end: &[u8]) {
-    Caller::current().audit(|audit| audit.record().add_key(key, range_end));
+    Caller::current().audit(|audit| audit.record.lock().add_key(key, range_end));
 }
 
 /// Records the user, role or member that the current call refers to.
 pub(crate) fn record_target(field: &'static str, name: &str) {
-    Caller::current().audit(|audit| audit.record().add_name(field, name));
+    Caller::current().audit(|audit| audit.record.lock().add_name(field, name));
 }
 
 /// Records the name in a login. It has its own field, because the password may be wrong.

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
@@ -14,25 +14,32 @@ use tokio::time::{Instant, sleep_until};
 
 /// The delay that each failure adds.
 const FAILURE_DELAY: Duration = Duration::from_millis(200);
+
 /// The accumulated delay that is tolerated, so that a few typing errors cost nothing.
 const DELAY_TOLERATED: Duration = Duration::from_secs(2);
 
 /// The number of queues of an address. Users share them, so invented names need no memory.
 const QUEUES: u8 = 16;
+
+/// The maximum number of addresses that are tracked.
 const SOURCES_MAX: usize = 8192;
+
+/// The maximum number of running and waiting attempts of one address.
 const ATTEMPTS_PER_SOURCE_MAX: usize = 4096;
 
 /// The recent attempts of all addresses.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
-    sources: std::sync::Mutex<HashMap<Option<IpAddr>, Arc<Source>>>,
+    sources: parking_lot::Mutex<HashMap<Option<IpAddr>, Arc<Source>>>,
     hasher: RandomState,
 }
 
+/// The attempts of one address. Each running or waiting attempt holds a reference to it.
 #[derive(Debug, Default)]
 struct Source {
     /// The queues, each with the end of its accumulated delay.
     queues: [Arc<Mutex<Option<Instant>>>; QUEUES as usize],
+    /// The lock that limits the address to one hash at a time.
     hashing: Mutex<()>,
 }
 
@@ -46,24 +53,36 @@ impl Attempts {
     /// Waits until a password may be checked. Returns `None` if too many attempts are waiting.
     pub(super) async fn begin(&self, user: &str, address: Option<IpAddr>) -> Option<Attempt> {
         let source = self.source(address.map(network))?;
+
         let [byte, ..] = self.hasher.hash_one(user).to_le_bytes();
-        let delay_end = source.queues[usize::from(byte % QUEUES)].clone().lock_owned().await;
-        if let Some(end) = delay_end.filter(|&end| Instant::now() + DELAY_TOLERATED < end) {
+        let queue = source.queues[usize::from(byte % QUEUES)].clone();
+        let delay_end = queue.lock_owned().await;
+
+        // The queue stays locked during the delay, so parallel guesses cannot avoid it.
+        if let Some(end) = *delay_end
+            && end > Instant::now() + DELAY_TOLERATED
+        {
             sleep_until(end - DELAY_TOLERATED).await;
         }
         Some(Attempt { source, delay_end })
     }
 
+    /// Returns the state of an address, unless there are too many addresses or attempts.
     fn source(&self, address: Option<IpAddr>) -> Option<Arc<Source>> {
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        if SOURCES_MAX <= sources.len() && !sources.contains_key(&address) {
+        let mut sources = self.sources.lock();
+        if sources.len() >= SOURCES_MAX && !sources.contains_key(&address) {
+            // If the map holds the only reference, the address has no attempt in progress.
             sources.retain(|_, source| Arc::strong_count(source) > 1);
-            if SOURCES_MAX <= sources.len() {
+            if sources.len() >= SOURCES_MAX {
                 return None;
             }
         }
+
         let source = sources.entry(address).or_default();
-        (Arc::strong_count(source) <= ATTEMPTS_PER_SOURCE_MAX).then(|| source.clone())
+        if Arc::strong_count(source) > ATTEMPTS_PER_SOURCE_MAX {
+            return None;
+        }
+        Some(source.clone())
     }
 }
 
@@ -73,9 +92,11 @@ impl Attempt {
         self.source.hashing.lock().await
     }
 
+    /// Adds the delay for a wrong password to the attempt's queue.
     pub(super) fn fail(&mut self) {
         let now = Instant::now();
-        *self.delay_end = Some(self.delay_end.map_or(now, |end| end.max(now)) + FAILURE_DELAY);
+        let start = self.delay_end.map_or(now, |end| end.max(now));
+        *self.delay_end = Some(start + FAILURE_DELAY);
     }
 }
 
@@ -104,8 +125,10 @@ mod tests {
     async fn only_failures_delay_and_only_their_own_address() {
         let attempts = Attempts::default();
         assert!((0..1000).all(|_| try_begin(&attempts, "fd00::1").is_some()));
+
         let mut attempt = try_begin(&attempts, "fd00::1").unwrap();
         assert!(try_begin(&attempts, "fd00::1").is_none(), "guesses run in parallel");
+
         (0..10_000).for_each(|_| attempt.fail());
         drop(attempt);
         assert!(try_begin(&attempts, "fd00::1").is_none());
@@ -118,10 +141,11 @@ mod tests {
         let attempts = Attempts::default();
         let waiting: Vec<_> = (0..10_000).filter_map(|_| attempts.source(None)).collect();
         assert_eq!(waiting.len(), ATTEMPTS_PER_SOURCE_MAX);
+
         for bits in 0..10_000 {
             attempts.source(Some(Ipv4Addr::from_bits(bits).into())).unwrap();
         }
-        assert!(attempts.sources.lock().unwrap().len() <= SOURCES_MAX);
+        assert!(attempts.sources.lock().len() <= SOURCES_MAX);
         assert!(attempts.source(None).is_none());
     }
 }

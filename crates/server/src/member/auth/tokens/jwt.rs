@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use parking_lot::RwLock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -18,6 +18,7 @@ use super::keys::Keys;
 use super::{TokenHash, hash, unix_time};
 use crate::{AuthConfig, parse_duration};
 
+/// The names of the options in `--auth-token`.
 const OPTIONS: [&str; 4] = ["sign-method", "priv-key", "pub-key", "ttl"];
 
 /// The maximum number of tokens whose verified claims are cached.
@@ -36,16 +37,20 @@ struct Header {
     alg: String,
 }
 
+/// The content of a token.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Claims {
     pub(super) username: String,
     /// The revision of the users and roles at the login.
     pub(super) revision: u64,
+    /// The expiry, in seconds since 1970.
     exp: Option<f64>,
+    /// The start of the validity ("not before"), in seconds since 1970.
     nbf: Option<f64>,
 }
 
 impl Claims {
+    /// Returns whether `now` is within the token's lifetime.
     pub(super) fn is_current(&self, now: SystemTime) -> bool {
         let now = unix_time(now).as_secs_f64();
         self.nbf.is_none_or(|start| start <= now) && self.exp.is_none_or(|end| now < end)
@@ -55,56 +60,70 @@ impl Claims {
 impl Jwt {
     /// Parses options such as `sign-method=ES256,priv-key=FILE`, and reads the keys.
     pub(crate) fn load(text: &str) -> Result<Self, String> {
-        let mut options = BTreeMap::new();
-        for option in text.split_terminator(',') {
-            let known = option.split_once('=').filter(|(name, _)| OPTIONS.contains(name));
-            let (name, value) = known.ok_or_else(|| {
-                format!("the option '{option}' is unknown; use {}=…", OPTIONS.join("=…, "))
-            })?;
-            if options.insert(name, value).is_some() {
-                return Err(format!("{name} appears twice; remove one"));
-            }
-        }
-        let [method, private, public, ttl] =
-            OPTIONS.map(|name| options.remove(name).filter(|value| !value.is_empty()));
-        let method = method.ok_or("sign-method is missing; add one, such as sign-method=ES256")?;
-        let ttl = ttl.map_or(Some(AuthConfig::TOKEN_TTL), parse_duration);
-        let ttl = ttl.filter(|ttl| !ttl.is_zero());
-        let ttl = ttl.ok_or("ttl is invalid; use a positive number and a unit, such as 10m")?;
-        let keys = Keys::load(method, public, private)?;
+        let options = parse_options(text)?;
+
+        let Some(&method) = options.get("sign-method") else {
+            return Err("sign-method is missing; add one, such as sign-method=ES256".into());
+        };
+        let ttl = match options.get("ttl") {
+            Some(&ttl) => parse_duration(ttl)
+                .filter(|ttl| !ttl.is_zero())
+                .ok_or("ttl is invalid; use a positive number and a unit, such as 10m")?,
+            None => AuthConfig::TOKEN_TTL,
+        };
+
+        let public_path = options.get("pub-key").copied();
+        let private_path = options.get("priv-key").copied();
+        let keys = Keys::load(method, public_path, private_path)?;
         Ok(Self { method: method.to_owned(), keys, ttl, verified: RwLock::default() })
     }
 
     /// Returns a new token, or `None` without a private key.
     pub(super) fn issue(&self, user: &str, revision: u64, now: SystemTime) -> Option<String> {
-        let end = unix_time(now).saturating_add(self.ttl).as_secs();
+        let expiry = unix_time(now).saturating_add(self.ttl).as_secs();
         let header = json!({ "alg": self.method, "typ": "JWT" });
-        self.sign(&header, &json!({ "exp": end, "revision": revision, "username": user }))
+        let claims = json!({ "exp": expiry, "revision": revision, "username": user });
+        self.sign(&header, &claims)
     }
 
+    /// Returns the token for a header and its claims, or `None` without a private key.
     fn sign(&self, header: &serde_json::Value, claims: &serde_json::Value) -> Option<String> {
-        let message = [header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
+        let header = BASE64.encode(header.to_string());
+        let claims = BASE64.encode(claims.to_string());
+        let message = format!("{header}.{claims}");
+
         let signature = BASE64.encode(self.keys.sign(message.as_bytes())?);
         Some(format!("{message}.{signature}"))
     }
 
     /// Returns the claims of a token that was verified earlier. It may have expired since.
     pub(super) fn cached(&self, token: &str) -> Option<Claims> {
-        self.verified.read().unwrap_or_else(PoisonError::into_inner).get(&hash(token)).cloned()
+        self.verified.read().get(&hash(token)).cloned()
     }
 
     /// Returns the claims of a valid token, and caches them.
     pub(crate) fn verify(&self, token: &str, now: SystemTime) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
-        if !self.keys.is_valid(message.as_bytes(), &BASE64.decode(signature).ok()?)
-            || decode::<Header>(header)?.alg != self.method
-        {
+
+        // The signature comes first, so that no JSON from an unknown sender is parsed.
+        let signature = BASE64.decode(signature).ok()?;
+        if !self.keys.is_valid(message.as_bytes(), &signature) {
             return None;
         }
-        let claims = decode::<Claims>(claims).filter(|claims| claims.is_current(now))?;
-        let mut verified = self.verified.write().unwrap_or_else(PoisonError::into_inner);
-        if VERIFIED_MAX <= verified.len() {
+
+        let header: Header = decode(header)?;
+        if header.alg != self.method {
+            return None;
+        }
+
+        let claims: Claims = decode(claims)?;
+        if !claims.is_current(now) {
+            return None;
+        }
+
+        let mut verified = self.verified.write();
+        if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }
         verified.insert(hash(token), claims.clone());
@@ -118,8 +137,29 @@ impl fmt::Debug for Jwt {
     }
 }
 
+/// Parses a list of `name=value` pairs. An option with an empty value counts as absent.
+fn parse_options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
+    let mut options = BTreeMap::new();
+    for option in text.split_terminator(',') {
+        let known = option.split_once('=').filter(|(name, _)| OPTIONS.contains(name));
+        let Some((name, value)) = known else {
+            let names = OPTIONS.join("=…, ");
+            return Err(format!("the option '{option}' is unknown; use {names}=…"));
+        };
+
+        if options.insert(name, value).is_some() {
+            return Err(format!("{name} appears twice; remove one"));
+        }
+    }
+
+    options.retain(|_, value| !value.is_empty());
+    Ok(options)
+}
+
+/// Decodes the header or the claims of a token.
 fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
-    serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
+    let json = BASE64.decode(part).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 #[cfg(test)]
@@ -142,6 +182,7 @@ mod tests {
         let token = jwt.issue("ann", 7, at(10)).unwrap();
         let claims = jwt.verify(&token, at(99)).unwrap();
         assert_eq!((claims.username.as_str(), claims.revision), ("ann", 7));
+
         assert!(jwt.verify(&token, at(100)).is_none());
         assert!(!jwt.cached(&token).unwrap().is_current(at(100)));
     }
@@ -160,10 +201,13 @@ mod tests {
         let sign = |method, claims| jwt.sign(&json!({ "alg": method }), &claims).unwrap();
         let root = || json!({ "username": "root", "revision": 1 });
         assert!(jwt.verify(&sign("HS256", root()), at(0)).is_some());
+
+        let strip_signature =
+            |token: String| token.trim_end_matches(|character| character != '.').to_owned();
         for token in [
             sign("none", root()),
-            sign("none", root()).trim_end_matches(|c| c != '.').to_owned(),
-            sign("HS256", root()).trim_end_matches(|c| c != '.').to_owned(),
+            strip_signature(sign("none", root())),
+            strip_signature(sign("HS256", root())),
             sign("HS256", json!({ "username": "root" })),
             sign("HS256", json!({ "username": 1, "revision": 1 })),
             sign("HS256", json!({ "username": "root", "revision": 1, "nbf": 1 })),

@@ -13,6 +13,9 @@ use x509_parser::pem::Pem;
 /// The minimum size of a shared secret. One token is enough to guess a short secret offline.
 const SECRET_BYTES_MIN: usize = 32;
 
+/// The message whose signature shows that a private and a public key belong together.
+const PROBE: &[u8] = b"probe";
+
 /// The keys for one algorithm.
 pub(super) enum Keys {
     Shared(Box<hmac::Key>),
@@ -23,56 +26,63 @@ impl Keys {
     /// Reads the key files. Without a private key, the keys only verify.
     pub(super) fn load(
         method: &str,
-        public: Option<&str>,
-        private: Option<&str>,
+        public_path: Option<&str>,
+        private_path: Option<&str>,
     ) -> Result<Self, String> {
-        use Algorithm::{Ecdsa, Ed25519, Rsa};
-        let algorithm = match method {
-            "HS256" => return Self::shared(hmac::HMAC_SHA256, private),
-            "HS384" => return Self::shared(hmac::HMAC_SHA384, private),
-            "HS512" => return Self::shared(hmac::HMAC_SHA512, private),
-            "RS256" => Rsa(&named::RSA_PKCS1_SHA256, &named::RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => Rsa(&named::RSA_PKCS1_SHA384, &named::RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => Rsa(&named::RSA_PKCS1_SHA512, &named::RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => Rsa(&named::RSA_PSS_SHA256, &named::RSA_PSS_2048_8192_SHA256),
-            "PS384" => Rsa(&named::RSA_PSS_SHA384, &named::RSA_PSS_2048_8192_SHA384),
-            "PS512" => Rsa(&named::RSA_PSS_SHA512, &named::RSA_PSS_2048_8192_SHA512),
-            "ES256" => Ecdsa(&named::ECDSA_P256_SHA256_FIXED_SIGNING),
-            "ES384" => Ecdsa(&named::ECDSA_P384_SHA384_FIXED_SIGNING),
-            "ES512" => Ecdsa(&named::ECDSA_P521_SHA512_FIXED_SIGNING),
-            "EdDSA" => Ed25519,
-            _ => {
-                return Err(format!(
-                    "sign-method '{method}' is unknown; use EdDSA, or one of HS, RS, PS and ES \
-                     followed by 256, 384 or 512"
-                ));
-            }
+        if let Some(algorithm) = hmac_algorithm(method) {
+            return Self::shared(algorithm, private_path);
+        }
+
+        match Algorithm::of(method) {
+            Some(algorithm) => Self::pair(algorithm, public_path, private_path),
+            None => Err(format!(
+                "sign-method '{method}' is unknown; use EdDSA, or one of HS, RS, PS and ES \
+                 followed by 256, 384 or 512"
+            )),
+        }
+    }
+
+    /// Reads a pair of keys. Without its own file, the public key is derived from the private one.
+    fn pair(
+        algorithm: Algorithm,
+        public_path: Option<&str>,
+        private_path: Option<&str>,
+    ) -> Result<Self, String> {
+        let private = match private_path {
+            Some(path) => Some(find(path, "private", |pem| algorithm.private_key(pem))?),
+            None => None,
         };
-        let private = private.map(|path| find(path, "private", |pem| algorithm.private_key(pem)));
-        let private = private.transpose()?;
-        let public = match public {
-            Some(path) => find(path, "public", |pem| match pem.parse_x509() {
-                Ok(certificate) => algorithm.public_key(certificate.public_key().raw),
-                Err(_) => algorithm.public_key(&pem.contents),
-            })?,
-            None => (private.as_ref().and_then(|key| algorithm.public_key(key.public_key())))
+        let public = match public_path {
+            Some(path) => find(path, "public", |pem| algorithm.public_key_in(pem))?,
+            None => private
+                .as_ref()
+                .and_then(|key| algorithm.public_key(key.public_key()))
                 .ok_or("no key is given; add priv-key=FILE, or pub-key=FILE to only verify")?,
         };
+
+        // With keys that do not match, the member would reject every token that it issues.
         let keys = Self::Pair { public, private };
-        if keys.sign(b"probe").is_some_and(|signature| !keys.is_valid(b"probe", &signature)) {
+        if let Some(signature) = keys.sign(PROBE)
+            && !keys.is_valid(PROBE, &signature)
+        {
             return Err("pub-key does not match priv-key; correct it, or omit it".into());
         }
         Ok(keys)
     }
 
+    /// Reads a shared secret, which is the whole content of its file.
     fn shared(algorithm: hmac::Algorithm, path: Option<&str>) -> Result<Self, String> {
-        let secret = path.map(read).transpose()?.unwrap_or_default();
+        let secret = match path {
+            Some(path) => read(path)?,
+            None => Vec::new(),
+        };
         if secret.len() < SECRET_BYTES_MIN {
             return Err(format!(
                 "the secret is missing or too short; set priv-key to a file of at least \
                  {SECRET_BYTES_MIN} random bytes"
             ));
         }
+
         Ok(Self::Shared(Box::new(hmac::Key::new(algorithm, &secret))))
     }
 
@@ -92,6 +102,17 @@ impl Keys {
     }
 }
 
+/// Returns the algorithm of a `sign-method` that uses a shared secret.
+fn hmac_algorithm(method: &str) -> Option<hmac::Algorithm> {
+    match method {
+        "HS256" => Some(hmac::HMAC_SHA256),
+        "HS384" => Some(hmac::HMAC_SHA384),
+        "HS512" => Some(hmac::HMAC_SHA512),
+        _ => None,
+    }
+}
+
+/// An algorithm that uses a pair of keys.
 #[derive(Clone, Copy)]
 enum Algorithm {
     Rsa(&'static dyn RsaEncoding, &'static RsaParameters),
@@ -100,8 +121,26 @@ enum Algorithm {
 }
 
 impl Algorithm {
+    /// Returns the algorithm that a `sign-method` names.
+    fn of(method: &str) -> Option<Self> {
+        Some(match method {
+            "RS256" => Self::Rsa(&named::RSA_PKCS1_SHA256, &named::RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Self::Rsa(&named::RSA_PKCS1_SHA384, &named::RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Self::Rsa(&named::RSA_PKCS1_SHA512, &named::RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => Self::Rsa(&named::RSA_PSS_SHA256, &named::RSA_PSS_2048_8192_SHA256),
+            "PS384" => Self::Rsa(&named::RSA_PSS_SHA384, &named::RSA_PSS_2048_8192_SHA384),
+            "PS512" => Self::Rsa(&named::RSA_PSS_SHA512, &named::RSA_PSS_2048_8192_SHA512),
+            "ES256" => Self::Ecdsa(&named::ECDSA_P256_SHA256_FIXED_SIGNING),
+            "ES384" => Self::Ecdsa(&named::ECDSA_P384_SHA384_FIXED_SIGNING),
+            "ES512" => Self::Ecdsa(&named::ECDSA_P521_SHA512_FIXED_SIGNING),
+            "EdDSA" => Self::Ed25519,
+            _ => return None,
+        })
+    }
+
     /// Parses PKCS #8, PKCS #1 or SEC 1.
-    fn private_key(self, Pem { contents: der, .. }: &Pem) -> Option<PrivateKey> {
+    fn private_key(self, pem: &Pem) -> Option<PrivateKey> {
+        let der = &pem.contents;
         let key = match self {
             Self::Rsa(encoding, _) => RsaKeyPair::from_pkcs8(der)
                 .or_else(|_| RsaKeyPair::from_der(der))
@@ -112,6 +151,14 @@ impl Algorithm {
             Self::Ed25519 => Ed25519KeyPair::from_pkcs8(der).map(PrivateKey::Ed25519),
         };
         key.ok()
+    }
+
+    /// Parses the public key in a PEM block, which holds either a certificate or only the key.
+    fn public_key_in(self, pem: &Pem) -> Option<ParsedPublicKey> {
+        match pem.parse_x509() {
+            Ok(certificate) => self.public_key(certificate.public_key().raw),
+            Err(_) => self.public_key(&pem.contents),
+        }
     }
 
     fn public_key(self, der: &[u8]) -> Option<ParsedPublicKey> {
@@ -159,7 +206,9 @@ fn read(path: &str) -> Result<Vec<u8>, String> {
 /// Returns the first key in a PEM file that `parse` accepts.
 fn find<T>(path: &str, kind: &str, parse: impl Fn(&Pem) -> Option<T>) -> Result<T, String> {
     let text = read(path)?;
-    Pem::iter_from_buffer(&text).map_while(Result::ok).find_map(|pem| parse(&pem)).ok_or_else(|| {
+
+    let mut blocks = Pem::iter_from_buffer(&text).map_while(Result::ok);
+    blocks.find_map(|pem| parse(&pem)).ok_or_else(|| {
         format!(
             "{path} has no {kind} key for this sign-method; use an unencrypted PEM file with the \
              method's curve, or with an RSA key of at least 2048 bits"

@@ -23,6 +23,10 @@ use crate::member::LocalMember;
 
 const INVALID: Error = Error::Auth(Denial::InvalidToken);
 
+/// The services whose calls accept a JWT from before the last change to users and roles.
+const ADMINISTRATIVE_SERVICES: [&str; 3] =
+    ["/etcdserverpb.Auth/", "/etcdserverpb.Lease/", "/etcdserverpb.Maintenance/"];
+
 /// The tokens of a member.
 #[derive(Debug)]
 pub(crate) struct Tokens {
@@ -58,32 +62,52 @@ impl Tokens {
         member: &LocalMember,
         login: Identity,
     ) -> Result<String, Error> {
-        let (user, revision, now) = (login.user.to_string(), login.revision, SystemTime::now());
-        match self.provider.clone() {
-            Provider::Simple => {
-                let token = simple::generate();
-                let issued_ms = unix_time(now).as_secs().saturating_mul(1000);
-                if member.is_stalled() {
-                    // The check follows the insertion, so no change of the password is missed.
-                    self.table.on_token(&user, hash(&token), issued_ms);
-                    let is_current = member.auth.view().is_current(&user, revision);
-                    return is_current.then_some(token).ok_or(Denial::OldRevision.into());
-                }
-                let command =
-                    Command::Authenticate { user, revision, token_hash: hash(&token), issued_ms };
-                member.propose(None, command).await?;
-                Ok(token)
-            }
-            Provider::Jwt(jwt) => {
-                let view = member.auth.view();
-                if !view.is_current(&user, revision) {
-                    return Err(Denial::OldRevision.into());
-                }
-                let sign = move || jwt.issue(&user, view.revision(), now);
-                self.run(member, sign).await?.ok_or(Error::CannotSign)
-            }
+        match &self.provider {
+            Provider::Simple => self.issue_simple(member, login).await,
+            Provider::Jwt(jwt) => self.issue_jwt(member, jwt.clone(), login).await,
             Provider::None => Err(Denial::AuthFailed.into()),
         }
+    }
+
+    /// Creates a simple token, and replicates its hash unless the member is stalled.
+    async fn issue_simple(&self, member: &LocalMember, login: Identity) -> Result<String, Error> {
+        let user = login.user.to_string();
+        let revision = login.revision;
+        let issued_ms = unix_time(SystemTime::now()).as_secs().saturating_mul(1000);
+
+        let token = simple::generate();
+        let token_hash = hash(&token);
+
+        // A stalled member cannot rely on the log, so only its own table receives the token.
+        if member.is_stalled() {
+            // The check follows the insertion, so no change of the password is missed.
+            self.table.on_token(&user, token_hash, issued_ms);
+            if !member.auth.view().is_current(&user, revision) {
+                return Err(Denial::OldRevision.into());
+            }
+            return Ok(token);
+        }
+
+        let command = Command::Authenticate { user, revision, token_hash, issued_ms };
+        member.propose(None, command).await?;
+        Ok(token)
+    }
+
+    /// Signs a JWT for the current revision of the users and roles.
+    async fn issue_jwt(
+        &self,
+        member: &LocalMember,
+        jwt: Arc<Jwt>,
+        login: Identity,
+    ) -> Result<String, Error> {
+        let now = SystemTime::now();
+        let view = member.auth.view();
+        if !view.is_current(&login.user, login.revision) {
+            return Err(Denial::OldRevision.into());
+        }
+
+        let sign = move || jwt.issue(&login.user, view.revision(), now);
+        self.run(member, sign).await?.ok_or(Error::CannotSign)
     }
 
     /// Returns the user of a token, for one call.
@@ -97,7 +121,8 @@ impl Tokens {
             Provider::Simple => self.identify_simple(member, token, call).await,
             Provider::Jwt(jwt) => {
                 let identity = self.identify_jwt(member, jwt, token).await?;
-                if identity.revision < member.auth.view().revision() && is_for_data(call) {
+                let is_outdated = identity.revision < member.auth.view().revision();
+                if is_outdated && is_for_data(call) {
                     return Err(Denial::OldRevision.into());
                 }
                 Ok(identity)
@@ -106,6 +131,7 @@ impl Tokens {
         }
     }
 
+    /// Looks up a simple token. Before it rejects the token, waits for the current state.
     async fn identify_simple(
         &self,
         member: &LocalMember,
@@ -113,17 +139,12 @@ impl Tokens {
         (_, rule): Row,
     ) -> Result<Identity, Error> {
         let hash = simple::parse(token).ok_or(INVALID)?;
-        let find = || {
-            // The revision is read first, so it precedes any change that invalidates the token.
-            let revision = member.auth.view().revision();
-            let user = self.table.renew(&hash, Instant::now())?;
-            Some(Identity { user, revision })
-        };
-        let is_current =
-            |found: &Identity| member.auth.view().is_current(&found.user, found.revision);
-        if let Some(identity) = find().filter(is_current) {
+        if let Some(identity) = self.renew_simple(member, &hash)
+            && member.auth.view().is_current(&identity.user, identity.revision)
+        {
             return Ok(identity);
         }
+
         // This member may not have applied the login yet.
         if matches!(rule, Rule::Diagnostic | Rule::Admin) {
             // These calls may need this member, so a new login is better than a failover.
@@ -131,23 +152,38 @@ impl Tokens {
         } else {
             member.linearize().await?;
         }
-        find().ok_or(INVALID)
+        self.renew_simple(member, &hash).ok_or(INVALID)
     }
 
+    /// Returns the identity of a simple token in the local table, and restarts its time to live.
+    fn renew_simple(&self, member: &LocalMember, hash: &TokenHash) -> Option<Identity> {
+        // The revision is read first, so it precedes any change that invalidates the token.
+        let revision = member.auth.view().revision();
+        let user = self.table.renew(hash, Instant::now())?;
+        Some(Identity { user, revision })
+    }
+
+    /// Verifies a JWT, unless its claims are cached.
     async fn identify_jwt(
         &self,
         member: &LocalMember,
         jwt: &Arc<Jwt>,
         token: &str,
     ) -> Result<Identity, Error> {
-        let mut claims = jwt.cached(token);
-        if claims.is_none() {
-            let (jwt, token) = (jwt.clone(), token.to_owned());
-            let verify = move || jwt.verify(&token, SystemTime::now());
-            claims = self.run(member, verify).await?;
+        let claims = match jwt.cached(token) {
+            Some(claims) => claims,
+            None => {
+                let jwt = jwt.clone();
+                let token = token.to_owned();
+                let verify = move || jwt.verify(&token, SystemTime::now());
+                self.run(member, verify).await?.ok_or(INVALID)?
+            }
+        };
+
+        // A token stays in the cache after its expiry.
+        if !claims.is_current(SystemTime::now()) {
+            return Err(INVALID);
         }
-        let claims = claims.filter(|claims| claims.is_current(SystemTime::now()));
-        let claims = claims.ok_or(INVALID)?;
         Ok(Identity { user: claims.username.into(), revision: claims.revision })
     }
 
@@ -158,16 +194,15 @@ impl Tokens {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let work = self.signatures.run(Owner::Anonymous, work);
-        member.in_time(work).await.or(Err(Error::TooManyRequests))?
+        member.in_time(work).await.map_err(|_| Error::TooManyRequests)?
     }
 }
 
 /// Returns true if every change to users and roles outdates a JWT for this call. As in etcd, an
 /// administrator can make several changes with one token.
 fn is_for_data((call, rule): Row) -> bool {
-    let others = ["/etcdserverpb.Auth/", "/etcdserverpb.Lease/", "/etcdserverpb.Maintenance/"];
     matches!(rule, Rule::User | Rule::Watchers)
-        && !others.iter().any(|service| call.starts_with(service))
+        && !ADMINISTRATIVE_SERVICES.iter().any(|service| call.starts_with(service))
 }
 
 fn hash(token: &str) -> TokenHash {

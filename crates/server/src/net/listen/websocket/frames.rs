@@ -25,6 +25,7 @@ pub(super) enum Received {
     Data(Bytes),
     /// The end of a message.
     End,
+    /// A ping, with the payload that the pong must repeat.
     Ping(Bytes),
 }
 
@@ -41,8 +42,11 @@ pub(super) struct Reader<R> {
 /// The progress of the current message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Message {
+    /// The state between two messages.
     None,
+    /// A message that needs a further frame.
     Continued,
+    /// A message that ends with the current payload.
     InLastFrame,
 }
 
@@ -57,64 +61,101 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         loop {
             // One read can contain hundreds of frames, so yield to other clients.
             consume_budget().await;
-            if 0 < self.left {
+
+            if self.left > 0 {
                 return self.read_piece().await.map(Received::Data);
             }
             if self.message == Message::InLastFrame {
                 self.message = Message::None;
                 return Ok(Received::End);
             }
+
             let FrameHeader { opcode, is_final, .. } = self.read_header().await?;
-            let is_control = is_final && self.left <= CONTROL_BYTES_MAX;
-            match (opcode, self.message) {
-                (OpCode::Data(Data::Text | Data::Binary), Message::None)
-                | (OpCode::Data(Data::Continue), Message::Continued) => {
-                    self.message = if is_final { Message::InLastFrame } else { Message::Continued };
-                }
-                (OpCode::Control(control), _) if is_control => {
-                    let payload = self.read_piece().await?;
-                    match control {
+            match opcode {
+                OpCode::Data(kind) => self.begin_data_frame(kind, is_final)?,
+                OpCode::Control(kind) => {
+                    let payload = self.read_control_payload(is_final).await?;
+                    match kind {
                         Control::Ping => return Ok(Received::Ping(payload)),
                         Control::Pong => {}
                         Control::Close | Control::Reserved(_) => return Err(CloseCode::Normal),
                     }
                 }
-                (OpCode::Data(_) | OpCode::Control(_), _) => return Err(CloseCode::Protocol),
             }
         }
     }
 
+    /// Records the header of a data frame. Fails if it neither begins nor continues a message.
+    fn begin_data_frame(&mut self, kind: Data, is_final: bool) -> Result<(), CloseCode> {
+        let is_expected = match kind {
+            Data::Text | Data::Binary => self.message == Message::None,
+            Data::Continue => self.message == Message::Continued,
+            Data::Reserved(_) => false,
+        };
+        if !is_expected {
+            return Err(CloseCode::Protocol);
+        }
+
+        self.message = if is_final { Message::InLastFrame } else { Message::Continued };
+        Ok(())
+    }
+
+    /// Reads the payload of a control frame, which must be short and whole (RFC 6455, 5.5).
+    async fn read_control_payload(&mut self, is_final: bool) -> Result<Bytes, CloseCode> {
+        if !is_final || self.left > CONTROL_BYTES_MAX {
+            return Err(CloseCode::Protocol);
+        }
+        self.read_piece().await
+    }
+
+    /// Reads a frame's header, and prepares to read its payload.
     async fn read_header(&mut self) -> Result<FrameHeader, CloseCode> {
+        // The length of a header varies. Reading single bytes leaves the payload in the stream.
         let mut bytes = Vec::new();
         loop {
-            bytes.push(self.stream.read_u8().await.map_err(|_| CloseCode::Away)?);
-            let parsed = FrameHeader::parse(&mut Cursor::new(&bytes));
-            if let Some((header, length)) = parsed.map_err(|_| CloseCode::Protocol)? {
-                let has_extension = header.rsv1 || header.rsv2 || header.rsv3;
-                self.mask = header.mask.filter(|_| !has_extension).ok_or(CloseCode::Protocol)?;
-                self.left = length;
-                return Ok(header);
+            let byte = self.stream.read_u8().await.map_err(|_| CloseCode::Away)?;
+            bytes.push(byte);
+
+            let parsed =
+                FrameHeader::parse(&mut Cursor::new(&bytes)).map_err(|_| CloseCode::Protocol)?;
+            let Some((header, length)) = parsed else { continue };
+
+            // The handshake negotiates no extension, and a client must mask every frame.
+            let has_extension = header.rsv1 || header.rsv2 || header.rsv3;
+            if has_extension {
+                return Err(CloseCode::Protocol);
             }
+            self.mask = header.mask.ok_or(CloseCode::Protocol)?;
+            self.left = length;
+            return Ok(header);
         }
     }
 
+    /// Reads and unmasks the next piece of the current payload.
     async fn read_piece(&mut self) -> Result<Bytes, CloseCode> {
         let length = usize::try_from(self.left).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX);
         let mut piece = vec![0; length];
         self.stream.read_exact(&mut piece).await.map_err(|_| CloseCode::Away)?;
-        // Only the last piece has a length that is not a multiple of the mask's.
-        piece.iter_mut().zip(self.mask.iter().cycle()).for_each(|(byte, mask)| *byte ^= mask);
         self.left -= length as u64;
+
+        // Each piece begins at the start of the mask, because only the last piece has a length that
+        // is not a multiple of the mask's.
+        for (byte, mask) in piece.iter_mut().zip(self.mask.iter().cycle()) {
+            *byte ^= mask;
+        }
         Ok(piece.into())
     }
 }
 
-/// The sending side of a socket. It is empty after the closing frame, or after half of a frame.
-pub(super) struct Writer<W>(Mutex<Option<W>>);
+/// The sending side of a socket.
+pub(super) struct Writer<W> {
+    /// The stream, which is absent after the closing frame, or after half of a frame.
+    stream: Mutex<Option<W>>,
+}
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
     pub(super) fn new(stream: W) -> Self {
-        Self(Mutex::new(Some(stream)))
+        Self { stream: Mutex::new(Some(stream)) }
     }
 
     /// Sends a piece of a text message.
@@ -123,25 +164,35 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         self.send(OpCode::Data(kind), is_last, piece).await
     }
 
+    /// Answers the ping that had this payload.
     pub(super) async fn pong(&self, payload: &[u8]) -> io::Result<()> {
         self.send(OpCode::Control(Control::Pong), true, payload).await
     }
 
+    /// Sends the closing frame, and shuts the stream down.
     pub(super) async fn close(&self, code: CloseCode) -> io::Result<()> {
-        self.send(OpCode::Control(Control::Close), true, &u16::from(code).to_be_bytes()).await
+        let payload = u16::from(code).to_be_bytes();
+        self.send(OpCode::Control(Control::Close), true, &payload).await
     }
 
+    /// Sends one frame. Fails with `BrokenPipe` if no further frame may follow the last one.
     async fn send(&self, opcode: OpCode, is_final: bool, payload: &[u8]) -> io::Result<()> {
-        let (header, mut bytes) = (FrameHeader { opcode, is_final, ..Default::default() }, vec![]);
-        header.format(payload.len() as u64, &mut bytes).map_err(io::Error::other)?;
-        let mut open = self.0.lock().await;
-        let mut stream = open.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        stream.write_all_buf(&mut Buf::chain(&bytes[..], payload)).await?;
+        let header = FrameHeader { opcode, is_final, ..FrameHeader::default() };
+        let mut head = Vec::new();
+        header.format(payload.len() as u64, &mut head).map_err(io::Error::other)?;
+
+        // The stream is put back only after the whole frame. If this future fails or is dropped
+        // earlier, no other frame can follow the partial one.
+        let mut slot = self.stream.lock().await;
+        let mut stream = slot.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        stream.write_all_buf(&mut Buf::chain(&head[..], payload)).await?;
+
         if opcode == OpCode::Control(Control::Close) {
             return stream.shutdown().await;
         }
+
         stream.flush().await?;
-        *open = Some(stream);
+        *slot = Some(stream);
         Ok(())
     }
 }

@@ -10,9 +10,10 @@ mod frames;
 
 use std::convert::Infallible;
 use std::future::{Future, pending};
+use std::mem;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Frame};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -47,36 +49,34 @@ const BEARER: &str = "Bearer";
 
 /// The session that follows the last response of a connection, if that response is an upgrade.
 #[derive(Default)]
-pub(super) struct Upgrade(Mutex<Option<BoxFuture<'static, ()>>>);
+pub(super) struct Upgrade {
+    session: Mutex<Option<BoxFuture<'static, ()>>>,
+}
 
 impl Upgrade {
-    /// Accepts a handshake. Returns `None` for other requests, and for those that the router must
-    /// reject.
+    /// Accepts a handshake, and takes its `request`. Returns `None` for other requests, and for
+    /// those that the router must reject.
     pub(super) fn accept(
         &self,
         service: &Arc<Service>,
         request: &mut Request<Body>,
     ) -> Option<Response<Body>> {
-        let key = key(request)?;
+        let key = handshake_key(request)?;
         if !service.router.allows_websocket(request, &service.client) {
             return None;
         }
-        let mut response = Response::builder()
-            .status(StatusCode::SWITCHING_PROTOCOLS)
-            .header(CONNECTION, "Upgrade")
-            .header(UPGRADE, "websocket")
-            .header(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
-        if items(request.headers(), SEC_WEBSOCKET_PROTOCOL, ',').any(|name| name == BEARER) {
-            response = response.header(SEC_WEBSOCKET_PROTOCOL, BEARER);
-        }
-        let response = response.body(Body::empty()).ok()?;
-        let (service, mut request) = (service.clone(), std::mem::take(request));
+        let response = handshake_response(&key, request.headers())?;
+
+        // hyper releases the stream only after it has sent the response, so the session runs later.
+        let service = service.clone();
+        let mut request = mem::take(request);
         let session = async move {
             if let Ok(stream) = hyper::upgrade::on(&mut request).await {
                 serve(&service, as_post(request), TokioIo::new(stream)).await;
             }
         };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(session.boxed());
+        *self.session.lock() = Some(session.boxed());
+
         Some(response)
     }
 
@@ -91,6 +91,7 @@ pub(super) struct Upgradable<'a, C> {
     /// The connection, until its last response.
     pub(super) connection: Option<C>,
     upgrade: &'a Upgrade,
+    /// The session, once the connection has become a WebSocket.
     session: Option<BoxFuture<'static, ()>>,
 }
 
@@ -98,28 +99,56 @@ impl<C: Future<Output = hyper::Result<()>> + Unpin> Future for Upgradable<'_, C>
     type Output = hyper::Result<()>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { connection, upgrade, session } = self.get_mut();
-        if let Some(served) = connection {
-            ready!(served.poll_unpin(context))?;
-            *connection = None;
-            *session = upgrade.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let this = self.get_mut();
+
+        if let Some(connection) = &mut this.connection {
+            ready!(connection.poll_unpin(context))?;
+            this.connection = None;
+            this.session = this.upgrade.session.lock().take();
         }
-        session.as_mut().map_or(Poll::Ready(()), |session| session.poll_unpin(context)).map(Ok)
+
+        if let Some(session) = &mut this.session {
+            ready!(session.poll_unpin(context));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 /// Returns the key of a valid handshake (RFC 6455, 4.2.1).
-fn key(request: &Request<Body>) -> Option<HeaderValue> {
+fn handshake_key(request: &Request<Body>) -> Option<HeaderValue> {
     if request.method() != Method::GET || request.version() != Version::HTTP_11 {
         return None;
     }
+
     let headers = request.headers();
-    let has = |name, item: &str| items(headers, name, ',').any(|it| it.eq_ignore_ascii_case(item));
-    let is_valid = has(UPGRADE, "websocket")
-        && has(CONNECTION, "upgrade")
-        && has(SEC_WEBSOCKET_VERSION, "13")
-        && request.body().is_end_stream();
-    headers.get(SEC_WEBSOCKET_KEY).filter(|_| is_valid).cloned()
+    let requests_upgrade = has_item(headers, UPGRADE, "websocket")
+        && has_item(headers, CONNECTION, "upgrade")
+        && has_item(headers, SEC_WEBSOCKET_VERSION, "13");
+    if !requests_upgrade || !request.body().is_end_stream() {
+        return None;
+    }
+
+    headers.get(SEC_WEBSOCKET_KEY).cloned()
+}
+
+/// Returns the response that accepts a handshake with these `headers` (RFC 6455, 4.2.2).
+fn handshake_response(key: &HeaderValue, headers: &HeaderMap) -> Option<Response<Body>> {
+    let mut response = Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(CONNECTION, "Upgrade")
+        .header(UPGRADE, "websocket")
+        .header(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
+
+    // A browser closes the socket unless the server selects one of the subprotocols that it listed.
+    if items(headers, SEC_WEBSOCKET_PROTOCOL, ',').any(|name| name == BEARER) {
+        response = response.header(SEC_WEBSOCKET_PROTOCOL, BEARER);
+    }
+    response.body(Body::empty()).ok()
+}
+
+/// Returns true if a comma-separated header lists `wanted`, in any case.
+fn has_item(headers: &HeaderMap, name: HeaderName, wanted: &str) -> bool {
+    items(headers, name, ',').any(|item| item.eq_ignore_ascii_case(wanted))
 }
 
 /// Returns the elements of a header that is a list.
@@ -135,78 +164,142 @@ fn as_post(mut request: Request<Body>) -> Request<Body> {
         request.headers_mut().remove(COOKIE);
         request.headers_mut().remove(AUTHORIZATION);
     }
-    let headers = request.headers();
-    let cookie = items(headers, COOKIE, ';').find_map(|pair| pair.strip_prefix("token="));
-    let listed = items(headers, SEC_WEBSOCKET_PROTOCOL, ',').skip_while(|it| *it != BEARER).nth(1);
-    let token = listed.or(cookie.filter(|_| !headers.contains_key(AUTHORIZATION)));
-    if let Some(Ok(value)) = token.map(|token| format!("{BEARER} {token}").try_into()) {
+
+    if let Some(token) = browser_token(request.headers())
+        && let Ok(value) = HeaderValue::try_from(format!("{BEARER} {token}"))
+    {
         request.headers_mut().insert(AUTHORIZATION, value);
     }
+
     *request.method_mut() = Method::POST;
     request
 }
 
+/// Returns the token that must be copied to `Authorization`, if any. A token among the subprotocols
+/// takes precedence over that header, and the header over a cookie.
+fn browser_token(headers: &HeaderMap) -> Option<&str> {
+    let protocols = items(headers, SEC_WEBSOCKET_PROTOCOL, ',');
+    if let Some(token) = protocols.skip_while(|name| *name != BEARER).nth(1) {
+        return Some(token);
+    }
+
+    if headers.contains_key(AUTHORIZATION) {
+        return None;
+    }
+    items(headers, COOKIE, ';').find_map(|cookie| cookie.strip_prefix("token="))
+}
+
 /// Serves the call of a socket, until either side ends it.
 async fn serve(service: &Service, head: Request<Body>, stream: impl AsyncRead + AsyncWrite) {
-    let is_stream = Route::find(head.uri().path()).is_some_and(|it| it.method.has_request_stream());
     let (reader, writer) = tokio::io::split(stream);
-    let (mut reader, writer) = (Reader::new(reader), Writer::new(writer));
-    let (sender, mut receiver) = mpsc::channel::<Bytes>(1);
-    let body = stream::poll_fn(move |context| receiver.poll_recv(context));
-    let body = StreamBody::new(body.map(|data| Ok::<_, Infallible>(Frame::data(data))));
-    let has_request = AtomicBool::new(false);
+    let mut reader = Reader::new(reader);
+    let writer = Writer::new(writer);
 
-    let mut receiving = pin!(async {
-        let mut sender = Some(sender);
-        let code = loop {
-            let (data, is_end) = match reader.next().await {
-                Ok(Received::Data(data)) => (data, false),
-                Ok(Received::End) => (Bytes::from_static(b"\n"), true),
-                Ok(Received::Ping(data)) => {
-                    writer.pong(&data).await.ok();
-                    continue;
-                }
-                Err(code) => break code,
-            };
-            if let Some(sender) = &sender {
-                sender.send(data).await.ok();
-            }
-            has_request.fetch_or(is_end, Ordering::Relaxed);
-            sender.take_if(|_| is_end && !is_stream);
-        };
-        // The sender lives on, so that the call cannot mistake a part of a message for its body.
-        timeout(CLOSE_TIMEOUT, writer.close(code)).await.ok();
-    });
+    // The channel holds one piece, so the client can send only as fast as the call reads.
+    let (sender, receiver) = mpsc::channel(1);
+    let has_request = AtomicBool::new(false);
+    let is_stream =
+        Route::find(head.uri().path()).is_some_and(|route| route.method.has_request_stream());
+    let sink = BodySink { sender: Some(sender), is_stream, has_request: &has_request };
+    let mut receiving = pin!(receive_messages(&mut reader, &writer, sink));
+
     let responding = async {
-        let Ok(response) = service.respond(head.map(|_| Body::new(body))).await;
+        let request = head.map(|_| channel_body(receiver));
+        let Ok(response) = service.respond(request).await;
         send_lines(response.into_body(), &writer).await.unwrap_or(CloseCode::Error)
     };
-    // A call ends by itself when the member stops, but only once it has its request.
+
+    // If the member stops, a call ends by itself, but only once it has its request.
     let dismissed = async {
         service.router.member.drained().await;
         if has_request.load(Ordering::Relaxed) { pending().await } else { CloseCode::Away }
     };
+
     let code = tokio::select! {
         biased;
         () = &mut receiving => return,
         code = responding => code,
         code = dismissed => code,
     };
-    timeout(CLOSE_TIMEOUT, async { tokio::join!(writer.close(code), receiving) }).await.ok();
+
+    // The server ends the call. It continues to receive until the client has confirmed that.
+    let closing = async { tokio::join!(writer.close(code), receiving) };
+    timeout(CLOSE_TIMEOUT, closing).await.ok();
 }
 
-/// Sends each line of a response as one message. Returns `None` if either of them fails.
-async fn send_lines(mut body: Body, writer: &Writer<impl AsyncWrite + Unpin>) -> Option<CloseCode> {
-    let mut is_first = true;
-    // Each piece keeps the charge of the response until it is written.
-    while let Some(frame) = body.frame().await {
-        let Ok(piece) = frame.ok()?.into_data() else { continue };
-        let line = piece.strip_suffix(b"\n");
-        let is_last = line.is_some() || body.is_end_stream();
-        writer.text(line.unwrap_or(&piece), is_first, is_last).await.ok()?;
-        is_first = is_last;
+/// Returns a body that consists of the pieces in a channel, and ends once its sender is dropped.
+fn channel_body(mut receiver: mpsc::Receiver<Bytes>) -> Body {
+    let pieces = stream::poll_fn(move |context| receiver.poll_recv(context));
+    let frames = pieces.map(|data| Ok::<_, Infallible>(Frame::data(data)));
+    Body::new(StreamBody::new(frames))
+}
+
+/// The sending end of the request's body.
+struct BodySink<'a> {
+    /// The channel to the call, until the body ends.
+    sender: Option<mpsc::Sender<Bytes>>,
+    /// True if the method reads more than one request.
+    is_stream: bool,
+    /// True once a whole message has arrived.
+    has_request: &'a AtomicBool,
+}
+
+impl BodySink<'_> {
+    /// Appends `data` to the body. Discards it if the body has ended, or the call has dropped it.
+    async fn send(&self, data: Bytes) {
+        if let Some(sender) = &self.sender {
+            sender.send(data).await.ok();
+        }
     }
-    if !is_first {
+
+    /// Ends a message. Unless the method reads a stream, this also ends the body.
+    async fn end_message(&mut self) {
+        self.send(Bytes::from_static(b"\n")).await;
+        self.has_request.store(true, Ordering::Relaxed);
+
+        if !self.is_stream {
+            self.sender = None;
+        }
+    }
+}
+
+/// Passes the client's messages to `sink` and answers its pings, until the socket must close.
+async fn receive_messages(
+    reader: &mut Reader<impl AsyncRead + Unpin>,
+    writer: &Writer<impl AsyncWrite + Unpin>,
+    mut sink: BodySink<'_>,
+) {
+    let code = loop {
+        match reader.next().await {
+            Ok(Received::Data(data)) => sink.send(data).await,
+            Ok(Received::End) => sink.end_message().await,
+            Ok(Received::Ping(payload)) => {
+                writer.pong(&payload).await.ok();
+            }
+            Err(code) => break code,
+        }
+    };
+
+    // The sink lives on, so that the call cannot mistake a part of a message for its whole body.
+    timeout(CLOSE_TIMEOUT, writer.close(code)).await.ok();
+}
+
+/// Sends each line of a response as one message. Returns `None` if the body or the socket fails.
+async fn send_lines(mut body: Body, writer: &Writer<impl AsyncWrite + Unpin>) -> Option<CloseCode> {
+    let mut starts_line = true;
+    while let Some(frame) = body.frame().await {
+        // Each piece keeps the charge of the response until it is written.
+        let Ok(piece) = frame.ok()?.into_data() else { continue };
+
+        let stripped = piece.strip_suffix(b"\n");
+        let ends_line = stripped.is_some() || body.is_end_stream();
+        let text = stripped.unwrap_or(&piece);
+        writer.text(text, starts_line, ends_line).await.ok()?;
+        starts_line = ends_line;
+    }
+
+    // If the body has ended within a line, an empty frame completes that message.
+    if !starts_line {
         writer.text(&[], false, true).await.ok()?;
     }
     Some(CloseCode::Normal)
