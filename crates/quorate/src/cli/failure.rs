@@ -8,10 +8,12 @@ use quorate_client::{Code, Error, Loss};
 use crate::output::note;
 
 pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
+
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
 pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space on it, because \
     deleting keys does not help; if the quota is exceeded, delete keys and run 'quorate compact', \
     or raise --quota-backend-bytes";
+
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
 
@@ -57,6 +59,7 @@ pub(super) struct Failure {
 }
 
 impl Failure {
+    /// Reports a failed command, with the exit code 1.
     pub(super) fn new(text: impl ToString) -> Self {
         Self { text: text.to_string(), code: 1 }
     }
@@ -102,10 +105,11 @@ impl From<Error> for Failure {
                  client port (2379 by default)"
             ));
         }
-        Self::new(match hint(&error) {
-            Some(hint) => format!("{error}; {hint}"),
-            None => error.to_string(),
-        })
+
+        match hint(&error) {
+            Some(hint) => Self::new(format!("{error}; {hint}")),
+            None => Self::new(error),
+        }
     }
 }
 
@@ -118,7 +122,9 @@ fn hint(error: &Error) -> Option<&'static str> {
         }
         Error::Compacted { .. } => Some("read the keys again, or use a later --rev"),
         Error::Lost(Loss::AccessDenied) => Some(PERMISSION_HINT),
-        Error::NotConnected { attempts } if attempts.iter().any(|it| it.is_tls_failure) => {
+        Error::NotConnected { attempts }
+            if attempts.iter().any(|attempt| attempt.is_tls_failure) =>
+        {
             Some(TLS_HINT)
         }
         Error::NotConnected { .. } => Some(
@@ -134,10 +140,17 @@ fn hint(error: &Error) -> Option<&'static str> {
     }
 }
 
+/// Returns a suggested fix for a request that the server has rejected.
 fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
-    let hint = HINTS.iter().find(|(end, _)| message.ends_with(end)).map(|(_, hint)| *hint);
-    let unsupported = "the server at this endpoint does not support this call";
-    hint.or((code == Code::Unimplemented).then_some(unsupported))
+    let known = HINTS.iter().find(|(end, _)| message.ends_with(end));
+
+    match known {
+        Some((_, hint)) => Some(*hint),
+        None if code == Code::Unimplemented => {
+            Some("the server at this endpoint does not support this call")
+        }
+        None => None,
+    }
 }
 
 #[cfg(test)]
@@ -165,6 +178,7 @@ mod tests {
         };
         let text = Failure::from(error).to_string();
         assert!(!text.contains('\n'), "{text}");
+
         let error = Error::Rejected {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,

@@ -116,45 +116,58 @@ pub(crate) enum ClientCommand {
 ///
 /// `before` holds the options that precede the command name.
 pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCode {
-    try_run(before, command).await.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
+    match try_run(before, command).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(),
+    }
 }
 
+/// Combines the options before and after the command name, and runs the command with them.
 async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Failure> {
     let connect = |options: ClientOptions| options.or(before.clone()).connect();
+
     match command {
-        ClientCommand::Put(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Get(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Del(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Txn(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Watch(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::History(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Revert(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Export(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Import(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Lease(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Lock(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Elect(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Compact(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Topic(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Send(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Take(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Ack(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Peek(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Repl(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Status(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Doctor(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Locks(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Du(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Top(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Alarm(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Member(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,
+        // Keys and their history.
+        ClientCommand::Put(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Get(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Del(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Txn(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Watch(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::History(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Revert(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Export(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Import(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Compact(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Repl(args) => args.command.run(&connect(args.options)?).await,
+
+        // Coordination.
+        ClientCommand::Lease(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Lock(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Locks(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Elect(args) => args.command.run(&connect(args.options)?).await,
+
+        // Queues.
+        ClientCommand::Topic(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Send(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Take(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Ack(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Peek(args) => args.command.run(&connect(args.options)?).await,
+
+        // Administration.
+        ClientCommand::Status(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Doctor(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Du(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Top(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Alarm(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Member(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::MoveLeader(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Upgrade(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,
-        ClientCommand::User(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Upgrade(it) => it.command.run(&connect(it.options)?).await,
-        ClientCommand::Role(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::User(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Role(args) => args.command.run(&connect(args.options)?).await,
+
         // These commands may work offline. They then need no password and no certificate.
-        ClientCommand::Auth(it) => it.command.run(it.options.or(before)).await,
+        ClientCommand::Auth(args) => args.command.run(args.options.or(before)).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(before).await,
         ClientCommand::Migrate(migrate) => migrate.run(before).await,
         ClientCommand::Certs(certs) => certs.run(before),
@@ -217,6 +230,7 @@ mod tests {
             else {
                 panic!("{line} is another command");
             };
+
             assert_eq!(options.or(before).endpoints(None), ["n1:1", "n2:2"], "{line}");
         }
     }

@@ -16,6 +16,7 @@ use super::security::credentials::Credentials;
 
 /// The prefixes of the environment variables, in descending order of precedence.
 pub(super) const VARIABLE_PREFIXES: [&str; 2] = ["QUORATE_", "ETCDCTL_"];
+
 /// The default client address of a member.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
 
@@ -96,8 +97,9 @@ impl ClientOptions {
         Self { json: self.json || is_json, ..self }
     }
 
+    /// Returns the requested format. `--json` overrides `--write-out`.
     fn format(&self) -> Option<Format> {
-        self.json.then_some(Format::Json).or(self.format)
+        if self.json { Some(Format::Json) } else { self.format }
     }
 
     pub(super) fn with_endpoints(self, endpoints: &str) -> Self {
@@ -105,14 +107,16 @@ impl ClientOptions {
     }
 
     pub(super) fn printer(&self) -> Printer {
-        Printer { format: self.format(), style: if self.hex { Style::Hex } else { Style::Plain } }
+        let style = if self.hex { Style::Hex } else { Style::Plain };
+        Printer { format: self.format(), style }
     }
 
     /// Fills unset options from the environment and the defaults, and creates the client. This
     /// reads the certificates, and may prompt for a password.
     pub(super) fn connect(self) -> Result<Session, Failure> {
-        let [own, etcdctl] = VARIABLE_PREFIXES.map(|it| variable(&format!("{it}ENDPOINTS")));
-        let (endpoints, printer) = (self.endpoints(own?.or(etcdctl?)), self.printer());
+        let endpoints = self.endpoints(endpoints_variable()?);
+        let printer = self.printer();
+
         let mut timeouts = Options::new();
         if let Some(timeout) = self.dial_timeout {
             timeouts = timeouts.connect_timeout(timeout);
@@ -120,21 +124,40 @@ impl ClientOptions {
         if let Some(timeout) = self.command_timeout {
             timeouts = timeouts.request_timeout(timeout);
         }
-        let client = Client::connect(endpoints, self.credentials.apply("", timeouts.clone())?)?;
+
+        let options = self.credentials.apply("", timeouts.clone())?;
+        let client = Client::connect(endpoints, options)?;
         Ok(Session { client, printer, timeouts })
     }
 
+    /// Returns the endpoints of the flag, or else those of `variable`, or else the default one.
     pub(super) fn endpoints(&self, variable: Option<String>) -> Vec<String> {
         let list = self.endpoints.clone().or(variable).unwrap_or(ENDPOINTS_DEFAULT.to_owned());
         list.split(',').map(|text| text.trim().to_owned()).collect()
     }
 }
 
+/// Returns the list of endpoints in the environment. Fails if any of its variables is not UTF-8.
+fn endpoints_variable() -> Result<Option<String>, Failure> {
+    let mut first = None;
+    for prefix in VARIABLE_PREFIXES {
+        let value = variable(&format!("{prefix}ENDPOINTS"))?;
+        first = first.or(value);
+    }
+
+    Ok(first)
+}
+
 /// Returns the value of an environment variable, unless it is unset or empty.
 pub(super) fn variable(name: &str) -> Result<Option<String>, Failure> {
-    let value = std::env::var_os(name).filter(|value| !value.is_empty());
-    let text = value.map(|value| value.into_string()).transpose();
-    text.map_err(|_| Failure::new(format!("{name} is not UTF-8; correct or remove it")))
+    let Some(value) = std::env::var_os(name).filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+
+    match value.into_string() {
+        Ok(text) => Ok(Some(text)),
+        Err(_) => Err(Failure::new(format!("{name} is not UTF-8; correct or remove it"))),
+    }
 }
 
 #[cfg(test)]
@@ -149,6 +172,7 @@ mod tests {
             format: Some(Format::Json),
             ..Default::default()
         };
+
         let options = after.or(before);
         assert_eq!(options.endpoints(Some("c:1".into())), ["b:1"]);
         assert_eq!(options.format, Some(Format::Json));
@@ -158,6 +182,7 @@ mod tests {
     fn the_environment_comes_before_the_default() {
         let none = ClientOptions::default;
         assert_eq!(none().endpoints(None), ["127.0.0.1:2379"]);
+
         let variable = Some("a:1, b:1".to_owned());
         assert_eq!(none().endpoints(variable), ["a:1", "b:1"]);
     }

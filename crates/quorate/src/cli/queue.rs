@@ -64,38 +64,51 @@ pub(crate) struct Named {
 impl Topic {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let client = &session.client;
-        let number = |name, heading, number: u64| {
-            let outcome = Outcome::new(None, [number.to_string()]).field(name, number);
-            session.print(&outcome.with_table(Table::single(heading, number)))
-        };
+
         match self {
             Self::Create(Named { topic }) => {
                 let created = client.create_topic(topic).await?;
                 session.print(&Outcome::new(None, ["OK".into()]).field("created", created))
             }
-            Self::List => session.print(&Topics(client.topics().await?)),
+            Self::List => {
+                let topics = client.topics().await?;
+                session.print(&Topics { topics })
+            }
             Self::Delete(Named { topic }) => {
-                number("deleted", "DELETED", client.delete_topic(topic).await?)
+                let deleted = client.delete_topic(topic).await?;
+                session.print(&count_outcome("deleted", "DELETED", deleted))
             }
             Self::Len(Named { topic }) => {
-                number("length", "MESSAGES", client.topic_length(topic).await?)
+                let length = client.topic_length(topic).await?;
+                session.print(&count_outcome("length", "MESSAGES", length))
             }
         }
     }
 }
 
+/// Returns an outcome that consists of one number, with its names in JSON and in a table.
+fn count_outcome(field: &'static str, heading: &str, count: u64) -> Outcome {
+    Outcome::new(None, [count.to_string()])
+        .field(field, count)
+        .with_table(Table::single(heading, count))
+}
+
 /// The result of `topic list`.
-struct Topics(Vec<ApiTopic>);
+struct Topics {
+    topics: Vec<ApiTopic>,
+}
 
 impl Report for Topics {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|topic| line(out, topic.name.as_bytes(), style));
+        for topic in &self.topics {
+            line(out, topic.name.as_bytes(), style);
+        }
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        let topics = self.0.iter().map(|topic| {
+        let topics = self.topics.iter().map(|topic| {
             Object::new()
                 .field("name", &topic.name)
                 .field("created", topic.created)
@@ -103,15 +116,21 @@ impl Report for Topics {
                 .field("bytes", topic.bytes)
                 .field("in_flight", topic.in_flight)
         });
-        Object::new().field("topics", Vec::from_iter(topics))
+
+        Object::new().field("topics", topics.collect::<Vec<_>>())
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        let rows = self.0.iter().map(|topic| {
-            let numbers = [topic.length, topic.bytes, topic.created, topic.in_flight];
-            let [length, bytes, created, in_flight] = numbers.map(|number| number.to_string());
-            [cell(topic.name.as_bytes(), style), length, bytes, created, in_flight]
+        let rows = self.topics.iter().map(|topic| {
+            [
+                cell(topic.name.as_bytes(), style),
+                topic.length.to_string(),
+                topic.bytes.to_string(),
+                topic.created.to_string(),
+                topic.in_flight.to_string(),
+            ]
         });
+
         Some(Table::new(["TOPIC", "MESSAGES", "BYTES", "CREATED", "IN FLIGHT"], rows))
     }
 }
@@ -140,14 +159,18 @@ pub(crate) struct Send {
 
 impl Send {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let messages: Vec<Bytes> = match self.messages.is_empty() {
-            true => vec![put::stdin("the message")?.into()],
-            false => self.messages.into_iter().map(kv::bytes).collect(),
+        let messages: Vec<Bytes> = if self.messages.is_empty() {
+            vec![put::stdin("the message")?.into()]
+        } else {
+            self.messages.into_iter().map(kv::bytes).collect()
         };
+
+        // The messages of one append have consecutive ids, so the server returns only the first.
         let count = messages.len();
-        let first = session.client.append(self.topic, messages).await?;
-        let ids = Vec::from_iter((first..).take(count));
-        let lines = Vec::from_iter(ids.iter().map(u64::to_string));
+        let first_id = session.client.append(self.topic, messages).await?;
+        let ids: Vec<u64> = (first_id..).take(count).collect();
+
+        let lines: Vec<String> = ids.iter().map(u64::to_string).collect();
         let table = Table::new(["ID"], lines.iter().map(|id| [id.clone()]));
         session.print(&Outcome::new(None, lines).field("ids", ids).with_table(table))
     }
@@ -214,28 +237,30 @@ pub(crate) struct Peek {
 impl Take {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let Self { topic, max, .. } = self;
+
+        // `None` waits without a limit.
         let wait = if self.wait { self.timeout } else { Some(Duration::ZERO) };
         let messages = match self.ack_within {
             Some(ack_within) => session.client.take_with_ack(&topic, max, ack_within, wait).await?,
             None if self.wait => session.client.take_wait(&topic, max, wait).await?,
             None => session.client.take(&topic, max).await?,
         };
-        let hint = match self.wait {
-            true => "wait longer with --timeout",
-            false => "wait for a message with --wait",
-        };
-        show(session, &topic, messages, hint)
+
+        let hint =
+            if self.wait { "wait longer with --timeout" } else { "wait for a message with --wait" };
+        print_messages(session, &topic, messages, hint)
     }
 }
 
 impl Peek {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let messages = session.client.peek(&self.topic, self.max).await?;
-        show(session, &self.topic, messages, "add one with `quorate send`")
+        print_messages(session, &self.topic, messages, "add one with `quorate send`")
     }
 }
 
-fn show(
+/// Prints the messages. If there is none, the command fails and suggests `hint`.
+fn print_messages(
     session: &Session,
     topic: &str,
     messages: Vec<ApiMessage>,
@@ -244,15 +269,19 @@ fn show(
     if messages.is_empty() {
         return Err(Failure::new(format!("there is no message in '{topic}'; {hint}")));
     }
-    session.print(&Messages(messages))
+
+    session.print(&Messages { messages })
 }
 
 /// The result of `take` or `peek`.
-struct Messages(Vec<ApiMessage>);
+struct Messages {
+    messages: Vec<ApiMessage>,
+}
 
 impl Report for Messages {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        for message in &self.0 {
+        for message in &self.messages {
+            // Only a message that awaits an acknowledgement has a delivery number.
             if message.delivery != 0 {
                 text(out, message.delivery);
             }
@@ -261,24 +290,35 @@ impl Report for Messages {
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        let messages = self.0.iter().map(|message| {
+        let messages = self.messages.iter().map(|message| {
             Object::new()
                 .field("id", message.id)
                 .field("body", base64(&message.body))
                 .optional("delivery", message.delivery)
                 .optional("delivery_count", message.delivery_count)
         });
-        Object::new().field("messages", Vec::from_iter(messages))
+
+        Object::new().field("messages", messages.collect::<Vec<_>>())
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        let rows = self.0.iter().map(|ApiMessage { id, body, delivery, delivery_count: count }| {
-            [id.to_string(), delivery.to_string(), count.to_string(), cell(body, style)]
+        let messages = self.messages.iter();
+
+        let has_deliveries = self.messages.iter().any(|message| message.delivery != 0);
+        if !has_deliveries {
+            let rows = messages.map(|message| [message.id.to_string(), cell(&message.body, style)]);
+            return Some(Table::new(["ID", "MESSAGE"], rows));
+        }
+
+        let rows = messages.map(|message| {
+            [
+                message.id.to_string(),
+                message.delivery.to_string(),
+                message.delivery_count.to_string(),
+                cell(&message.body, style),
+            ]
         });
-        Some(match self.0.iter().any(|message| message.delivery != 0) {
-            true => Table::new(["ID", "DELIVERY", "DELIVERY COUNT", "MESSAGE"], rows),
-            false => Table::new(["ID", "MESSAGE"], rows.map(|[id, _, _, body]| [id, body])),
-        })
+        Some(Table::new(["ID", "DELIVERY", "DELIVERY COUNT", "MESSAGE"], rows))
     }
 }
 
@@ -306,6 +346,7 @@ pub(crate) struct Ack {
 impl Ack {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let Self { topic, deliveries } = self;
+
         let unknown = session.client.ack(&topic, deliveries.clone()).await?;
         if !unknown.is_empty() {
             return Err(Failure::new(format!(
@@ -313,6 +354,7 @@ impl Ack {
                  delivery once, before --ack-within has passed"
             )));
         }
+
         session.print(&Outcome::new(None, ["OK".into()]).field("deliveries", deliveries))
     }
 }

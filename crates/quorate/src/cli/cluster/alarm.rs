@@ -2,13 +2,13 @@
 
 use clap::Subcommand;
 use quorate_client::MemberListOptions;
-use quorate_client::message::AlarmMember;
+use quorate_client::message::{AlarmMember, AlarmResponse, Member};
 
 use super::move_leader::name;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
-use crate::cli::output::{Outcome, Table};
+use crate::cli::output::{Outcome, Style, Table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -33,22 +33,41 @@ impl Alarm {
         let Session { client, printer, .. } = session;
         let members = client.member_list(MemberListOptions::new().serializable()).await?.members;
         let mut response = client.alarm_list().await?;
+
+        // The output of `disarm` lists the alarms that it has actually cleared.
         if let Self::Disarm = self {
-            for alarm in std::mem::take(&mut response.alarms) {
-                response.alarms.extend(client.alarm_disarm(alarm).await?.alarms);
+            let mut cleared = Vec::new();
+            for alarm in response.alarms {
+                cleared.extend(client.alarm_disarm(alarm).await?.alarms);
             }
+            response.alarms = cleared;
         }
-        let row = |alarm: &AlarmMember| {
-            let name = name(&members, alarm.member_id);
-            [name, format!("{:x}", alarm.member_id), alarm.alarm().as_str_name().to_owned()]
-        };
-        let json = |alarm: &AlarmMember| {
-            Object::new().id("memberID", alarm.member_id, printer.style).field("alarm", alarm.alarm)
-        };
-        let rows = || response.alarms.iter().map(row);
-        let outcome = Outcome::new(response.header, Vec::from_iter(rows().map(|it| it.join(", "))))
-            .with_table(Table::new(["MEMBER", "ID", "ALARM"], rows()))
-            .optional("alarms", Vec::from_iter(response.alarms.iter().map(json)));
-        session.print(&outcome)
+
+        session.print(&outcome(&response, &members, printer.style))
     }
+}
+
+/// Lists the alarms. `members` supplies the names for their member ids.
+fn outcome(response: &AlarmResponse, members: &[Member], style: Style) -> Outcome {
+    let rows: Vec<_> = response.alarms.iter().map(|alarm| cells(alarm, members)).collect();
+    let lines: Vec<_> = rows.iter().map(|row| row.join(", ")).collect();
+    let alarms: Vec<_> = response.alarms.iter().map(|alarm| json(alarm, style)).collect();
+
+    Outcome::new(response.header, lines)
+        .with_table(Table::new(["MEMBER", "ID", "ALARM"], rows))
+        .optional("alarms", alarms)
+}
+
+/// Returns the table cells of an alarm, in column order.
+fn cells(alarm: &AlarmMember, members: &[Member]) -> [String; 3] {
+    [
+        name(members, alarm.member_id),
+        format!("{:x}", alarm.member_id),
+        alarm.alarm().as_str_name().to_owned(),
+    ]
+}
+
+/// Returns etcd's `AlarmMember`.
+fn json(alarm: &AlarmMember, style: Style) -> Object {
+    Object::new().id("memberID", alarm.member_id, style).field("alarm", alarm.alarm)
 }

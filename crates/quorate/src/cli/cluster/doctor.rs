@@ -2,14 +2,17 @@
 //!
 //! **Invariant:** a check is reported as passed only if its data was read.
 
+use std::cmp::Reverse;
+use std::str::FromStr;
+
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
 use quorate_client::message::{Member, StatusResponse};
-use quorate_client::{Client, Endpoint, MemberListOptions};
+use quorate_client::{Client, MemberListOptions};
 use quorate_server::{BackupProblem, CLOCK_TOLERANCE};
 use serde::Serialize;
 
-use super::status::{State, cause, describe, size};
+use super::status::{State, cause, describe, size, valid_endpoints};
 use crate::cli::Session;
 use crate::cli::failure::{Failure, NO_SPACE_HINT};
 use crate::cli::output::Outcome;
@@ -24,16 +27,33 @@ The command contacts each member at its advertised client URL.
 
 Exit status: 0 if all checks pass, 3 if there are only warnings, and 1 after a failure.";
 
+/// The exit status if there are warnings, but no failure.
+const EXIT_WARNINGS: u8 = 3;
+
 /// The number of entries by which a member may be behind.
 const LAG_MAX: u64 = 5000;
+
 /// The share of the quota that may be used, in percent. The default retention stays below it
 /// unless the live data is large.
 const QUOTA_PERCENT_MAX: u64 = 90;
+
 /// The histogram of the syncs, and its bucket of the fast ones.
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 const FAST_BUCKET: &str = r#"_bucket{le="0.128"}"#;
+
 /// The number of slow syncs that never cause a finding.
 const SLOW_SYNCS_IGNORED: u64 = 10;
+
+/// The checks that report only problems, each with its text for the case that it finds none.
+const PASSED_TEXTS: [(Check, &str); 7] = [
+    (Check::Members, "All members respond and serve."),
+    (Check::Lag, "No responding member is far behind."),
+    (Check::Disk, "99% of the syncs take at most 128 ms."),
+    (Check::Quota, "There is space for new data."),
+    (Check::Versions, "The responding members run the same release."),
+    (Check::Certificates, "No responding member reports an expiring certificate."),
+    (Check::Ports, "No responding member reports an unprotected port."),
+];
 
 /// Check a cluster, and suggest a fix for each finding
 #[derive(Args, Debug)]
@@ -80,27 +100,99 @@ struct Finding {
     text: String,
 }
 
-/// A member, and its answers.
-struct Seen {
+impl Finding {
+    fn new(check: Check, level: Level, text: impl Into<String>) -> Self {
+        Self { check, level, text: text.into() }
+    }
+
+    fn warning(check: Check, text: impl Into<String>) -> Self {
+        Self::new(check, Level::Warning, text)
+    }
+
+    /// Returns the line of the plain output.
+    fn line(&self) -> String {
+        let level = format!("{:?}", self.level).to_lowercase();
+        let check = format!("{:?}", self.check).to_lowercase();
+        format!("{level:<8} {check:<13} {}", self.text)
+    }
+}
+
+impl Doctor {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        // The read is serializable, because the command must also work without a quorum.
+        let client = &session.client;
+        let members = client.member_list(MemberListOptions::new().serializable()).await?.members;
+        let observations =
+            join_all(members.into_iter().map(|member| observe(client, member))).await;
+
+        let mut findings = examine(&observations);
+        findings.retain(|finding| self.shows(finding));
+
+        let lines: Vec<String> = findings.iter().map(Finding::line).collect();
+        session.print(&Outcome::new(None, lines).field("findings", &findings))?;
+
+        match findings.iter().map(|finding| finding.level).max() {
+            None | Some(Level::Ok | Level::Unknown) => Ok(()),
+            Some(Level::Warning) => Err(Failure::silent(EXIT_WARNINGS)),
+            Some(Level::Failure) => Err(Failure::silent(1)),
+        }
+    }
+
+    /// Returns whether a finding passes `--skip` and `--quiet`. Neither can hide a failure.
+    fn shows(&self, finding: &Finding) -> bool {
+        let is_skipped = self.skip.contains(&finding.check);
+
+        match finding.level {
+            Level::Failure => true,
+            Level::Warning => !is_skipped,
+            Level::Ok | Level::Unknown => !is_skipped && !self.quiet,
+        }
+    }
+}
+
+/// A member, and its responses.
+struct Observation {
     member: Member,
+    /// Its status, or the reason why there is none.
     state: Result<State, String>,
     /// The reason why it cannot serve.
     unready: Option<String>,
-    /// The numbers of fast syncs and of all syncs since its start.
-    syncs: Option<[u64; 2]>,
+    syncs: Option<Syncs>,
     backup: Option<Backup>,
     /// The seconds by which its clock is ahead of the cluster's time.
     clock_offset: Option<f64>,
 }
 
-impl Seen {
+impl Observation {
     /// Returns true if the member has a vote, and a majority has confirmed a read through it.
     fn serves(&self) -> bool {
-        self.state.is_ok() && self.unready.is_none() && !self.lacks_vote()
+        self.responds_as_voter() && self.unready.is_none()
     }
 
-    fn lacks_vote(&self) -> bool {
-        self.state.as_ref().is_ok_and(|state| state.status.is_learner)
+    /// Returns true if the member responds, and reports that it has a vote.
+    fn responds_as_voter(&self) -> bool {
+        self.state.as_ref().is_ok_and(|state| !state.status.is_learner)
+    }
+
+    fn is_leader(&self) -> bool {
+        self.state.as_ref().is_ok_and(State::is_leader)
+    }
+}
+
+/// The numbers of a member's disk syncs since its start.
+#[derive(Clone, Copy)]
+struct Syncs {
+    /// The syncs that took at most 128 ms.
+    fast: u64,
+    all: u64,
+}
+
+impl Syncs {
+    /// Reads the numbers from a page of metrics.
+    fn of(metrics: &str) -> Option<Self> {
+        let fast = sample(metrics, &format!("{SYNCS}{FAST_BUCKET}"))?;
+        let all = sample(metrics, &format!("{SYNCS}_count"))?;
+        Some(Self { fast, all })
     }
 }
 
@@ -111,271 +203,331 @@ struct Backup {
 }
 
 impl Backup {
+    /// Reads the state of the backup from a page of metrics.
     fn of(metrics: &str) -> Option<Self> {
-        let is_set = |name: &str| Some(sample::<u64>(metrics, name)? != 0);
-        let has = |problem: &BackupProblem| {
-            is_set(&format!(r#"quorate_backup_problem{{problem="{}"}}"#, problem.name()))
-                == Some(true)
-        };
-        let problems = BackupProblem::ALL.into_iter().filter(has).collect();
-        Some(Self { is_enabled: is_set("quorate_backup_enabled")?, problems })
+        let is_enabled = sample::<u64>(metrics, "quorate_backup_enabled")? != 0;
+
+        let mut problems = Vec::new();
+        for problem in BackupProblem::ALL {
+            let name = format!(r#"quorate_backup_problem{{problem="{}"}}"#, problem.name());
+            if sample::<u64>(metrics, &name).is_some_and(|value| value != 0) {
+                problems.push(problem);
+            }
+        }
+
+        Some(Self { is_enabled, problems })
     }
 }
 
 /// Returns the value of a sample on a page of metrics. `name` includes the labels.
-fn sample<T: std::str::FromStr>(metrics: &str, name: &str) -> Option<T> {
-    metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+fn sample<T: FromStr>(metrics: &str, name: &str) -> Option<T> {
+    metrics.lines().find_map(|line| {
+        let value = line.strip_prefix(name)?.strip_prefix(' ')?;
+        value.parse().ok()
+    })
 }
 
-impl Doctor {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let list = session.client.member_list(MemberListOptions::new().serializable()).await?;
-        let seen = join_all(list.members.into_iter().map(|it| ask(&session.client, it))).await;
-        let mut findings = examine(&seen);
-        findings.retain(|it| it.level == Level::Failure || !self.skip.contains(&it.check));
-        findings.retain(|it| !self.quiet || Level::Warning <= it.level);
-        let line = |Finding { check, level, text }: &Finding| {
-            let [level, check] =
-                [format!("{level:?}"), format!("{check:?}")].map(|it| it.to_lowercase());
-            format!("{level:<8} {check:<13} {text}")
-        };
-        let lines = Vec::from_iter(findings.iter().map(line));
-        session.print(&Outcome::new(None, lines).field("findings", &findings))?;
-        match findings.iter().map(|finding| finding.level).max() {
-            None | Some(Level::Ok | Level::Unknown) => Ok(()),
-            Some(Level::Warning) => Err(Failure::silent(3)),
-            Some(Level::Failure) => Err(Failure::silent(1)),
-        }
-    }
-}
-
-async fn ask(client: &Client, mut member: Member) -> Seen {
+/// Collects everything that the checks need to know about one member.
+async fn observe(client: &Client, mut member: Member) -> Observation {
+    // A member has no name before its first start, so the findings use its id.
     if member.name.is_empty() {
         member.name = format!("{:x}", member.id);
     }
-    let mut state = Err("it has not started, or the endpoint has not caught up".to_owned());
-    for endpoint in member.client_ur_ls.iter().filter_map(|url| url.parse::<Endpoint>().ok()) {
-        let status = client.status(&endpoint).await.map_err(|error| cause(&error));
-        state =
-            status.map(|status| State { endpoint, status }).and_then(|state| match state.id() {
-                id if id == member.id => Ok(state),
-                id => Err(format!("its URL reaches member {id:x}; check --advertise-client-urls")),
-            });
-        if state.is_ok() {
-            break;
-        }
-    }
+
+    let state = fetch_state(client, &member).await;
+
     let mut unready = None;
     let mut metrics = String::new();
-    if let Ok(State { endpoint, status }) = &state {
-        unready = status.errors.iter().find(|error| !error.contains("alarm:")).cloned();
-        if unready.is_none() && !status.is_learner {
-            // A member checks the permission only after the quorum has confirmed the read.
-            let error = client.linearize(endpoint).await.err();
-            unready = error.filter(|it| !it.is_access_denied()).map(|it| it.to_string());
-        }
-        let page = client.fetch(endpoint, "/metrics").await.unwrap_or_default();
+    if let Ok(state) = &state {
+        unready = unready_reason(client, state).await;
+
+        // If the page is unavailable, it stays empty, and no check that needs it passes.
+        let page = client.fetch(&state.endpoint, "/metrics").await.unwrap_or_default();
         metrics = String::from_utf8_lossy(&page).into_owned();
     }
 
-    let syncs_of = |suffix| sample::<u64>(&metrics, &format!("{SYNCS}{suffix}"));
-    Seen {
+    Observation {
         member,
         state,
         unready,
-        syncs: syncs_of(FAST_BUCKET).zip(syncs_of("_count")).map(Into::into),
+        syncs: Syncs::of(&metrics),
         backup: Backup::of(&metrics),
         clock_offset: sample(&metrics, "quorate_clock_offset_seconds"),
     }
 }
 
-/// Returns the findings in the order of the checks. A check without a problem has one finding.
-fn examine(seen: &[Seen]) -> Vec<Finding> {
-    let states = Vec::from_iter(seen.iter().filter_map(|it| it.state.as_ref().ok()));
-    let commit = states.iter().map(|it| it.status.raft_index).max().unwrap_or(0);
-    let mut findings = [vec![quorum(seen)], clocks(seen), backup(seen)].concat();
-    let mut add = |check, level, text| findings.push(Finding { check, level, text });
-    for Seen { member: Member { name, .. }, state, unready, syncs, .. } in seen {
-        let state = match state {
-            Ok(state) => state,
-            Err(cause) => {
-                let text = format!(
-                    "{name} does not respond ({cause}). Start it. Replace it only while a majority \
-                     serves."
-                );
-                add(Check::Members, Level::Warning, text);
+/// Requests a member's status at each of its client URLs in turn. Fails with the last cause.
+async fn fetch_state(client: &Client, member: &Member) -> Result<State, String> {
+    let mut last_cause = "it has not started, or the endpoint has not caught up".to_owned();
+
+    for endpoint in valid_endpoints(member) {
+        let state = match client.status(&endpoint).await {
+            Ok(status) => State { endpoint, status },
+            Err(error) => {
+                last_cause = cause(&error);
                 continue;
             }
         };
-        if let Some(reason) = states[0].conflict(state) {
-            let text = format!(
-                "{name} is in a separate cluster, because {reason}. See docs/operating/backup.md."
-            );
-            add(Check::Members, Level::Failure, text);
+
+        // A wrongly advertised URL, such as one with `localhost`, may reach another member.
+        let id = state.id();
+        if id == member.id {
+            return Ok(state);
         }
-        if syncs.is_none() {
-            add(Check::Disk, Level::Unknown, format!("{name} has no /metrics at its client URL."));
-        }
-        if let Some(reason) = unready {
-            add(
-                Check::Members,
-                Level::Warning,
-                format!("{name} cannot serve ({reason}). Read its log."),
-            );
-        }
-        for (check, text) in examine_member(&state.status, *syncs, commit) {
-            add(check, Level::Warning, format!("{name} {text}"));
+        last_cause = format!("its URL reaches member {id:x}; check --advertise-client-urls");
+    }
+
+    Err(last_cause)
+}
+
+/// Returns the reason why a responding member cannot serve, if there is one.
+async fn unready_reason(client: &Client, state: &State) -> Option<String> {
+    // An alarm concerns the whole cluster, and has its own finding.
+    if let Some(error) = state.status.errors.iter().find(|error| !error.contains("alarm:")) {
+        return Some(error.clone());
+    }
+
+    if state.status.is_learner {
+        return None;
+    }
+
+    match client.linearize(&state.endpoint).await {
+        Ok(()) => None,
+        // A member checks the permission only after the quorum has confirmed the read.
+        Err(error) if error.is_access_denied() => None,
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+/// Returns the findings in the order of the checks. A check without a problem has one finding.
+fn examine(observations: &[Observation]) -> Vec<Finding> {
+    let states: Vec<&State> =
+        observations.iter().filter_map(|observation| observation.state.as_ref().ok()).collect();
+
+    let mut findings = vec![check_quorum(observations)];
+    findings.extend(check_clocks(observations));
+    findings.extend(check_backup(observations));
+    for observation in observations {
+        findings.extend(check_member(observation, &states));
+    }
+    findings.extend(check_alarms(&states));
+    findings.extend(check_versions(&states));
+
+    // If no member responds, these checks have read no data, and must not be reported as passed.
+    if !states.is_empty() {
+        for (check, text) in PASSED_TEXTS {
+            if findings.iter().all(|finding| finding.check != check) {
+                findings.push(Finding::new(check, Level::Ok, text));
+            }
         }
     }
-    if let Some(alarm) =
-        states.iter().flat_map(|it| &it.status.errors).find(|it| it.contains("alarm:"))
-    {
-        let hint = if alarm.contains("NOSPACE") { NO_SPACE_HINT } else { "read that member's log" };
-        add(Check::Quota, Level::Failure, format!("{}; {hint}.", describe(alarm)));
-    }
-    let version =
-        |state: &State| [&state.status.quorate_version, &state.status.version].map(String::clone);
-    // Only the leader knows which members delay an upgrade.
-    let leader = states.iter().find(|it| it.is_leader()).map(|it| &it.status);
-    if let Some(status) = leader.filter(|it| !it.quorate_upgrade.is_empty()) {
-        add(Check::Versions, Level::Warning, status.quorate_upgrade.clone());
-    } else if states.iter().any(|it| version(it) != version(states[0])) {
-        let text = "The members run different releases. Complete the upgrade, or roll it back.";
-        add(Check::Versions, Level::Warning, text.to_owned());
-    }
-    for (check, text) in [
-        (Check::Members, "All members respond and serve."),
-        (Check::Lag, "No responding member is far behind."),
-        (Check::Disk, "99% of the syncs take at most 128 ms."),
-        (Check::Quota, "There is space for new data."),
-        (Check::Versions, "The responding members run the same release."),
-        (Check::Certificates, "No responding member reports an expiring certificate."),
-        (Check::Ports, "No responding member reports an unprotected port."),
-    ] {
-        if !states.is_empty() && findings.iter().all(|finding| finding.check != check) {
-            findings.push(Finding { check, level: Level::Ok, text: text.to_owned() });
-        }
-    }
+
     findings.sort_by_key(|finding| finding.check);
     findings
 }
 
-/// Returns the number of further failures that the voters tolerate.
-fn quorum(seen: &[Seen]) -> Finding {
-    let voters = || seen.iter().filter(|it| !it.member.is_learner);
-    let serving = voters().filter(|it| it.serves()).count();
-    let all = voters().count();
+/// Reports the number of further failures that the voters tolerate.
+fn check_quorum(observations: &[Observation]) -> Finding {
+    let voters: Vec<&Observation> =
+        observations.iter().filter(|observation| !observation.member.is_learner).collect();
+    let all = voters.len();
+    let majority = all / 2 + 1;
+    let serving = voters.iter().filter(|voter| voter.serves()).count();
 
     // A member that does not respond may still vote, and an added one is listed before it has its
     // vote. Both are treated as failed, but a confirmed read disproves a lost majority.
-    let uncertain = voters().filter(|it| it.state.is_err() || it.lacks_vote()).count();
-    let has_majority = 0 < serving && all / 2 < serving + uncertain;
+    let uncertain = voters.iter().filter(|voter| !voter.responds_as_voter()).count();
+    let has_majority = serving > 0 && serving + uncertain >= majority;
 
-    let (level, advice) = match serving.checked_sub(all / 2 + 1) {
-        None if has_majority => {
-            let text = "A majority still confirms reads, so others are unreachable only from here, \
-                        or were added and have no vote yet.";
-            (Level::Warning, text.to_owned())
-        }
-        None => (Level::Failure, "That is no majority. Start or repair the others.".to_owned()),
-        Some(0) if serving == all => {
-            (Level::Warning, "One failure stops the cluster. Grow it to three voters.".to_owned())
-        }
-        Some(0) => {
-            (Level::Warning, "One more failure stops the cluster. Repair it now.".to_owned())
-        }
-        Some(spare) => (Level::Ok, format!("The cluster tolerates the failure of {spare}.")),
+    let finding = |level: Level, advice: &str| {
+        Finding::new(Check::Quorum, level, format!("{serving} of {all} voters serve. {advice}"))
     };
-    Finding {
-        check: Check::Quorum,
-        level,
-        text: format!("{serving} of {all} voters serve. {advice}"),
+
+    match serving.checked_sub(majority) {
+        None if has_majority => finding(
+            Level::Warning,
+            "A majority still confirms reads, so others are unreachable only from here, or were \
+             added and have no vote yet.",
+        ),
+        None => finding(Level::Failure, "That is no majority. Start or repair the others."),
+        Some(0) if serving == all => {
+            finding(Level::Warning, "One failure stops the cluster. Grow it to three voters.")
+        }
+        Some(0) => finding(Level::Warning, "One more failure stops the cluster. Repair it now."),
+        Some(spare) => {
+            finding(Level::Ok, &format!("The cluster tolerates the failure of {spare}."))
+        }
     }
 }
 
 /// Checks that each member's clock agrees with the cluster's time.
-fn clocks(seen: &[Seen]) -> Vec<Finding> {
-    let finding = |level, text| Finding { check: Check::Clocks, level, text };
-
+fn check_clocks(observations: &[Observation]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for Seen { member: Member { name, .. }, clock_offset, .. } in seen {
-        if let Some(offset) = clock_offset.filter(|it| CLOCK_TOLERANCE.as_secs_f64() < it.abs()) {
+    for observation in observations {
+        let Some(offset) = observation.clock_offset else { continue };
+
+        let seconds = offset.abs();
+        if seconds > CLOCK_TOLERANCE.as_secs_f64() {
+            let name = &observation.member.name;
             let direction = if offset < 0.0 { "behind" } else { "ahead of" };
             let text = format!(
-                "The clock of {name} is {:.0} s {direction} the cluster's time. Synchronize it.",
-                offset.abs()
+                "The clock of {name} is {seconds:.0} s {direction} the cluster's time. \
+                 Synchronize it."
             );
-            findings.push(finding(Level::Warning, text));
+            findings.push(Finding::warning(Check::Clocks, text));
         }
     }
 
-    if findings.is_empty() && seen.iter().any(|it| it.clock_offset.is_some()) {
-        findings.push(finding(Level::Ok, "The responding members' clocks agree.".to_owned()));
+    let has_data = observations.iter().any(|observation| observation.clock_offset.is_some());
+    if findings.is_empty() && has_data {
+        let text = "The responding members' clocks agree.";
+        findings.push(Finding::new(Check::Clocks, Level::Ok, text));
     }
+
     findings
 }
 
 /// Checks that the archive can restore the cluster, whichever member leads.
-fn backup(seen: &[Seen]) -> Vec<Finding> {
-    let finding = |level, text| Finding { check: Check::Backup, level, text };
-    let is_leader = |it: &Seen| it.state.as_ref().is_ok_and(State::is_leader);
-
+fn check_backup(observations: &[Observation]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for it in seen {
-        for problem in it.backup.iter().flat_map(|backup| &backup.problems) {
-            let is_failure = problem.is_failure(is_leader(it));
+    for observation in observations {
+        let Some(backup) = &observation.backup else { continue };
+
+        for problem in &backup.problems {
+            let is_failure = problem.is_failure(observation.is_leader());
             let level = if is_failure { Level::Failure } else { Level::Warning };
-            findings.push(finding(level, problem.describe(&it.member.name)));
+            let text = problem.describe(&observation.member.name);
+            findings.push(Finding::new(Check::Backup, level, text));
         }
     }
+
     if !findings.is_empty() {
-        findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+        findings.sort_by_key(|finding| Reverse(finding.level));
         return findings;
     }
 
-    let leader = seen.iter().find(|it| is_leader(it)).and_then(|it| it.backup.as_ref());
-    let (level, text) = match leader {
+    // Only the leader uploads, so only its metrics can show that the backup works.
+    let leader = observations.iter().find(|observation| observation.is_leader());
+    let (level, text) = match leader.and_then(|leader| leader.backup.as_ref()) {
         Some(Backup { is_enabled: true, .. }) => (Level::Ok, "The leader uploads each change."),
         Some(_) => (Level::Unknown, "There is no --backup-url. Set it, or check your own backups."),
         None => (Level::Unknown, "No leader reports the state of the backup."),
     };
-    vec![finding(level, text.to_owned())]
+    vec![Finding::new(Check::Backup, level, text)]
 }
 
-/// Returns the warnings about one member, each as the rest of a sentence after its name.
-fn examine_member(
-    status: &StatusResponse,
-    syncs: Option<[u64; 2]>,
-    commit: u64,
-) -> Vec<(Check, String)> {
-    let mut warnings = Vec::new();
-    let lag = commit.saturating_sub(status.raft_applied_index);
-    if LAG_MAX < lag {
-        warnings.push((
-            Check::Lag,
-            format!("is {lag} entries behind. Check its disk and its network."),
-        ));
+/// Returns the problems of one member. `states` has all responding members, including this one.
+fn check_member(observation: &Observation, states: &[&State]) -> Vec<Finding> {
+    let name = &observation.member.name;
+    let state = match &observation.state {
+        Ok(state) => state,
+        Err(cause) => {
+            let text = format!(
+                "{name} does not respond ({cause}). Start it. Replace it only while a majority \
+                 serves."
+            );
+            return vec![Finding::warning(Check::Members, text)];
+        }
+    };
+
+    // The first responding member stands for the cluster.
+    let mut findings = Vec::new();
+    if let Some(reason) = states[0].conflict(state) {
+        let text = format!(
+            "{name} is in a separate cluster, because {reason}. See docs/operating/backup.md."
+        );
+        findings.push(Finding::new(Check::Members, Level::Failure, text));
     }
-    let [fast, all] = syncs.unwrap_or_default();
-    let slow = all.saturating_sub(fast);
-    if SLOW_SYNCS_IGNORED.max(all / 100) < slow {
-        let text = format!("needed over 128 ms for {slow} of {all} syncs. Give it its own SSD.");
-        warnings.push((Check::Disk, text));
+
+    if let Some(reason) = &observation.unready {
+        let text = format!("{name} cannot serve ({reason}). Read its log.");
+        findings.push(Finding::warning(Check::Members, text));
     }
-    let [used, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
-    if 0 < quota && quota / 100 * QUOTA_PERCENT_MAX < used {
-        let [used, quota] = [used, quota].map(size);
-        let text = format!("uses {used} of its quota of {quota}. Delete data, or add memory.");
-        warnings.push((Check::Quota, text));
-    }
-    for warning in &status.quorate_warnings {
+
+    findings.extend(check_lag(name, &state.status, states));
+    findings.extend(check_disk(name, observation.syncs));
+    findings.extend(check_quota(name, &state.status));
+
+    for warning in &state.status.quorate_warnings {
         let is_port = warning.starts_with("the listener");
-        warnings.push((
-            if is_port { Check::Ports } else { Check::Certificates },
-            format!("reports that {warning}."),
-        ));
+        let check = if is_port { Check::Ports } else { Check::Certificates };
+        findings.push(Finding::warning(check, format!("{name} reports that {warning}.")));
     }
-    warnings
+
+    findings
+}
+
+/// Warns if a member's applied index is far behind the highest commit index among `states`.
+fn check_lag(name: &str, status: &StatusResponse, states: &[&State]) -> Option<Finding> {
+    let commit_index = states.iter().map(|state| state.status.raft_index).max().unwrap_or(0);
+    let lag = commit_index.saturating_sub(status.raft_applied_index);
+    if lag <= LAG_MAX {
+        return None;
+    }
+
+    let text = format!("{name} is {lag} entries behind. Check its disk and its network.");
+    Some(Finding::warning(Check::Lag, text))
+}
+
+/// Warns if more than one percent of a member's syncs were slow.
+fn check_disk(name: &str, syncs: Option<Syncs>) -> Option<Finding> {
+    let Some(Syncs { fast, all }) = syncs else {
+        let text = format!("{name} has no /metrics at its client URL.");
+        return Some(Finding::new(Check::Disk, Level::Unknown, text));
+    };
+
+    let slow = all.saturating_sub(fast);
+    if slow <= SLOW_SYNCS_IGNORED.max(all / 100) {
+        return None;
+    }
+
+    let text = format!("{name} needed over 128 ms for {slow} of {all} syncs. Give it its own SSD.");
+    Some(Finding::warning(Check::Disk, text))
+}
+
+/// Warns if a member reports a quota, and has nearly used it up.
+fn check_quota(name: &str, status: &StatusResponse) -> Option<Finding> {
+    let used = status.db_size.unsigned_abs();
+    let quota = status.db_size_quota.unsigned_abs();
+    if quota == 0 || used <= quota / 100 * QUOTA_PERCENT_MAX {
+        return None;
+    }
+
+    let used = size(used);
+    let quota = size(quota);
+    let text = format!("{name} uses {used} of its quota of {quota}. Delete data, or add memory.");
+    Some(Finding::warning(Check::Quota, text))
+}
+
+/// Reports the first alarm. Alarms are replicated, so the members list the same ones.
+fn check_alarms(states: &[&State]) -> Option<Finding> {
+    let mut errors = states.iter().flat_map(|state| &state.status.errors);
+    let alarm = errors.find(|error| error.contains("alarm:"))?;
+
+    let hint = if alarm.contains("NOSPACE") { NO_SPACE_HINT } else { "read that member's log" };
+    Some(Finding::new(Check::Quota, Level::Failure, format!("{}; {hint}.", describe(alarm))))
+}
+
+/// Warns about a pending upgrade, or else about members with different releases.
+fn check_versions(states: &[&State]) -> Option<Finding> {
+    // Only the leader knows which members delay an upgrade.
+    if let Some(leader) = states.iter().find(|state| state.is_leader())
+        && !leader.status.quorate_upgrade.is_empty()
+    {
+        return Some(Finding::warning(Check::Versions, leader.status.quorate_upgrade.clone()));
+    }
+
+    let first = &states.first()?.status;
+    let is_same_release = states.iter().all(|state| {
+        state.status.quorate_version == first.quorate_version
+            && state.status.version == first.version
+    });
+    if is_same_release {
+        return None;
+    }
+
+    let text = "The members run different releases. Complete the upgrade, or roll it back.";
+    Some(Finding::warning(Check::Versions, text))
 }
 
 #[cfg(test)]
@@ -384,38 +536,37 @@ mod tests {
 
     use super::*;
 
-    fn healthy() -> [Seen; 3] {
+    fn healthy() -> [Observation; 3] {
         [1, 2, 3].map(|id| {
-            let header =
-                Some(ResponseHeader { member_id: id, cluster_id: 7, ..Default::default() });
-            let (raft_index, raft_applied_index, db_size_quota) = (9000, 9000, 1000);
+            let header = ResponseHeader { member_id: id, cluster_id: 7, ..Default::default() };
             let status = StatusResponse {
-                header,
+                header: Some(header),
                 leader: 3,
-                raft_index,
-                raft_applied_index,
-                db_size_quota,
+                raft_index: 9000,
+                raft_applied_index: 9000,
+                db_size_quota: 1000,
                 ..Default::default()
             };
-            let state = Ok(State { endpoint: "h:1".parse().unwrap(), status });
-            Seen {
+
+            Observation {
                 backup: Some(Backup { is_enabled: true, problems: Vec::new() }),
                 clock_offset: Some(0.1),
                 member: Member::default(),
-                state,
+                state: Ok(State { endpoint: "h:1".parse().unwrap(), status }),
                 unready: None,
-                syncs: Some([1990, 2000]),
+                syncs: Some(Syncs { fast: 1990, all: 2000 }),
             }
         })
     }
 
     /// Returns the problems of three healthy members after a change to the last one.
     fn problems(
-        change: impl FnOnce(&mut StatusResponse, &mut Option<[u64; 2]>),
+        change: impl FnOnce(&mut StatusResponse, &mut Option<Syncs>),
     ) -> Vec<(Check, Level)> {
         let mut seen = healthy();
-        let [.., Seen { state: Ok(state), syncs, .. }] = &mut seen else { unreachable!() };
+        let [.., Observation { state: Ok(state), syncs, .. }] = &mut seen else { unreachable!() };
         change(&mut state.status, syncs);
+
         let findings = examine(&seen).into_iter().map(|finding| (finding.check, finding.level));
         findings.filter(|(_, level)| *level != Level::Ok).collect()
     }
@@ -425,10 +576,10 @@ mod tests {
         let metrics = "quorate_backup_enabled 0\nquorate_backup_problem{problem=\"unset\"} 1\n";
         for (member, level) in [(0, Level::Warning), (2, Level::Failure)] {
             let mut seen = healthy();
-            assert_eq!(backup(&seen)[0].level, Level::Ok);
+            assert_eq!(check_backup(&seen)[0].level, Level::Ok);
 
             seen[member].backup = Backup::of(metrics);
-            let [finding] = &backup(&seen)[..] else { panic!("one finding is expected") };
+            let [finding] = &check_backup(&seen)[..] else { panic!("one finding is expected") };
             assert!(finding.level == level && finding.text.contains("--backup-url"), "{finding:?}");
         }
     }
@@ -437,7 +588,8 @@ mod tests {
     fn a_wrong_clock_is_a_warning() {
         let mut seen = healthy();
         seen[1].clock_offset = Some(-30.2);
-        let [finding] = &clocks(&seen)[..] else { panic!("one finding is expected") };
+
+        let [finding] = &check_clocks(&seen)[..] else { panic!("one finding is expected") };
         assert!(finding.level == Level::Warning && finding.text.contains("30 s behind"));
     }
 
@@ -450,11 +602,11 @@ mod tests {
         for added in [absent, learning] {
             let [first, ..] = healthy();
             let mut seen = [first, added];
-            assert_eq!(quorum(&seen).level, Level::Warning);
+            assert_eq!(check_quorum(&seen).level, Level::Warning);
 
             // Without a confirmed read, the second member may be a voter that has lost its disk.
             seen[0].unready = Some("no leader".to_owned());
-            assert_eq!(quorum(&seen).level, Level::Failure);
+            assert_eq!(check_quorum(&seen).level, Level::Failure);
         }
     }
 
@@ -462,16 +614,24 @@ mod tests {
     fn each_check_finds_its_problem() {
         let warning = |check| [(check, Level::Warning)];
         assert_eq!(problems(|_, _| {}), []);
-        assert_eq!(problems(|it, _| it.raft_applied_index = 3999), warning(Check::Lag));
-        assert_eq!(problems(|_, syncs| *syncs = Some([1979, 2000])), warning(Check::Disk));
-        assert_eq!(problems(|_, syncs| *syncs = Some([2, 5])), []);
+        assert_eq!(problems(|status, _| status.raft_applied_index = 3999), warning(Check::Lag));
+
+        let many_slow = Syncs { fast: 1979, all: 2000 };
+        let few_slow = Syncs { fast: 2, all: 5 };
+        assert_eq!(problems(|_, syncs| *syncs = Some(many_slow)), warning(Check::Disk));
+        assert_eq!(problems(|_, syncs| *syncs = Some(few_slow)), []);
         assert_eq!(problems(|_, syncs| *syncs = None), [(Check::Disk, Level::Unknown)]);
-        assert_eq!(problems(|it, _| it.db_size = 901), warning(Check::Quota));
-        assert_eq!(problems(|it, _| it.quorate_version = "9".into()), warning(Check::Versions));
-        assert_eq!(problems(|it, _| it.quorate_upgrade = "waits".into()), warning(Check::Versions));
+        assert_eq!(problems(|status, _| status.db_size = 901), warning(Check::Quota));
+
+        let versions = warning(Check::Versions);
+        assert_eq!(problems(|status, _| status.quorate_version = "9".into()), versions);
+        assert_eq!(problems(|status, _| status.quorate_upgrade = "waits".into()), versions);
+
         let expires = vec!["a.crt expires".to_owned()];
-        assert_eq!(problems(|it, _| it.quorate_warnings = expires), warning(Check::Certificates));
-        assert_eq!(problems(|it, _| it.is_learner = true), warning(Check::Quorum));
-        assert_eq!(problems(|it, _| it.header = None)[0], (Check::Members, Level::Failure));
+        let found = problems(|status, _| status.quorate_warnings = expires);
+        assert_eq!(found, warning(Check::Certificates));
+
+        assert_eq!(problems(|status, _| status.is_learner = true), warning(Check::Quorum));
+        assert_eq!(problems(|status, _| status.header = None)[0], (Check::Members, Level::Failure));
     }
 }

@@ -1,8 +1,10 @@
 //! `member`: lists the members and changes the membership.
 
 use clap::Subcommand;
-use quorate_client::MemberListOptions;
-use quorate_client::message::{Member as ApiMember, MemberListResponse, ResponseHeader};
+use quorate_client::message::{
+    Member as ApiMember, MemberAddResponse, MemberListResponse, ResponseHeader,
+};
+use quorate_client::{Client, MemberListOptions};
 use serde::Serialize;
 
 use super::move_leader::{self, find};
@@ -103,37 +105,69 @@ pub(crate) enum Member {
 
 impl Member {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (client, style) = (&session.client, session.printer.style);
-        let changed = |id, change, header| Outcome::new(header, [describe(id, change, header)]);
-        let list = || client.member_list(MemberListOptions::new());
-        let (outcome, members) = match self {
-            Self::List => return session.print(&list().await?),
+        let client = &session.client;
+        let style = session.printer.style;
+
+        let outcome = match self {
+            Self::List => {
+                let list = client.member_list(MemberListOptions::new()).await?;
+                return session.print(&list);
+            }
             Self::Add { name, peer_urls, learner } => {
-                let done = client.member_add(&peer_urls, learner).await?;
-                let member = done.member.unwrap_or_default();
-                let settings = start_with(&name, &member, &done.members);
-                let lines = [describe(member.id, "added to", done.header), String::new(), settings];
-                let outcome = Outcome::new(done.header, lines);
-                (outcome.field("member", json(&member, style)), done.members)
+                let response = client.member_add(&peer_urls, learner).await?;
+                added(&name, response, style)
             }
             Self::Remove { target } => {
-                let id = find(&list().await?.members, &target)?;
-                let done = client.member_remove(id).await?;
-                (changed(id, "removed from", done.header), done.members)
+                let id = resolve(client, &target).await?;
+                let response = client.member_remove(id).await?;
+                changed(id, "removed from", response.header, &response.members, style)
             }
             Self::Promote { target } => {
-                let id = find(&list().await?.members, &target)?;
-                let done = client.member_promote(id).await?;
-                (changed(id, "promoted in", done.header), done.members)
+                let id = resolve(client, &target).await?;
+                let response = client.member_promote(id).await?;
+                changed(id, "promoted in", response.header, &response.members, style)
             }
             Self::Update { target, peer_urls } => {
-                let id = find(&list().await?.members, &target)?;
-                let done = client.member_update(id, &peer_urls).await?;
-                (changed(id, "updated in", done.header), done.members)
+                let id = resolve(client, &target).await?;
+                let response = client.member_update(id, &peer_urls).await?;
+                changed(id, "updated in", response.header, &response.members, style)
             }
         };
-        session.print(&outcome.optional("members", json_list(&members, style)))
+
+        session.print(&outcome)
     }
+}
+
+/// Returns the id of the current member that has this name, peer URL or id.
+async fn resolve(client: &Client, target: &str) -> Result<u64, Failure> {
+    let list = client.member_list(MemberListOptions::new()).await?;
+    find(&list.members, target)
+}
+
+/// Returns the outcome of `member add`, which includes the settings for the new member.
+fn added(name: &str, response: MemberAddResponse, style: Style) -> Outcome {
+    let member = response.member.unwrap_or_default();
+    let lines = [
+        describe(member.id, "added to", response.header),
+        String::new(),
+        start_variables(name, &member, &response.members),
+    ];
+
+    Outcome::new(response.header, lines)
+        .field("member", json(&member, style))
+        .optional("members", json_list(&response.members, style))
+}
+
+/// Returns the outcome of a change to the existing member `id`.
+fn changed(
+    id: u64,
+    change: &str,
+    header: Option<ResponseHeader>,
+    members: &[ApiMember],
+    style: Style,
+) -> Outcome {
+    Outcome::new(header, [describe(id, change, header)])
+        .optional("members", json_list(members, style))
 }
 
 /// Describes a membership change. `change` is a verb phrase, such as "added to".
@@ -142,16 +176,21 @@ fn describe(id: u64, change: &str, header: Option<ResponseHeader>) -> String {
 }
 
 /// Returns the environment variables with which to start a new member.
-fn start_with(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
+fn start_variables(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
     let mut cluster = Vec::new();
     for member in members.iter().filter(|member| member.id != new.id) {
-        let known = move_leader::name(members, member.id);
-        cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{known}={url}")));
+        let member_name = move_leader::name(members, member.id);
+        cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{member_name}={url}")));
     }
+
+    // The cluster learns the new member's name only at its first start.
     cluster.extend(new.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
+
     format!(
-        "QUORATE_NAME=\"{name}\"\nQUORATE_INITIAL_CLUSTER=\"{}\"\n\
-         QUORATE_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\nQUORATE_INITIAL_CLUSTER_STATE=\"existing\"",
+        "QUORATE_NAME=\"{name}\"\n\
+         QUORATE_INITIAL_CLUSTER=\"{}\"\n\
+         QUORATE_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\n\
+         QUORATE_INITIAL_CLUSTER_STATE=\"existing\"",
         cluster.join(","),
         new.peer_ur_ls.join(","),
     )
@@ -188,7 +227,9 @@ impl Report for MemberListResponse {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        self.members.iter().for_each(|member| text(out, cells(member).join(", ")));
+        for member in &self.members {
+            text(out, cells(member).join(", "));
+        }
     }
 
     fn json(&self, style: Style) -> impl Serialize {

@@ -7,7 +7,7 @@ use clap::Args;
 use quorate_client::MemberListOptions;
 use quorate_client::message::Member;
 
-use super::status::{State, endpoints_of, fetch_statuses};
+use super::status::{State, Statuses, endpoints_of, fetch_statuses};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
@@ -38,72 +38,107 @@ pub(crate) struct MoveLeader {
 
 impl MoveLeader {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let line = self.transfer(session).await?;
+        session.print(&Outcome::new(None, [line]))
+    }
+
+    /// Transfers leadership if that is necessary, and returns a line that describes the result.
+    async fn transfer(&self, session: &Session) -> Result<String, Failure> {
         // A stale member list is good enough, because the leader validates the target.
         let options = MemberListOptions::new().serializable();
         let members = session.client.member_list(options).await?.members;
-        let wanted = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
+        let target = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
         let only_from = self.from.as_deref().map(|from| find(&members, from)).transpose()?;
-        let mut endpoints = Vec::from_iter(session.client.endpoints().cloned());
+
+        let mut endpoints: Vec<_> = session.client.endpoints().cloned().collect();
         endpoints.extend(endpoints_of(&members)?);
-        let (states, failures) = fetch_statuses(session, endpoints).await;
-        let leader = states.iter().find(|state| state.is_leader()).ok_or_else(|| {
-            Failure::new(format!(
-                "no leader found among {} endpoints; check `quorate status --cluster`, and pass \
-                 the leader's address with --endpoints",
-                states.len() + failures.len()
-            ))
-        })?;
-        let print = |text: &str| session.print(&Outcome::new(None, [text.to_owned()]));
+        let statuses = fetch_statuses(session, endpoints).await;
+        let leader = find_leader(&statuses)?;
+
         let from = leader.id();
         if only_from.is_some_and(|only_from| only_from != from) {
-            return print("The member is not the leader: nothing to do");
+            return Ok("The member is not the leader: nothing to do".to_owned());
         }
-        let Some(to) = wanted.or_else(|| most_up_to_date(&members, &states, from)) else {
-            if members.iter().filter(|member| !member.is_learner).count() <= 1 {
-                return print("There is no other voter: nothing to do");
+
+        let Some(to) = target.or_else(|| most_up_to_date(&members, &statuses.states, from)) else {
+            // A script that runs before each shutdown must also succeed with a single voter.
+            let voters = members.iter().filter(|member| !member.is_learner).count();
+            if voters <= 1 {
+                return Ok("There is no other voter: nothing to do".to_owned());
             }
             return Err(Failure::new(
                 "no other voter is reachable; see `quorate status --cluster`",
             ));
         };
-        let [old, new] = [from, to].map(|id| name(&members, id));
+
+        let old = name(&members, from);
+        let new = name(&members, to);
         if from == to {
-            return print(&format!("{new} is already the leader"));
+            return Ok(format!("{new} is already the leader"));
         }
+
         session.client.move_leader(&leader.endpoint, to).await?;
-        print(&format!("Leadership transferred from {old} to {new}"))
+        Ok(format!("Leadership transferred from {old} to {new}"))
     }
+}
+
+/// Returns the first endpoint that reports itself as the leader.
+fn find_leader(statuses: &Statuses) -> Result<&State, Failure> {
+    let leader = statuses.states.iter().find(|state| state.is_leader());
+
+    leader.ok_or_else(|| {
+        Failure::new(format!(
+            "no leader found among {} endpoints; check `quorate status --cluster`, and pass the \
+             leader's address with --endpoints",
+            statuses.states.len() + statuses.errors.len()
+        ))
+    })
 }
 
 /// Returns the name of a member, or else its id. A member has no name before its first start.
 pub(super) fn name(members: &[Member], id: u64) -> String {
-    let member = members.iter().find(|member| member.id == id && !member.name.is_empty());
-    member.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
+    match members.iter().find(|member| member.id == id && !member.name.is_empty()) {
+        Some(member) => member.name.clone(),
+        None => format!("{id:x}"),
+    }
 }
 
-/// Returns the id of the member that matches `target` by name, peer URL or id, in that order. A
-/// member has no name before its first start.
+/// Returns the id of the member that matches `target` by name, peer URL or id, in that order.
 pub(super) fn find(members: &[Member], target: &str) -> Result<u64, Failure> {
     let url = target.trim_end_matches('/');
+    let id = u64::from_str_radix(target, 16).ok();
+
+    // A member has no name before its first start, so an empty target must not match by name.
     let by_name = members.iter().find(|member| !target.is_empty() && member.name == target);
-    let by_url = || members.iter().find(|member| member.peer_ur_ls.iter().any(|own| own == url));
-    let by_id = || members.iter().find(|member| u64::from_str_radix(target, 16) == Ok(member.id));
-    by_name.or_else(by_url).or_else(by_id).map(|member| member.id).ok_or_else(|| {
-        let shown = |member: &Member| match member.name.as_str() {
-            "" => format!("{:x} at {} (not started)", member.id, member.peer_ur_ls.join(",")),
-            name => format!("{name} ({:x})", member.id),
-        };
-        let known = members.iter().map(shown).collect::<Vec<_>>().join(", ");
-        Failure::new(format!("there is no member '{target}'; the members are {known}"))
-    })
+    let by_url = members.iter().find(|member| member.peer_ur_ls.iter().any(|own| own == url));
+    let by_id = members.iter().find(|member| Some(member.id) == id);
+    if let Some(member) = by_name.or(by_url).or(by_id) {
+        return Ok(member.id);
+    }
+
+    let known = members.iter().map(describe).collect::<Vec<_>>().join(", ");
+    Err(Failure::new(format!("there is no member '{target}'; the members are {known}")))
+}
+
+/// Describes a member by the values with which [`find`] would match it.
+fn describe(member: &Member) -> String {
+    if member.name.is_empty() {
+        format!("{:x} at {} (not started)", member.id, member.peer_ur_ls.join(","))
+    } else {
+        format!("{} ({:x})", member.name, member.id)
+    }
 }
 
 /// Returns the responding voter with the highest applied index, excluding the leader. This voter
 /// needs the least time to catch up.
 fn most_up_to_date(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
     let is_voter = |id| members.iter().any(|member| member.id == id && !member.is_learner);
-    let others = states.iter().filter(|state| state.id() != leader && is_voter(state.id()));
-    others.max_by_key(|state| state.status.raft_applied_index).map(State::id)
+
+    states
+        .iter()
+        .filter(|state| state.id() != leader && is_voter(state.id()))
+        .max_by_key(|state| state.status.raft_applied_index)
+        .map(State::id)
 }
 
 #[cfg(test)]
@@ -133,6 +168,7 @@ mod tests {
         let learner = Member { is_learner: true, ..member(4, "n4") };
         let members = [member(1, "n1"), member(2, "n2"), member(3, "n3"), learner];
         let states = [state(1, 1, 9), state(2, 1, 5), state(3, 1, 7), state(4, 1, 9)];
+
         assert_eq!(states.each_ref().map(State::is_leader), [true, false, false, false]);
         assert_eq!(most_up_to_date(&members, &states, 1), Some(3));
         assert_eq!(most_up_to_date(&members, &states[..1], 1), None);
@@ -144,6 +180,7 @@ mod tests {
         assert_eq!(find(&members, "n1").ok(), Some(0xa));
         assert_eq!(find(&members, "a").ok(), Some(0xb));
         assert_eq!(find(&members, "b").ok(), Some(0xb));
+
         let unknown = find(&members, "c").expect_err("the member does not exist").to_string();
         assert_eq!(unknown, "there is no member 'c'; the members are n1 (a), a (b)");
     }
@@ -153,6 +190,7 @@ mod tests {
         let new = Member { peer_ur_ls: vec!["http://h:2380".to_owned()], ..member(0xc, "") };
         let members = [member(0xa, "n1"), new];
         assert_eq!(find(&members, "http://h:2380/").ok(), Some(0xc));
+
         let unknown = find(&members, "").expect_err("an empty name matches no member").to_string();
         assert_eq!(
             unknown,

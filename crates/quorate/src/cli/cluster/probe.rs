@@ -37,16 +37,23 @@ pub(crate) struct Probe {
 
 impl Probe {
     pub(in crate::cli) async fn run(self) -> Result<(), Failure> {
-        let url = self.url.map_or_else(listen_url, Ok)?;
+        let url = match self.url {
+            Some(url) => url,
+            None => listen_url()?,
+        };
         let endpoint: Endpoint = url.parse().map_err(Error::from)?;
+
         let mut options =
             Options::new().connect_timeout(self.timeout).request_timeout(self.timeout);
         if endpoint.is_tls() {
-            let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
-            options = options.tls(tls.map_err(Failure::new)?);
+            // The probe sends no credentials, and therefore verifies no certificate.
+            let config = TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() };
+            options = options.tls(Tls::load(config).map_err(Failure::new)?);
         }
+        let client = Client::connect([url], options)?;
+
         let path = if self.live { "/livez" } else { "/readyz" };
-        match Client::connect([url], options)?.fetch(&endpoint, path).await {
+        match client.fetch(&endpoint, path).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_access_denied() => Err(Failure::new(format!(
                 "{error}; set QUORATE_LISTEN_METRICS_URLS to an http:// URL, also for the member"
@@ -62,12 +69,20 @@ fn listen_url() -> Result<String, Failure> {
         for prefix in ["QUORATE", "ETCD"] {
             let list = variable(&format!("{prefix}_LISTEN_{listener}_URLS"))?.unwrap_or_default();
             let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
+
+            // A URL without TLS is preferred, because the probe has no client certificate.
             if let Some(url) = urls.min_by_key(|url| quorate_tls::is_tls_url(url)) {
-                // A listener on the unspecified IPv6 address also accepts IPv4.
-                let loopback = "//127.0.0.1:";
-                return Ok(url.replace("//0.0.0.0:", loopback).replace("//[::]:", loopback));
+                return Ok(with_loopback(url));
             }
         }
     }
+
     Ok("http://127.0.0.1:2379".to_owned())
+}
+
+/// Replaces the unspecified address in a listener's URL by the loopback address.
+fn with_loopback(url: &str) -> String {
+    // A listener on the unspecified IPv6 address also accepts IPv4.
+    let loopback = "//127.0.0.1:";
+    url.replace("//0.0.0.0:", loopback).replace("//[::]:", loopback)
 }

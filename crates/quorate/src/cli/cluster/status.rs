@@ -67,39 +67,56 @@ impl Status {
             }
             return display::run(session.client.clone(), self.interval).await;
         }
-        let endpoints = match self.cluster {
-            true => members(session).await?,
-            false => session.client.endpoints().cloned().collect(),
+
+        let endpoints = if self.cluster {
+            cluster_endpoints(session).await?
+        } else {
+            session.client.endpoints().cloned().collect()
         };
-        let (rows, failures) = fetch_statuses(session, Vec::clone(&endpoints)).await;
-        let all = rows.len() + failures.len();
-        if !rows.is_empty() {
-            let mut rows = Rows { states: rows, ..Rows::default() };
-            if session.printer.shows_table() {
+        let Statuses { states, errors } = fetch_statuses(session, endpoints.clone()).await;
+
+        // The endpoints that have responded are shown even if others have failed.
+        if !states.is_empty() {
+            let is_table = session.printer.shows_table();
+            let mut rows = Rows { states, ..Rows::default() };
+            if is_table {
                 rows.complete(session, &endpoints, self.cluster).await;
             }
+
             session.print(&rows)?;
-            rows.print_warnings(session.printer.shows_table());
+            rows.print_warnings(is_table);
             rows.check_one_cluster()?;
         }
-        if failures.is_empty() {
-            return Ok(());
-        }
-        let causes: Vec<String> = failures.iter().map(cause).collect();
-        let (count, causes) = (failures.len(), causes.join(", "));
-        let is_silent = |error: &Error| error.code().is_some() && !error.is_access_denied();
-        let hint = if failures.iter().any(is_silent) { "; are they running?" } else { "" };
-        Err(Failure::new(format!("{count} of {all} endpoints failed: {causes}{hint}")))
+
+        if errors.is_empty() { Ok(()) } else { Err(summarize_errors(&errors, endpoints.len())) }
     }
+}
+
+/// Combines the errors of several endpoints into one failure. `total` counts all endpoints.
+fn summarize_errors(errors: &[Error], total: usize) -> Failure {
+    let count = errors.len();
+    let causes = errors.iter().map(cause).collect::<Vec<_>>().join(", ");
+
+    // A member that denies access is evidently running.
+    let may_be_down =
+        errors.iter().any(|error| error.code().is_some() && !error.is_access_denied());
+    let hint = if may_be_down { "; are they running?" } else { "" };
+
+    Failure::new(format!("{count} of {total} endpoints failed: {causes}{hint}"))
 }
 
 /// Formats the error of one endpoint, without the prefix "cannot connect to any endpoint".
 pub(in crate::cli) fn cause(error: &Error) -> String {
     match error {
-        Error::NotConnected { attempts } if attempts.len() == 1 => match &attempts[0] {
-            attempt if attempt.is_tls_failure => format!("{attempt}; {TLS_HINT}"),
-            attempt => attempt.to_string(),
-        },
+        Error::NotConnected { attempts } if attempts.len() == 1 => {
+            let attempt = &attempts[0];
+            if attempt.is_tls_failure {
+                format!("{attempt}; {TLS_HINT}")
+            } else {
+                attempt.to_string()
+            }
+        }
+        // The conversion adds the suggested fix.
         Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
         Error::NotConnected { .. }
         | Error::Endpoint(_)
@@ -112,19 +129,29 @@ pub(in crate::cli) fn cause(error: &Error) -> String {
 
 /// Returns the client addresses of all members that have started. The read is serializable, because
 /// `status` must also work without a quorum.
-async fn members(session: &Session) -> Result<Vec<Endpoint>, Failure> {
+async fn cluster_endpoints(session: &Session) -> Result<Vec<Endpoint>, Failure> {
     let options = MemberListOptions::new().serializable();
     let list = session.client.member_list(options).await?;
     let mut endpoints = endpoints_of(&list.members)?;
+
     // Client URLs are replicated state. A restarted member may not even have applied its own.
     let responder = list.header.map_or(0, |header| header.member_id);
-    if !list.members.iter().any(|it| it.id == responder && !it.client_ur_ls.is_empty()) {
-        let text = "the member has not caught up, so its member list is incomplete; list all \
-                    members in --endpoints";
-        note(&format!("Warning: {text}"));
-        let given = session.client.endpoints().filter(|given| !endpoints.contains(given));
-        endpoints.extend(given.cloned().collect::<Vec<_>>());
+    let knows_own_urls =
+        list.members.iter().any(|member| member.id == responder && !member.client_ur_ls.is_empty());
+    if knows_own_urls {
+        return Ok(endpoints);
     }
+
+    note(
+        "Warning: the member has not caught up, so its member list is incomplete; list all members \
+         in --endpoints",
+    );
+    for given in session.client.endpoints() {
+        if !endpoints.contains(given) {
+            endpoints.push(given.clone());
+        }
+    }
+
     Ok(endpoints)
 }
 
@@ -134,48 +161,86 @@ pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure>
     urls.map(|url| url.parse().map_err(|error| Error::Endpoint(error).into())).collect()
 }
 
-/// Requests the status of all endpoints concurrently. Returns the answers and the errors, both in
-/// endpoint order.
+/// Returns the client addresses of one member, and skips the URLs that are invalid.
+pub(super) fn valid_endpoints(member: &Member) -> impl Iterator<Item = Endpoint> {
+    member.client_ur_ls.iter().filter_map(|url| url.parse().ok())
+}
+
+/// The responses of several endpoints. Each endpoint is in one of the lists, in the original order.
+#[derive(Default)]
+pub(in crate::cli) struct Statuses {
+    pub(in crate::cli) states: Vec<State>,
+    pub(in crate::cli) errors: Vec<Error>,
+}
+
+/// Requests the status of all endpoints concurrently.
 pub(in crate::cli) async fn fetch_statuses(
     session: &Session,
     endpoints: Vec<Endpoint>,
-) -> (Vec<State>, Vec<Error>) {
-    let answers = join_all(endpoints.iter().map(|it| session.client.status(it))).await;
-    let (mut states, mut errors) = (Vec::new(), Vec::new());
-    for (endpoint, answer) in endpoints.into_iter().zip(answers) {
-        match answer {
-            Ok(status) => states.push(State { endpoint, status }),
-            Err(error) => errors.push(error),
+) -> Statuses {
+    let responses =
+        join_all(endpoints.iter().map(|endpoint| session.client.status(endpoint))).await;
+
+    let mut statuses = Statuses::default();
+    for (endpoint, response) in endpoints.into_iter().zip(responses) {
+        match response {
+            Ok(status) => statuses.states.push(State { endpoint, status }),
+            Err(error) => statuses.errors.push(error),
         }
     }
-    (states, errors)
+
+    statuses
 }
 
-/// The endpoints that responded. Only a table has the other fields.
+/// The result of `status`.
 #[derive(Default)]
 struct Rows {
+    /// The endpoints that responded.
     states: Vec<State>,
+    /// The source of the names. It is filled only for a table.
     members: Vec<Member>,
-    /// The name, the endpoint and the state of each member without a status.
-    absent: Vec<[String; 3]>,
+    /// The members without a status. They are listed only in a table.
+    absent: Vec<Absent>,
+}
+
+/// A row for a member without a status.
+struct Absent {
+    name: String,
+    endpoint: String,
+    /// The reason for the missing status, which the column of the role shows.
+    reason: &'static str,
+}
+
+impl Absent {
+    /// Returns the cells of the row. The columns that need a status have a dash.
+    fn table_cells(&self) -> [String; 8] {
+        let Self { name, endpoint, reason } = self;
+        [name.as_str(), endpoint.as_str(), *reason, "-", "-", "-", "-", "-"].map(str::to_owned)
+    }
 }
 
 impl Rows {
     /// Adds the names of the members, and the endpoints that have not responded.
     async fn complete(&mut self, session: &Session, requested: &[Endpoint], is_cluster: bool) {
-        // Without the list, the table has ids.
+        // A failure is tolerable: without the list, the table shows ids instead of names.
         let list = session.client.member_list(MemberListOptions::new().serializable()).await;
         self.members = list.map(|list| list.members).unwrap_or_default();
-        for endpoint in
-            requested.iter().filter(|it| self.states.iter().all(|row| row.endpoint != **it))
-        {
-            let has_it = |url: &String| url.parse::<Endpoint>().is_ok_and(|it| it == *endpoint);
-            let member = self.members.iter().find(|it| it.client_ur_ls.iter().any(has_it));
-            let name = member.map_or("-", |member| &member.name).to_owned();
-            self.absent.push([name, endpoint.to_string(), "no answer".to_owned()]);
+
+        for endpoint in requested {
+            let has_responded = self.states.iter().any(|state| state.endpoint == *endpoint);
+            if !has_responded {
+                let name = name_at(&self.members, endpoint).unwrap_or("-").to_owned();
+                let endpoint = endpoint.to_string();
+                self.absent.push(Absent { name, endpoint, reason: "no answer" });
+            }
         }
-        for member in self.members.iter().filter(|it| is_cluster && it.name.is_empty()) {
-            self.absent.push([format!("{:x}", member.id), "-".to_owned(), "unstarted".to_owned()]);
+
+        // A member that has never started has no client URL, so it is not among the endpoints.
+        if is_cluster {
+            for member in self.members.iter().filter(|member| member.name.is_empty()) {
+                let name = format!("{:x}", member.id);
+                self.absent.push(Absent { name, endpoint: "-".to_owned(), reason: "unstarted" });
+            }
         }
     }
 
@@ -183,37 +248,55 @@ impl Rows {
     fn check_one_cluster(&self) -> Result<(), Failure> {
         for (position, first) in self.states.iter().enumerate() {
             for second in &self.states[position + 1..] {
-                if let Some(reason) = first.conflict(second) {
-                    let [first, second] = [first, second].map(|row| row.endpoint.as_given());
-                    return Err(Failure::new(format!(
-                        "{first} and {second} belong to separate clusters, because {reason}; if \
-                         they should be one, see 'Separate clusters' in docs/operating/backup.md"
-                    )));
-                }
+                let Some(reason) = first.conflict(second) else { continue };
+
+                let first = first.endpoint.as_given();
+                let second = second.endpoint.as_given();
+                return Err(Failure::new(format!(
+                    "{first} and {second} belong to separate clusters, because {reason}; if they \
+                     should be one, see 'Separate clusters' in docs/operating/backup.md"
+                )));
             }
         }
+
         Ok(())
     }
 
     /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
-    /// A table has no column for their errors.
     fn print_warnings(&self, is_table: bool) {
         for State { endpoint, status } in &self.states {
-            let errors = status.errors.iter().filter(|_| is_table).map(|error| describe(error));
-            for warning in errors.chain(status.quorate_warnings.iter().cloned()) {
-                note(&format!("Warning: {}: {warning}", endpoint.as_given()));
+            let endpoint = endpoint.as_given();
+
+            // Only the table lacks a field for the errors.
+            if is_table {
+                for error in &status.errors {
+                    note(&format!("Warning: {endpoint}: {}", describe(error)));
+                }
+            }
+            for warning in &status.quorate_warnings {
+                note(&format!("Warning: {endpoint}: {warning}"));
             }
         }
-        // Only the leader knows which members respond.
-        let best = self.states.iter().max_by_key(|row| row.is_leader()).map(|row| &row.status);
-        if let Some(status) = best.filter(|status| !status.quorate_upgrade.is_empty()) {
-            note(&status.quorate_upgrade);
+
+        // The leader's view of an upgrade is preferred: only it knows which members respond.
+        if let Some(state) = self.states.iter().max_by_key(|state| state.is_leader())
+            && !state.status.quorate_upgrade.is_empty()
+        {
+            note(&state.status.quorate_upgrade);
         }
-        let mut errors = self.states.iter().flat_map(|row| &row.status.errors);
+
+        let mut errors = self.states.iter().flat_map(|state| &state.status.errors);
         if errors.any(|error| member_without_space(error).is_some()) {
             note(&format!("Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
         }
     }
+}
+
+/// Returns the name of the member that advertises this endpoint.
+fn name_at<'a>(members: &'a [Member], endpoint: &Endpoint) -> Option<&'a str> {
+    let member =
+        members.iter().find(|member| valid_endpoints(member).any(|own| own == *endpoint))?;
+    Some(&member.name)
 }
 
 /// Returns the member id in etcd's text for the alarm `NOSPACE`.
@@ -237,8 +320,13 @@ pub(in crate::cli) struct State {
 }
 
 impl State {
+    /// Returns the member's id, or 0 if the response has no header.
     pub(super) fn id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.member_id)
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.status.header.map_or(0, |header| header.cluster_id)
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -247,37 +335,73 @@ impl State {
 
     /// Returns the reason why `other` cannot belong to the same cluster, if any.
     pub(super) fn conflict(&self, other: &Self) -> Option<String> {
-        let [own, others] =
-            [self, other].map(|row| row.status.header.map_or(0, |it| it.cluster_id));
+        let own_cluster = self.cluster_id();
+        let other_cluster = other.cluster_id();
+        if own_cluster != other_cluster {
+            return Some(format!("their cluster ids are {own_cluster:x} and {other_cluster:x}"));
+        }
+
+        // A member that reports no history, such as an etcd, has the value 0.
+        let own_history = self.status.quorate_history;
+        let other_history = other.status.quorate_history;
+        let are_histories_known = own_history != 0 && other_history != 0;
+        if are_histories_known && own_history != other_history {
+            return Some(format!(
+                "their histories are {own_history:016x} and {other_history:016x}"
+            ));
+        }
+
+        // A term has at most one leader (§5.2). A deposed leader has an earlier term, and one
+        // member may respond at two URLs.
         let term = self.status.raft_term;
-        let are_leaders = self.is_leader() && other.is_leader() && other.status.raft_term == term;
-        let [first, second] = [self, other].map(|row| row.status.quorate_history);
-        if own != others {
-            Some(format!("their cluster ids are {own:x} and {others:x}"))
-        } else if first != 0 && second != 0 && first != second {
-            Some(format!("their histories are {first:016x} and {second:016x}"))
+        let are_two_leaders = self.is_leader() && other.is_leader() && self.id() != other.id();
+        if are_two_leaders && other.status.raft_term == term {
+            return Some(format!("both lead in term {term}"));
+        }
+
+        None
+    }
+
+    /// Returns the index of the last log entry. An etcd server reports only its commit index.
+    fn last_index(&self) -> u64 {
+        self.status.quorate_last_index.max(self.status.raft_index)
+    }
+
+    /// Formats the size of the data, which is unknown until a restarted member has caught up.
+    fn data_size(&self) -> String {
+        if self.status.quorate_is_stale {
+            return "-".to_owned();
+        }
+
+        size(self.status.db_size.unsigned_abs())
+    }
+
+    fn role(&self) -> &'static str {
+        if self.is_leader() {
+            "leader"
+        } else if self.status.is_learner {
+            "learner"
         } else {
-            (are_leaders && self.id() != other.id()).then(|| format!("both lead in term {term}"))
+            "follower"
         }
     }
 
-    /// Returns the cells of the row, in etcdctl's order.
+    /// Returns the fields of a plain line, in etcdctl's order.
     fn cells(&self) -> [String; 10] {
         let status = &self.status;
-        // An etcd server reports only its commit index.
-        let last_index = status.quorate_last_index.max(status.raft_index);
-        let bytes = status.db_size.unsigned_abs();
+        let errors: Vec<String> = status.errors.iter().map(|error| describe(error)).collect();
+
         [
             self.endpoint.as_given().to_owned(),
             format!("{:x}", self.id()),
             status.version.clone(),
-            if status.quorate_is_stale { "-".to_owned() } else { size(bytes) },
+            self.data_size(),
             self.is_leader().to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
-            last_index.to_string(),
+            self.last_index().to_string(),
             status.raft_applied_index.to_string(),
-            status.errors.iter().map(|error| describe(error)).collect::<Vec<_>>().join(", "),
+            errors.join(", "),
         ]
     }
 
@@ -304,26 +428,37 @@ impl State {
             .optional("quorateLastIndex", status.quorate_last_index)
             .optional("quorateIsStale", status.quorate_is_stale)
             .id("quorateHistory", status.quorate_history, style);
+
         Object::new().field("Endpoint", self.endpoint.as_given()).field("Status", status)
     }
 
+    /// Returns the cells of the table's row, in column order.
     fn table_cells(&self, members: &[Member]) -> [String; 8] {
-        let [_, _, api, size, _, _, term, index, applied, _] = self.cells();
         let status = &self.status;
-        let role = match (self.is_leader(), status.is_learner) {
-            (true, _) => "leader",
-            (false, true) => "learner",
-            (false, false) => "follower",
+
+        // An etcd server reports neither a release of quorate nor the term of its last entry.
+        let is_etcd = status.quorate_version.is_empty();
+        let last_entry = if is_etcd {
+            self.last_index().to_string()
+        } else {
+            format!("{}/{}", status.quorate_last_term, self.last_index())
         };
-        let (version, last) = match status.quorate_version.as_str() {
-            "" => (format!("etcd {api}"), index),
-            release => (
-                format!("{release} ({})", status.quorate_cluster_version),
-                format!("{}/{index}", status.quorate_last_term),
-            ),
+        let version = if is_etcd {
+            format!("etcd {}", status.version)
+        } else {
+            format!("{} ({})", status.quorate_version, status.quorate_cluster_version)
         };
-        let (name, endpoint) = (name(members, self.id()), self.endpoint.to_string());
-        [name, endpoint, role.to_owned(), term, last, applied, size, version]
+
+        [
+            name(members, self.id()),
+            self.endpoint.to_string(),
+            self.role().to_owned(),
+            status.raft_term.to_string(),
+            last_entry,
+            status.raft_applied_index.to_string(),
+            self.data_size(),
+            version,
+        ]
     }
 }
 
@@ -331,36 +466,49 @@ impl Report for Rows {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        self.states.iter().for_each(|row| text(out, row.cells().join(", ")));
+        for state in &self.states {
+            text(out, state.cells().join(", "));
+        }
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        Vec::from_iter(self.states.iter().map(|row| row.json(style)))
+        self.states.iter().map(|state| state.json(style)).collect::<Vec<_>>()
     }
 
     fn table(&self, _: Style) -> Option<Table> {
         let heading =
             ["MEMBER", "ENDPOINT", "ROLE", "TERM", "LAST ENTRY", "APPLIED", "SIZE", "VERSION"];
-        let absent = self.absent.iter().map(|cells| {
-            std::array::from_fn(|column| cells.get(column).map_or("-", String::as_str).to_owned())
-        });
-        let rows = self.states.iter().map(|row| row.table_cells(&self.members));
-        Some(Table::new(heading, rows.chain(absent)))
+        let responding = self.states.iter().map(|state| state.table_cells(&self.members));
+        let absent = self.absent.iter().map(Absent::table_cells);
+
+        Some(Table::new(heading, responding.chain(absent)))
     }
 }
 
 /// Formats a size in powers of 1000, as etcdctl does: `25 kB`, `2.1 MB`.
 pub(in crate::cli) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
-    let scales = (1..).zip(UNITS).map(|(power, unit)| (1000_u64.pow(power), unit));
-    let Some((scale, unit)) = scales.take_while(|(scale, _)| *scale <= bytes).last() else {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+
+    if bytes < 1000 {
         return format!("{bytes} B");
-    };
-    let rounded = |step: u64| bytes.saturating_add(step / 2) / step;
-    match rounded(scale / 10) {
-        tenths @ ..100 => format!("{}.{} {unit}", tenths / 10, tenths % 10),
-        _ => format!("{} {unit}", rounded(scale)),
     }
+
+    let power = bytes.ilog(1000);
+    let scale = 1000_u64.pow(power);
+    let unit = UNITS[power as usize];
+
+    // Only a value below ten has a decimal digit.
+    let tenths = divide_rounded(bytes, scale / 10);
+    if tenths < 100 {
+        format!("{}.{} {unit}", tenths / 10, tenths % 10)
+    } else {
+        format!("{} {unit}", divide_rounded(bytes, scale))
+    }
+}
+
+/// Divides, and rounds to the nearest integer.
+fn divide_rounded(dividend: u64, divisor: u64) -> u64 {
+    dividend.saturating_add(divisor / 2) / divisor
 }
 
 #[cfg(test)]
@@ -386,6 +534,7 @@ mod tests {
             let printer = Printer { format, style: Style::Plain };
             String::from_utf8(printer.render(&report, is_terminal.then_some(100))).unwrap()
         };
+
         assert_eq!(shown(None, false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
         let table = shown(None, true);
         assert!(table.contains("| 0/0        | 0       | 0 B  | 0.1.0 (0.1) |"), "{table}");
@@ -400,6 +549,7 @@ mod tests {
                 StatusResponse { header, leader: member_id, raft_term, ..Default::default() };
             State { endpoint: "h:1".parse().unwrap(), status }
         };
+
         let first = leader(7, 1, 2);
         assert_eq!(first.conflict(&leader(7, 2, 2)).unwrap(), "both lead in term 2");
         assert_eq!(first.conflict(&leader(8, 1, 3)).unwrap(), "their cluster ids are 7 and 8");

@@ -26,13 +26,18 @@ pub(crate) enum Upgrade {
 impl Upgrade {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let Self::Finalize = self;
-        let FinalizeResponse { cluster_version: version, previous_version: previous } =
+        let FinalizeResponse { cluster_version, previous_version } =
             session.client.finalize_upgrade().await?;
-        let line = match version == previous {
-            true => format!("No upgrade is pending; the cluster version is {version}"),
-            false => format!("Raised the cluster version from {previous} to {version}"),
+
+        let line = if cluster_version == previous_version {
+            format!("No upgrade is pending; the cluster version is {cluster_version}")
+        } else {
+            format!("Raised the cluster version from {previous_version} to {cluster_version}")
         };
-        let outcome = Outcome::new(None, [line]).field("clusterVersion", version);
-        session.print(&outcome.field("previousVersion", previous))
+
+        let outcome = Outcome::new(None, [line])
+            .field("clusterVersion", cluster_version)
+            .field("previousVersion", previous_version);
+        session.print(&outcome)
     }
 }

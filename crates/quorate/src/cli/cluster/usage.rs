@@ -1,5 +1,6 @@
 //! `du` and `top`: the data and the load by prefix.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
@@ -7,10 +8,10 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
 use quorate_client::message::{Load, Member, PrefixUsage, SlowWatcher, TopResponse, UsageResponse};
-use quorate_client::{Client, Endpoint, MemberListOptions};
+use quorate_client::{Client, MemberListOptions};
 use serde::Serialize;
 
-use super::status::{cause, size};
+use super::status::{cause, size, valid_endpoints};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Report, Style, Table, cell, text};
@@ -37,6 +38,13 @@ Examples:
 The rates are averages over the last 10 to 20 seconds, and sums over all members. Under a high load,
 they are estimates. Only root sees the clients, the users and the watchers.";
 
+/// The bytes that weigh as much as one request in the order of `top`. The members use the same
+/// weight to select their rows.
+const BYTES_PER_REQUEST: f64 = 4096.0;
+
+/// The shortest period over which `top` averages, in milliseconds.
+const PERIOD_MS_MIN: u64 = 1000;
+
 /// Show the keys and bytes of the largest prefixes
 #[derive(Args, Debug)]
 #[command(after_help = DU_EXAMPLES)]
@@ -56,40 +64,61 @@ pub(crate) struct Du {
 impl Du {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let prefix = kv::bytes(self.prefix.unwrap_or_default());
-        session.print(&session.client.usage(prefix, self.depth, self.limit).await?)
+        let usage = session.client.usage(prefix, self.depth, self.limit).await?;
+        session.print(&usage)
     }
 }
 
+/// A row of `du`, with the name that is printed for it.
+struct NamedUsage<'a> {
+    name: String,
+    usage: &'a PrefixUsage,
+}
+
 /// Returns the rows with their names, followed by the total.
-fn named(usage: &UsageResponse, style: Style) -> impl Iterator<Item = (String, &PrefixUsage)> {
-    let rows = usage.rows.iter().map(move |row| (cell(&row.prefix, style), row));
-    rows.chain(usage.total.iter().map(|total| ("(total)".to_owned(), total)))
+fn named_rows(response: &UsageResponse, style: Style) -> Vec<NamedUsage<'_>> {
+    let mut rows = Vec::new();
+    for usage in &response.rows {
+        rows.push(NamedUsage { name: cell(&usage.prefix, style), usage });
+    }
+    if let Some(usage) = &response.total {
+        rows.push(NamedUsage { name: "(total)".to_owned(), usage });
+    }
+
+    rows
+}
+
+fn usage_json(usage: &PrefixUsage) -> Object {
+    Object::new()
+        .bytes("prefix", &usage.prefix)
+        .field("keys", usage.keys)
+        .field("liveBytes", usage.live_bytes)
+        .field("historyBytes", usage.history_bytes)
 }
 
 impl Report for UsageResponse {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        for (name, PrefixUsage { keys, live_bytes, history_bytes, .. }) in named(self, style) {
+        for NamedUsage { name, usage } in named_rows(self, style) {
+            let PrefixUsage { keys, live_bytes, history_bytes, .. } = usage;
             text(out, format!("{keys} {live_bytes} {history_bytes} {name}"));
         }
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        let row = |row: &PrefixUsage| {
-            let sums = Object::new().bytes("prefix", &row.prefix).field("keys", row.keys);
-            sums.field("liveBytes", row.live_bytes).field("historyBytes", row.history_bytes)
-        };
-        let rows = Vec::from_iter(self.rows.iter().map(row));
-        let usage = Object::new().field("revision", self.revision).field("rows", rows);
-        usage.field("total", self.total.as_ref().map(row))
+        Object::new()
+            .field("revision", self.revision)
+            .field("rows", self.rows.iter().map(usage_json).collect::<Vec<_>>())
+            .field("total", self.total.as_ref().map(usage_json))
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        let row = |(name, row): (String, &PrefixUsage)| {
-            [name, row.keys.to_string(), size(row.live_bytes), size(row.history_bytes)]
-        };
-        Some(Table::new(["PREFIX", "KEYS", "LIVE", "HISTORY"], named(self, style).map(row)))
+        let rows = named_rows(self, style).into_iter().map(|NamedUsage { name, usage }| {
+            [name, usage.keys.to_string(), size(usage.live_bytes), size(usage.history_bytes)]
+        });
+
+        Some(Table::new(["PREFIX", "KEYS", "LIVE", "HISTORY"], rows))
     }
 }
 
@@ -102,98 +131,203 @@ pub(crate) struct Top {
     limit: u8,
 }
 
-/// The reads, writes and bytes in one second.
-type Rates = [f64; 3];
-
-/// The load on a cluster.
-#[derive(Default)]
-struct Loads {
-    /// The rows of the prefixes, the clients and the users.
-    kinds: [Vec<(Bytes, Rates)>; 3],
-    /// The watchers, each with the name of its member.
-    watchers: Vec<(String, SlowWatcher)>,
-}
-
 impl Top {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let list = session.client.member_list(MemberListOptions::new().serializable()).await?;
-        let answers = join_all(list.members.iter().map(|it| ask(&session.client, it))).await;
-        if let Some(Err(error)) = answers.first().filter(|_| answers.iter().all(Result::is_err)) {
+        // Each member knows only the load of its own clients.
+        let client = &session.client;
+        let members = client.member_list(MemberListOptions::new().serializable()).await?.members;
+        let responses = join_all(members.iter().map(|member| fetch_top(client, member))).await;
+
+        if responses.iter().all(Result::is_err)
+            && let Some(Err(error)) = responses.first()
+        {
             return Err(Failure::new(format!("no member answered at its client URL: {error}")));
         }
-        let (mut sums, mut loads) = (<[BTreeMap<Bytes, Rates>; 3]>::default(), Loads::default());
-        for (Member { name, .. }, answer) in list.members.iter().zip(answers) {
-            let skip = |cause: &_| note(&format!("The load on {name} is missing: {cause}."));
-            let Ok(top) = answer.inspect_err(skip) else { continue };
-            let seconds = top.period_ms.max(1000) as f64 / 1e3;
-            for (sum, rows) in sums.iter_mut().zip([top.prefixes, top.clients, top.users]) {
-                for Load { name, reads, writes, bytes } in rows {
-                    let rates = sum.entry(name).or_default().iter_mut().zip([reads, writes, bytes]);
-                    rates.for_each(|(rate, count)| *rate += count as f64 / seconds);
-                }
+
+        let mut sums = Sums::default();
+        for (Member { name, .. }, response) in members.iter().zip(responses) {
+            match response {
+                Ok(response) => sums.add(name, response),
+                Err(cause) => note(&format!("The load on {name} is missing: {cause}.")),
             }
-            loads.watchers.extend(top.watchers.into_iter().map(|it| (name.clone(), it)));
         }
-        loads.kinds = sums.map(|sum| {
-            let weight =
-                |(_, [reads, writes, bytes]): &(Bytes, Rates)| reads + writes + bytes / 4096.0;
-            let mut rows = Vec::from_iter(sum);
-            rows.sort_by(|one, other| weight(other).total_cmp(&weight(one)));
-            rows.into_iter().take(self.limit.into()).collect()
-        });
-        loads.watchers.sort_by_key(|(_, watcher)| std::cmp::Reverse(watcher.lag));
-        loads.watchers.truncate(self.limit.into());
-        session.print(&loads)
+
+        session.print(&sums.into_largest(self.limit.into()))
     }
 }
 
-async fn ask(client: &Client, member: &Member) -> Result<TopResponse, String> {
-    let mut answer = Err("it has no client URL".to_owned());
-    for endpoint in member.client_ur_ls.iter().filter_map(|url| url.parse::<Endpoint>().ok()) {
-        if answer.is_err() {
-            answer = client.top(&endpoint).await.map_err(|error| cause(&error));
+/// Requests a member's load at each of its client URLs in turn. Fails with the last cause.
+async fn fetch_top(client: &Client, member: &Member) -> Result<TopResponse, String> {
+    let mut last_cause = "it has no client URL".to_owned();
+    for endpoint in valid_endpoints(member) {
+        match client.top(&endpoint).await {
+            Ok(response) => return Ok(response),
+            Err(error) => last_cause = cause(&error),
         }
     }
-    answer
+
+    Err(last_cause)
+}
+
+/// The reads, writes and bytes in one second.
+#[derive(Default)]
+struct Rates {
+    reads: f64,
+    writes: f64,
+    bytes: f64,
+}
+
+impl Rates {
+    /// Combines the rates into one number, by which the rows are ordered.
+    fn weight(&self) -> f64 {
+        self.reads + self.writes + self.bytes / BYTES_PER_REQUEST
+    }
+}
+
+/// The rates of each prefix, client or user.
+type RatesByName = BTreeMap<Bytes, Rates>;
+
+/// The loads of the members that have responded, added up.
+#[derive(Default)]
+struct Sums {
+    prefixes: RatesByName,
+    clients: RatesByName,
+    users: RatesByName,
+    watchers: Vec<WatcherRow>,
+}
+
+impl Sums {
+    /// Adds the load of the member with this name.
+    fn add(&mut self, member: &str, response: TopResponse) {
+        // The members' periods differ, so their counts become rates before they are added.
+        let seconds = response.period_ms.max(PERIOD_MS_MIN) as f64 / 1000.0;
+        add_loads(&mut self.prefixes, response.prefixes, seconds);
+        add_loads(&mut self.clients, response.clients, seconds);
+        add_loads(&mut self.users, response.users, seconds);
+
+        for watcher in response.watchers {
+            self.watchers.push(WatcherRow { member: member.to_owned(), watcher });
+        }
+    }
+
+    /// Returns at most `limit` rows of each kind, the largest first.
+    fn into_largest(mut self, limit: usize) -> Loads {
+        self.watchers.sort_by_key(|row| Reverse(row.watcher.lag));
+        self.watchers.truncate(limit);
+
+        Loads {
+            prefixes: busiest(self.prefixes, limit),
+            clients: busiest(self.clients, limit),
+            users: busiest(self.users, limit),
+            watchers: self.watchers,
+        }
+    }
+}
+
+/// Adds the counts of a period of `seconds` to the rates.
+fn add_loads(sums: &mut RatesByName, loads: Vec<Load>, seconds: f64) {
+    for Load { name, reads, writes, bytes } in loads {
+        let rates = sums.entry(name).or_default();
+        rates.reads += reads as f64 / seconds;
+        rates.writes += writes as f64 / seconds;
+        rates.bytes += bytes as f64 / seconds;
+    }
+}
+
+/// Returns at most `limit` rows, the busiest first. Equal rows stay in the order of their names.
+fn busiest(sums: RatesByName, limit: usize) -> Vec<LoadRow> {
+    let mut rows: Vec<_> = sums.into_iter().map(|(name, rates)| LoadRow { name, rates }).collect();
+    rows.sort_by(|one, other| other.rates.weight().total_cmp(&one.rates.weight()));
+    rows.truncate(limit);
+    rows
+}
+
+/// The result of `top`.
+struct Loads {
+    prefixes: Vec<LoadRow>,
+    clients: Vec<LoadRow>,
+    users: Vec<LoadRow>,
+    watchers: Vec<WatcherRow>,
+}
+
+/// The load of one prefix, client or user on the whole cluster.
+struct LoadRow {
+    name: Bytes,
+    rates: Rates,
+}
+
+impl LoadRow {
+    fn json(&self) -> Object {
+        Object::new()
+            .bytes("name", &self.name)
+            .field("readsPerSecond", self.rates.reads)
+            .field("writesPerSecond", self.rates.writes)
+            .field("bytesPerSecond", self.rates.bytes)
+    }
+}
+
+/// A slow watcher, with the name of the member that serves it.
+struct WatcherRow {
+    member: String,
+    watcher: SlowWatcher,
+}
+
+impl WatcherRow {
+    fn json(&self) -> Object {
+        Object::new()
+            .field("member", &self.member)
+            .field("client", &self.watcher.client)
+            .bytes("key", &self.watcher.key)
+            .field("revisionsBehind", self.watcher.lag)
+    }
 }
 
 impl Report for Loads {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        let line = |[a, b, c, name]: [&str; 4]| format!("{a:>10} {b:>10} {c:>10}  {name}");
-        for (kind, rows) in ["PREFIX", "CLIENT", "USER"].into_iter().zip(&self.kinds) {
-            if !rows.is_empty() {
-                text(out, line(["READS/S", "WRITES/S", "KIB/S", kind]));
-                for (name, [reads, writes, bytes]) in rows {
-                    let [a, b, c] = [*reads, *writes, bytes / 1024.0].map(|it| format!("{it:.1}"));
-                    text(out, line([&a, &b, &c, &cell(name, style)]));
-                }
-                text(out, "");
-            }
-        }
-        if !self.watchers.is_empty() {
-            text(out, format!("{:>10} {:>21}  WATCHED KEY", "BEHIND", "CLIENT"));
-        }
-        for (member, SlowWatcher { client, key, lag }) in &self.watchers {
-            text(out, format!("{lag:>10} {client:>21}  {} (at {member})", cell(key, style)));
-        }
+        write_loads(out, "PREFIX", &self.prefixes, style);
+        write_loads(out, "CLIENT", &self.clients, style);
+        write_loads(out, "USER", &self.users, style);
+        write_watchers(out, &self.watchers, style);
+
         if out.is_empty() {
             text(out, "No recent reads or writes");
         }
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        let row = |(name, [reads, writes, bytes]): &(Bytes, Rates)| {
-            let row = Object::new().bytes("name", name).field("readsPerSecond", reads);
-            row.field("writesPerSecond", writes).field("bytesPerSecond", bytes)
-        };
-        let watcher = |(member, it): &(String, SlowWatcher)| {
-            let row = Object::new().field("member", member).field("client", &it.client);
-            row.bytes("key", &it.key).field("revisionsBehind", it.lag)
-        };
-        let kinds = ["prefixes", "clients", "users"].into_iter().zip(&self.kinds);
-        let all = kinds.fold(Object::new(), |all, (kind, rows)| {
-            all.field(kind, Vec::from_iter(rows.iter().map(row)))
-        });
-        all.field("watchers", Vec::from_iter(self.watchers.iter().map(watcher)))
+        Object::new()
+            .field("prefixes", self.prefixes.iter().map(LoadRow::json).collect::<Vec<_>>())
+            .field("clients", self.clients.iter().map(LoadRow::json).collect::<Vec<_>>())
+            .field("users", self.users.iter().map(LoadRow::json).collect::<Vec<_>>())
+            .field("watchers", self.watchers.iter().map(WatcherRow::json).collect::<Vec<_>>())
+    }
+}
+
+/// Writes the rows of one kind under a heading, and then an empty line. Omits an empty section.
+fn write_loads(out: &mut Vec<u8>, kind: &str, rows: &[LoadRow], style: Style) {
+    if rows.is_empty() {
+        return;
+    }
+
+    text(out, format!("{:>10} {:>10} {:>10}  {kind}", "READS/S", "WRITES/S", "KIB/S"));
+    for LoadRow { name, rates } in rows {
+        let Rates { reads, writes, bytes } = rates;
+        let kibibytes = bytes / 1024.0;
+        let name = cell(name, style);
+        text(out, format!("{reads:>10.1} {writes:>10.1} {kibibytes:>10.1}  {name}"));
+    }
+    text(out, "");
+}
+
+/// Writes the slow watchers under a heading. Omits an empty section.
+fn write_watchers(out: &mut Vec<u8>, rows: &[WatcherRow], style: Style) {
+    if rows.is_empty() {
+        return;
+    }
+
+    text(out, format!("{:>10} {:>21}  WATCHED KEY", "BEHIND", "CLIENT"));
+    for WatcherRow { member, watcher } in rows {
+        let SlowWatcher { client, key, lag } = watcher;
+        text(out, format!("{lag:>10} {client:>21}  {} (at {member})", cell(key, style)));
     }
 }

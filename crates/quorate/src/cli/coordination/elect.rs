@@ -49,6 +49,7 @@ impl Elect {
         if let Some(value) = self.value {
             return campaign(session, &election, kv::bytes(value)).await;
         }
+
         let mut observer = election.observe().await?;
         loop {
             if let Some(leader) = observer.next().await? {
@@ -58,6 +59,7 @@ impl Elect {
     }
 }
 
+/// Waits for the leadership, and keeps it until a signal arrives. Fails if it is lost before.
 async fn campaign(session: &Session, election: &Election, value: Bytes) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let stop = async {
@@ -66,7 +68,11 @@ async fn campaign(session: &Session, election: &Election, value: Bytes) -> Resul
     let Some(leadership) = election.campaign_until(value.clone(), stop).await? else {
         return Ok(());
     };
-    session.print(&Holder::Leader(KeyValue { value, ..pair_of(leadership.guard()) }))?;
+
+    let leader = KeyValue { value, ..pair_of(leadership.guard()) };
+    session.print(&Holder::Leader(leader))?;
     hold(leadership.guard(), &mut signals).await.map_err(|loss| lost("leadership", loss))?;
-    Ok(leadership.resign().await?)
+
+    leadership.resign().await?;
+    Ok(())
 }

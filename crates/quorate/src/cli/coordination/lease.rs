@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate::duration;
-use quorate_client::message::{LeaseGrantResponse, LeaseTimeToLiveResponse};
+use quorate_client::message::{LeaseGrantResponse, LeaseStatus, LeaseTimeToLiveResponse};
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
@@ -27,7 +27,7 @@ const REQUESTS_MAX: usize = 32;
 
 /// Grant, renew and revoke leases, which make keys expire
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES, mut_subcommands = |it| it.after_help(EXAMPLES))]
+#[command(after_help = EXAMPLES, mut_subcommands = |command| command.after_help(EXAMPLES))]
 pub(crate) enum Lease {
     /// Create a lease
     Grant {
@@ -68,55 +68,77 @@ pub(crate) struct Target {
 impl Lease {
     // Scripts for etcdctl parse these lines, so they have the same format.
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (client, style) = (&session.client, session.printer.style);
-        let changed = |id: i64, change: &str| {
-            Outcome::new(None, [format!("lease {} {change}", format_id(id))])
-                .field("ID", json::id(id.cast_unsigned(), style))
-        };
-        session.print(&match self {
+        let client = &session.client;
+        let style = session.printer.style;
+
+        match self {
             Self::Grant { ttl } => {
                 let LeaseGrantResponse { id, ttl, .. } = client.lease_grant(ttl).await?;
-                changed(id, &format!("granted with TTL({ttl}s)")).field("TTL", ttl)
+                let change = format!("granted with TTL({ttl}s)");
+                session.print(&change_outcome(id, &change, style).field("TTL", ttl))
             }
             Self::Revoke(Target { id }) => {
                 client.lease_revoke(id).await?;
-                changed(id, "revoked")
+                session.print(&change_outcome(id, "revoked", style))
             }
-            Self::KeepAlive { once, target: Target { id } } => {
-                let lease = client.keep_alive(id).await?;
-                let ttl = lease.ttl().as_secs();
-                let renewed = changed(id, &format!("keepalived with TTL({ttl})")).field("TTL", ttl);
-                loop {
-                    session.print(&renewed)?;
-                    if once {
-                        return Ok(());
-                    }
-                    lease.renewed().await.map_err(quorate_client::Error::Lost)?;
-                }
-            }
+            Self::KeepAlive { once, target } => keep_alive(session, target.id, once).await,
             Self::Ttl { keys, target } => {
-                found(&client.lease_time_to_live(target.id, keys).await?, keys, style)
+                let lease = client.lease_time_to_live(target.id, keys).await?;
+                session.print(&ttl_outcome(&lease, keys, style))
             }
-            Self::List => {
-                let leases = client.lease_list().await?.leases;
-                if session.printer.shows_table() {
-                    let details = leases.iter().map(|it| client.lease_time_to_live(it.id, true));
-                    let rows = stream::iter(details).buffered(REQUESTS_MAX).map_ok(|it| row(&it));
-                    let table = Table::new(
-                        ["ID", "TTL", "REMAINING", "KEYS"],
-                        rows.try_collect::<Vec<_>>().await?,
-                    );
-                    let printer = Printer { format: Some(Format::Table), style };
-                    return printer.print(&Outcome::new(None, []).with_table(table));
-                }
-                let mut lines = vec![format!("found {} leases", leases.len())];
-                lines.extend(leases.iter().map(|lease| format_id(lease.id)));
-                let ids = leases.iter().map(|lease| json::id(lease.id.cast_unsigned(), style));
-                let objects = ids.map(|id| Object::new().field("id", id));
-                Outcome::new(None, lines).field("leases", Vec::from_iter(objects))
-            }
-        })
+            Self::List => list(session).await,
+        }
     }
+}
+
+/// Renews a lease until it is lost, and prints a line for each renewal. If `once` is true, it
+/// returns after the first one.
+async fn keep_alive(session: &Session, id: i64, once: bool) -> Result<(), Failure> {
+    let lease = session.client.keep_alive(id).await?;
+
+    let ttl = lease.ttl().as_secs();
+    let change = format!("keepalived with TTL({ttl})");
+    let outcome = change_outcome(id, &change, session.printer.style).field("TTL", ttl);
+
+    loop {
+        session.print(&outcome)?;
+        if once {
+            return Ok(());
+        }
+
+        lease.renewed().await.map_err(quorate_client::Error::Lost)?;
+    }
+}
+
+/// Prints all leases. Only a table has their details, which need one request for each lease.
+async fn list(session: &Session) -> Result<(), Failure> {
+    let leases = session.client.lease_list().await?.leases;
+    if session.printer.shows_table() {
+        return print_table(session, &leases).await;
+    }
+
+    let mut lines = vec![format!("found {} leases", leases.len())];
+    let mut objects = Vec::new();
+    for lease in &leases {
+        lines.push(format_id(lease.id));
+
+        let id = json::id(lease.id.cast_unsigned(), session.printer.style);
+        objects.push(Object::new().field("id", id));
+    }
+
+    session.print(&Outcome::new(None, lines).field("leases", objects))
+}
+
+/// Reads the times and the keys of these leases, and prints them as a table.
+async fn print_table(session: &Session, leases: &[LeaseStatus]) -> Result<(), Failure> {
+    let requests = leases.iter().map(|lease| session.client.lease_time_to_live(lease.id, true));
+    let details = stream::iter(requests).buffered(REQUESTS_MAX);
+    let rows: Vec<_> = details.map_ok(|lease| row(&lease)).try_collect().await?;
+    let table = Table::new(["ID", "TTL", "REMAINING", "KEYS"], rows);
+
+    // The default format of an `Outcome` is plain lines, even on a terminal.
+    let printer = Printer { format: Some(Format::Table), style: session.printer.style };
+    printer.print(&Outcome::new(None, []).with_table(table))
 }
 
 /// Returns the cells of a lease in the table of `lease list`.
@@ -126,24 +148,38 @@ fn row(lease: &LeaseTimeToLiveResponse) -> [String; 4] {
         [key] => cell(key, Style::Plain),
         [key, others @ ..] => format!("{} and {} more", cell(key, Style::Plain), others.len()),
     };
-    let [ttl, remaining] = [lease.granted_ttl, lease.ttl].map(|it| format!("{}s", it.max(0)));
+
+    // A lease that has ended since it was listed reports a negative time.
+    let ttl = format!("{}s", lease.granted_ttl.max(0));
+    let remaining = format!("{}s", lease.ttl.max(0));
     [format_id(lease.id), ttl, remaining, keys]
 }
 
+/// Returns the result of a grant, a renewal or a revocation, which `change` describes.
+fn change_outcome(id: i64, change: &str, style: Style) -> Outcome {
+    Outcome::new(None, [format!("lease {} {change}", format_id(id))])
+        .field("ID", json::id(id.cast_unsigned(), style))
+}
+
 /// Returns the result of `lease ttl`.
-fn found(lease: &LeaseTimeToLiveResponse, shows_keys: bool, style: Style) -> Outcome {
+fn ttl_outcome(lease: &LeaseTimeToLiveResponse, shows_keys: bool, style: Style) -> Outcome {
     let LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. } = lease;
-    let mut state = format!("granted with TTL({granted_ttl}s), remaining({ttl}s)");
-    if *ttl < 0 {
-        state = "already expired".to_owned();
+
+    let times = format!("granted with TTL({granted_ttl}s), remaining({ttl}s)");
+    let state = if *ttl < 0 {
+        "already expired".to_owned()
     } else if shows_keys {
-        let keys = Vec::from_iter(keys.iter().map(|key| cell(key, style)));
-        state += &format!(", attached keys([{}])", keys.join(" "));
-    }
+        let names: Vec<_> = keys.iter().map(|key| cell(key, style)).collect();
+        format!("{times}, attached keys([{}])", names.join(" "))
+    } else {
+        times
+    };
+
+    let encoded_keys: Vec<_> = keys.iter().map(|key| base64(key)).collect();
     Outcome::new(None, [format!("lease {} {state}", format_id(*id))])
         .field("granted-ttl", granted_ttl)
         .field("id", json::id(id.cast_unsigned(), style))
-        .field("keys", Vec::from_iter(keys.iter().map(|key| base64(key))))
+        .field("keys", encoded_keys)
         .field("ttl", ttl)
 }
 
@@ -159,12 +195,23 @@ pub(super) fn format_id(id: i64) -> String {
 
 /// Parses a time to live into seconds. As in etcdctl, a plain number means seconds.
 pub(in crate::cli) fn parse_ttl(text: &str) -> Result<i64, String> {
-    let with_unit = || {
-        let ttl = duration::parse(text).ok().filter(|ttl| ttl.subsec_nanos() == 0)?;
-        i64::try_from(ttl.as_secs()).ok()
-    };
-    let seconds = text.parse().ok().or_else(with_unit).filter(|seconds| *seconds > 0);
-    seconds.ok_or_else(|| "use a positive number of whole seconds, such as 30, 30s or 5m".into())
+    let seconds = text.parse().ok().or_else(|| parse_whole_seconds(text));
+    match seconds {
+        Some(seconds) if seconds > 0 => Ok(seconds),
+        Some(_) | None => {
+            Err("use a positive number of whole seconds, such as 30, 30s or 5m".into())
+        }
+    }
+}
+
+/// Parses a duration with a unit into seconds, unless it has a fraction of a second.
+fn parse_whole_seconds(text: &str) -> Option<i64> {
+    let ttl = duration::parse(text).ok()?;
+    if ttl.subsec_nanos() != 0 {
+        return None;
+    }
+
+    i64::try_from(ttl.as_secs()).ok()
 }
 
 #[cfg(test)]

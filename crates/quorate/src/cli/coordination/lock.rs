@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use quorate::duration;
-use quorate_client::LockGuard;
+use quorate_client::{LockGuard, Loss};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
@@ -69,45 +69,56 @@ impl Lock {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let mut signals = Signals::catch()?;
         let guard = self.acquire(session, &mut signals).await?;
+
         let outcome = tokio::select! {
             biased;
             // A signal may have arrived while the free lock was being acquired.
-            signal = signals.next() => Err(Failure::silent(signals::exit_code(signal.as_raw()))),
+            signal = signals.next() => Err(interrupted_by(signal)),
+            // This branch is always ready, so the one above only takes a pending signal.
             () = async {} => self.use_lock(session, &guard, &mut signals).await,
         };
+
         // After a loss, the cluster may be unreachable, and the caller must not wait for it.
-        if guard.lease().remaining().is_ok_and(|left| left > 2 * grace_period(&guard))
-            && let Err(error) = guard.release().await
-        {
+        let is_held = guard.lease().remaining().is_ok_and(|left| left > stop_margin(&guard));
+        if is_held && let Err(error) = guard.release().await {
             tracing::warn!(%error, "cannot release the lock; it ends when its lease expires");
         }
+
         outcome
     }
 
+    /// Waits for the lock. Fails if the time limit passes or a signal arrives first.
     async fn acquire(
         &self,
         session: &Session,
         signals: &mut Signals,
     ) -> Result<LockGuard, Failure> {
-        let text = format!("the lock '{}' is held; retry later, or wait longer", self.name);
-        let mut failure = Failure::new(text).with_code(TIMED_OUT);
-        let limit = self.no_wait.then_some(Duration::ZERO).or(self.timeout);
-        let timeout = sleep(limit.unwrap_or_default());
+        let time_limit = if self.no_wait { Some(Duration::ZERO) } else { self.timeout };
+        let timeout = sleep(time_limit.unwrap_or_default());
+
+        let mut received_signal = None;
         let stop = async {
             tokio::select! {
-                () = timeout, if limit.is_some() => {}
-                signal = signals.next() => {
-                    failure = Failure::silent(signals::exit_code(signal.as_raw()));
-                }
+                () = timeout, if time_limit.is_some() => {}
+                signal = signals.next() => received_signal = Some(signal),
             }
         };
-        let lock = quorate_client::Lock::new(&session.client, &self.name).ttl(self.ttl);
-        let system = rustix::system::uname();
-        let host = system.nodename().to_string_lossy();
-        let lock = lock.value(format!("process {} on {host}", std::process::id()));
-        lock.acquire_until(stop).await?.ok_or(failure)
+
+        let lock = quorate_client::Lock::new(&session.client, &self.name)
+            .ttl(self.ttl)
+            .value(holder_description());
+        if let Some(guard) = lock.acquire_until(stop).await? {
+            return Ok(guard);
+        }
+
+        if let Some(signal) = received_signal {
+            return Err(interrupted_by(signal));
+        }
+        let text = format!("the lock '{}' is held; retry later, or wait longer", self.name);
+        Err(Failure::new(text).with_code(TIMED_OUT))
     }
 
+    /// Runs the command under the lock. Without a command, it holds the lock until a signal.
     async fn use_lock(
         &self,
         session: &Session,
@@ -118,21 +129,41 @@ impl Lock {
             session.print(&Holder::Lock(pair_of(guard)))?;
             return hold(guard, signals).await.map_err(|loss| lost("lock", loss));
         };
+
         let mut command = launcher::command(program);
         command.args(arguments);
         command.env("QUORATE_LOCK_KEY", OsStr::from_bytes(guard.key()));
         command.env("QUORATE_LOCK_LEASE", lease::format_id(guard.lease().id()));
         command.env("QUORATE_LOCK_TOKEN", guard.token().to_string());
-        match supervise(ProcessTree::spawn(&mut command)?, guard, signals).await? {
+
+        let processes = ProcessTree::spawn(&mut command)?;
+        match supervise(processes, guard, signals).await? {
             0 => Ok(()),
             code => Err(Failure::silent(code)),
         }
     }
 }
 
+/// Returns the value of the lock's key, by which `quorate locks` shows this process as the holder.
+fn holder_description() -> String {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    format!("process {} on {host}", std::process::id())
+}
+
+/// Returns the failure that ends the command as if this signal had ended it.
+fn interrupted_by(signal: Signal) -> Failure {
+    Failure::silent(signals::exit_code(signal.as_raw()))
+}
+
 /// Returns the time between SIGTERM and SIGKILL, and between SIGKILL and the earliest expiry.
 fn grace_period(guard: &LockGuard) -> Duration {
     guard.lease().ttl() / 10
+}
+
+/// Returns the time before the earliest expiry at which the lock counts as lost.
+fn stop_margin(guard: &LockGuard) -> Duration {
+    2 * grace_period(guard)
 }
 
 /// Returns the exit code of the command, or ends the command before the lease can expire.
@@ -141,13 +172,15 @@ async fn supervise(
     guard: &LockGuard,
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
-    let (lease, grace_period) = (guard.lease(), grace_period(guard));
+    let lease = guard.lease();
+    let margin = stop_margin(guard);
+
     // After a signal, a shell can exit while its children are still working.
     let mut is_signalled = false;
     let loss = loop {
         tokio::select! {
             biased;
-            loss = lease.lost_within(2 * grace_period) => break loss,
+            loss = lease.lost_within(margin) => break loss,
             signal = signals.next() => {
                 is_signalled = true;
                 processes.forward(signal);
@@ -155,18 +188,30 @@ async fn supervise(
             code = processes.wait(is_signalled) => return Ok(code),
         }
     };
-    let left = lease.remaining().unwrap_or_default();
-    if left > grace_period {
-        let timeout = sleep(grace_period.min(left - grace_period));
+
+    Err(stop_after_loss(&mut processes, guard, loss).await)
+}
+
+/// Ends all processes before another holder can acquire the lock, and returns the failure.
+async fn stop_after_loss(processes: &mut ProcessTree, guard: &LockGuard, loss: Loss) -> Failure {
+    let grace_period = grace_period(guard);
+    let remaining = guard.lease().remaining().unwrap_or_default();
+
+    // SIGKILL needs the last grace period, so SIGTERM is sent only if there is time before that.
+    if remaining > grace_period {
+        let timeout = sleep(grace_period.min(remaining - grace_period));
         processes.signal(Signal::TERM);
         tokio::select! {
             _ = processes.wait(true) => {}
             () = timeout => {}
         }
     }
-    let result = match processes.kill().await {
-        true => "the command was stopped",
-        false => "the command cannot be killed and is still running",
+
+    let is_stopped = processes.kill().await;
+    let result = if is_stopped {
+        "the command was stopped"
+    } else {
+        "the command cannot be killed and is still running"
     };
-    Err(Failure::new(format!("{}; {result}", lost("lock", loss))).with_code(LOST))
+    Failure::new(format!("{}; {result}", lost("lock", loss))).with_code(LOST)
 }

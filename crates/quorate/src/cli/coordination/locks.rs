@@ -30,40 +30,46 @@ pub(crate) struct Locks {
 
 impl Locks {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let found = session.client.locks(kv::bytes(self.prefix.unwrap_or_default())).await?;
+        let prefix = kv::bytes(self.prefix.unwrap_or_default());
+        let found = session.client.locks(prefix).await?;
         if found.more {
             note("There are more locks; use a longer prefix.");
         }
+
         session.print(&found)
     }
 }
 
+/// Returns the table row of a lock.
 fn cells(LockStatus { name, claims, waiters }: &LockStatus, style: Style) -> [String; 5] {
+    // The first claim is the holder's.
     let Claim { lease, token, value } = claims.first().cloned().unwrap_or_default();
     let lease = format!("{lease:016x}");
+
     [cell(name, style), lease, token.to_string(), waiters.to_string(), cell(&value, style)]
+}
+
+fn lock_json(LockStatus { name, claims, waiters }: &LockStatus) -> Object {
+    let claims: Vec<_> = claims.iter().map(claim_json).collect();
+    Object::new().bytes("name", name).field("claims", claims).field("waiters", waiters)
+}
+
+fn claim_json(Claim { lease, token, value }: &Claim) -> Object {
+    Object::new().field("lease", lease).field("token", token).bytes("value", value)
 }
 
 impl Report for LocksResponse {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        for [name, lease, token, waiters, _] in self.locks.iter().map(|lock| cells(lock, style)) {
+        for lock in &self.locks {
+            let [name, lease, token, waiters, _] = cells(lock, style);
             text(out, format!("{lease} {token} {waiters} {name}"));
         }
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        let claim = |it: &Claim| {
-            Object::new()
-                .field("lease", it.lease)
-                .field("token", it.token)
-                .bytes("value", &it.value)
-        };
-        Vec::from_iter(self.locks.iter().map(|LockStatus { name, claims, waiters }| {
-            let claims = Vec::from_iter(claims.iter().map(claim));
-            Object::new().bytes("name", name).field("claims", claims).field("waiters", waiters)
-        }))
+        self.locks.iter().map(lock_json).collect::<Vec<_>>()
     }
 
     fn table(&self, style: Style) -> Option<Table> {

@@ -39,9 +39,14 @@ impl Report for Holder {
     }
 }
 
+/// Returns the guard's key without a value. Its `create_revision` is the fencing token.
 fn pair_of(guard: &LockGuard) -> KeyValue {
-    let (key, lease) = (guard.key().clone(), guard.lease().id());
-    KeyValue { key, create_revision: guard.token(), lease, ..KeyValue::default() }
+    KeyValue {
+        key: guard.key().clone(),
+        create_revision: guard.token(),
+        lease: guard.lease().id(),
+        ..KeyValue::default()
+    }
 }
 
 /// Waits for a signal while the guard holds its lock.
@@ -52,6 +57,7 @@ async fn hold(guard: &LockGuard, signals: &mut Signals) -> Result<(), Loss> {
     }
 }
 
+/// Returns the failure for the loss of the `subject`, which is a lock or a leadership.
 fn lost(subject: &str, loss: Loss) -> Failure {
     Failure::new(format!("the {subject} was lost: {loss}")).with_code(LOST)
 }

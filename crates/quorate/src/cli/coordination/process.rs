@@ -22,7 +22,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A running command and its descendants.
 pub(super) struct ProcessTree {
+    /// The process of the command itself.
     root: Pid,
+    /// The exit code of the command, once it has ended.
     exit_code: Option<u8>,
     /// True if a signal ended the command, which then could not wait for its children.
     was_killed: bool,
@@ -35,15 +37,18 @@ pub(super) struct ProcessTree {
 
 impl ProcessTree {
     pub(super) fn spawn(command: &mut Command) -> Result<Self, Failure> {
+        // All of this precedes the start, so that no signal and no descendant is overlooked.
         let child_exits = signals::catch(Signal::CHILD)?;
         let suspensions = signals::catch(Signal::TSTP)?;
         if let Err(error) = quorate_os::adopt_orphans() {
             tracing::warn!(%error, "cannot adopt the command's orphans; they may outlive the lock");
         }
         let descendants = Descendants::from_now();
+
         let child =
             command.spawn().map_err(|error| launcher::cannot_run(command.get_program(), &error))?;
         let root = Pid::from_child(&child);
+
         Ok(Self { root, exit_code: None, was_killed: false, descendants, child_exits, suspensions })
     }
 
@@ -51,18 +56,15 @@ impl ProcessTree {
     /// ended the command, it also waits for all other processes.
     pub(super) async fn wait(&mut self, with_descendants: bool) -> u8 {
         loop {
-            while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-                if pid == self.root && self.exit_code.is_none() {
-                    let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
-                    self.exit_code = code.or(status.terminating_signal().map(signals::exit_code));
-                    self.was_killed = status.signaled();
+            self.reap_children();
+
+            if let Some(code) = self.exit_code {
+                let awaits_descendants = with_descendants || self.was_killed;
+                if !awaits_descendants || self.descendants.list().is_empty() {
+                    return code;
                 }
             }
-            if let Some(code) = self.exit_code
-                && (!(with_descendants || self.was_killed) || self.descendants.list().is_empty())
-            {
-                return code;
-            }
+
             tokio::select! {
                 _ = self.child_exits.recv() => {}
                 () = sleep(CHECK_INTERVAL), if self.exit_code.is_some() => {}
@@ -74,26 +76,56 @@ impl ProcessTree {
         }
     }
 
+    /// Reaps all children that have exited, including adopted ones, and records the command's end.
+    fn reap_children(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            // Once the command has been reaped, another process can receive its id.
+            let is_command = pid == self.root && self.exit_code.is_none();
+            if !is_command {
+                continue;
+            }
+
+            let own_code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+            let signal_code = status.terminating_signal().map(signals::exit_code);
+            self.exit_code = own_code.or(signal_code);
+            self.was_killed = status.signaled();
+        }
+    }
+
     /// Sends a signal to all processes. Returns false if no process could receive it.
     pub(super) fn signal(&mut self, signal: Signal) -> bool {
         self.signal_if(signal, |_| true)
     }
 
+    /// Sends a signal to the selected processes. Returns false if none of them could receive it.
     fn signal_if(&mut self, signal: Signal, is_target: impl Fn(&Pid) -> bool) -> bool {
-        let mut pids = self.descendants.list();
         // Without `/proc`, only the command itself is known.
+        let mut pids = self.descendants.list();
         if self.exit_code.is_none() && !pids.contains(&self.root) {
             pids.push(self.root);
         }
         pids.retain(is_target);
-        pids.into_iter().filter(|pid| kill_process(*pid, signal).is_ok()).count() > 0
+
+        let mut is_delivered = false;
+        for pid in pids {
+            if kill_process(pid, signal).is_ok() {
+                is_delivered = true;
+            }
+        }
+
+        is_delivered
     }
 
     /// Forwards a signal, except to the process group that has received it from a terminal.
     pub(super) fn forward(&mut self, signal: Signal) {
-        let is_delivered =
-            [Signal::INT, Signal::QUIT].contains(&signal) && quorate_os::is_in_foreground();
-        self.signal_if(signal, |pid| !is_delivered || getpgid(Some(*pid)) != Ok(getpgrp()));
+        let has_shortcut = [Signal::INT, Signal::QUIT].contains(&signal);
+        let is_from_terminal = has_shortcut && quorate_os::is_in_foreground();
+
+        if is_from_terminal {
+            self.signal_if(signal, |pid| getpgid(Some(*pid)) != Ok(getpgrp()));
+        } else {
+            self.signal(signal);
+        }
     }
 
     /// Kills all processes. Returns false if some remain, because they belong to another user.

@@ -30,10 +30,11 @@ pub(crate) struct Compact {
 
 impl Compact {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let options = match self.physical {
-            true => CompactOptions::new().physical(),
-            false => CompactOptions::new(),
-        };
+        let mut options = CompactOptions::new();
+        if self.physical {
+            options = options.physical();
+        }
+
         let header = session.client.compact(self.revision, options).await?.header;
         session.print(&Outcome::new(header, [format!("compacted revision {}", self.revision)]))
     }

@@ -60,38 +60,72 @@ pub(crate) struct Delete {
 
 impl Delete {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (key, end) = (kv::bytes(self.key), kv::range_end(self.end));
+        if self.dry_run {
+            return self.list_keys(session).await;
+        }
+
+        let key = kv::bytes(self.key.clone());
         let is_everything = key.is_empty() && (self.prefix || self.from_key);
-        let (mut options, mut read) =
-            (DeleteOptions::new().until(end.clone()), RangeOptions::new().until(end));
+        let needs_confirmation = is_everything && !self.yes && is_interactive();
+        if needs_confirmation {
+            let options = self.range_options().count_only();
+            let count = session.client.get(key.clone(), options).await?.count;
+            confirm(&format!("Delete everything, which is {}?", kv::bulk::keys(count)))?;
+        }
+
+        let response = session.client.delete(key, self.delete_options()).await?;
+        session.print(&response)
+    }
+
+    /// Prints the number and the names of the keys that the command would delete.
+    async fn list_keys(&self, session: &Session) -> Result<(), Failure> {
+        let key = kv::bytes(self.key.clone());
+        let found = session.client.get(key, self.range_options().keys_only()).await?;
+
+        let mut lines = vec![found.count.to_string()];
+        lines.extend(found.kvs.iter().map(|kv| cell(&kv.key, session.printer.style)));
+
+        let outcome = Outcome::new(found.header, lines)
+            .field("count", found.count)
+            .optional("kvs", json::pairs(&found.kvs));
+        session.print(&outcome)
+    }
+
+    fn delete_options(&self) -> DeleteOptions {
+        let mut options = DeleteOptions::new().until(kv::range_end(self.end.clone()));
         if self.prefix {
-            (options, read) = (options.prefix(), read.prefix());
+            options = options.prefix();
         }
         if self.from_key {
-            (options, read) = (options.from_key(), read.from_key());
-        }
-        if self.dry_run {
-            let found = session.client.get(key, read.keys_only()).await?;
-            let names = found.kvs.iter().map(|kv| cell(&kv.key, session.printer.style));
-            let lines = Vec::from_iter([found.count.to_string()].into_iter().chain(names));
-            let outcome = Outcome::new(found.header, lines).field("count", found.count);
-            return session.print(&outcome.optional("kvs", json::pairs(&found.kvs)));
-        }
-        if is_everything && !self.yes && is_interactive() {
-            let count = session.client.get(key.clone(), read.count_only()).await?.count;
-            confirm(&format!("Delete everything, which is {}?", kv::bulk::keys(count)))?;
+            options = options.from_key();
         }
         if self.prev_kv {
             options = options.prev_kv();
         }
-        session.print(&session.client.delete(key, options).await?)
+
+        options
+    }
+
+    /// Returns the options of a read that selects the same keys as the deletion.
+    fn range_options(&self) -> RangeOptions {
+        let mut options = RangeOptions::new().until(kv::range_end(self.end.clone()));
+        if self.prefix {
+            options = options.prefix();
+        }
+        if self.from_key {
+            options = options.from_key();
+        }
+
+        options
     }
 }
 
 impl Report for DeleteRangeResponse {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         text(out, self.deleted);
-        self.prev_kvs.iter().for_each(|kv| pair(out, kv, style));
+        for kv in &self.prev_kvs {
+            pair(out, kv, style);
+        }
     }
 
     fn json(&self, style: Style) -> impl Serialize {
@@ -101,9 +135,10 @@ impl Report for DeleteRangeResponse {
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        Some(match self.prev_kvs.is_empty() {
-            true => Table::single("DELETED", self.deleted),
-            false => pairs_table(&self.prev_kvs, style),
-        })
+        if self.prev_kvs.is_empty() {
+            Some(Table::single("DELETED", self.deleted))
+        } else {
+            Some(pairs_table(&self.prev_kvs, style))
+        }
     }
 }

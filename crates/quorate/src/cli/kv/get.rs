@@ -140,42 +140,59 @@ impl Get {
         if let Some(moment) = self.at {
             self.rev = moment.revision(&session.client).await?;
         }
+
         let options = self.range_options();
-        let is_range = self.end.is_some() || self.prefix || self.from_key;
+        let show = self.show();
         let response = session.client.get(kv::bytes(self.key), options).await?;
-        let show = match (self.count_only, self.print_value_only) {
-            (true, _) => Show::Count,
-            (false, true) => Show::Values,
-            (false, false) => Show::Pairs,
-        };
-        if response.kvs.is_empty() && !self.count_only && io::stderr().is_terminal() {
-            // The hint is for interactive use. Scripts get no output, as with etcdctl.
+
+        // The hint is for interactive use. Scripts get no output, as with etcdctl.
+        let has_no_output = response.kvs.is_empty() && !self.count_only;
+        if has_no_output && io::stderr().is_terminal() {
+            let is_range = self.end.is_some() || self.prefix || self.from_key;
             note(if is_range { "no keys found" } else { "key not found" });
         }
+
         session.print(&Found { response, show })
     }
 
+    fn show(&self) -> Show {
+        if self.count_only {
+            Show::Count
+        } else if self.print_value_only {
+            Show::Values
+        } else {
+            Show::Pairs
+        }
+    }
+
     fn range_options(&self) -> RangeOptions {
-        let mut options = RangeOptions::new().revision(self.rev).limit(self.limit);
-        options = options.until(kv::range_end(self.end.clone())).sort(self.by(), self.order());
+        let mut options = RangeOptions::new()
+            .revision(self.rev)
+            .limit(self.limit)
+            .until(kv::range_end(self.end.clone()))
+            .sort(self.by(), self.order());
+
         if self.prefix {
             options = options.prefix();
         }
         if self.from_key {
             options = options.from_key();
         }
+
         if self.keys_only {
             options = options.keys_only();
         }
         if self.count_only {
             options = options.count_only();
         }
+
         if self.serializable || self.consistency == Some(Consistency::Serializable) {
             options = options.serializable();
         }
         if let Some(staleness) = self.max_staleness {
             options = options.max_staleness(staleness);
         }
+
         options
     }
 
@@ -221,8 +238,16 @@ impl Found {
 impl Report for Found {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         match self.show {
-            Show::Pairs => self.response.kvs.iter().for_each(|kv| pair(out, kv, style)),
-            Show::Values => self.response.kvs.iter().for_each(|kv| line(out, &kv.value, style)),
+            Show::Pairs => {
+                for kv in &self.response.kvs {
+                    pair(out, kv, style);
+                }
+            }
+            Show::Values => {
+                for kv in &self.response.kvs {
+                    line(out, &kv.value, style);
+                }
+            }
             Show::Count => text(out, self.response.count),
         }
     }
@@ -266,8 +291,9 @@ mod tests {
             version: 1,
             lease: 0,
         };
-        let (header, kvs) = (Some(header), vec![kv]);
-        Found { response: RangeResponse { header, kvs, more: true, count: 2 }, show }
+
+        let response = RangeResponse { header: Some(header), kvs: vec![kv], more: true, count: 2 };
+        Found { response, show }
     }
 
     fn rendered(show: Show, format: Format, style: Style) -> String {

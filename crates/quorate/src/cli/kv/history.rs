@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 
 use clap::Args;
-use quorate_client::Code;
 use quorate_client::message::{Event, EventType, KeyValue};
+use quorate_client::{Client, Code};
 use quorate_server::backup::archive::format_time;
 use serde::Serialize;
 
@@ -44,36 +44,105 @@ impl History {
         if self.key.is_empty() {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
+
         let (events, compacted) = session.client.history(kv::bytes(self.key)).await?;
-        if 0 < compacted {
+        if compacted > 0 {
             note(&format!("The history before revision {compacted} is compacted."));
         }
         if events.is_empty() && io::stderr().is_terminal() {
             note("The key has no retained version.");
         }
-        let mut times = Vec::new();
-        for events in events.chunks(TIMES_MAX) {
-            let revisions = events.iter().map(|it| it.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-            match session.client.times(revisions.collect(), 0).await {
-                Ok(found) => times.extend(found.unix_ms),
-                // etcd and earlier releases have no times.
-                Err(error) if error.code() == Some(Code::Unimplemented) => break,
-                Err(error) => return Err(error.into()),
-            }
-        }
-        session.print(&Versions(events, times))
+
+        let unix_ms = read_times(&session.client, &events).await?;
+        session.print(&Versions { events, unix_ms })
     }
 }
 
-/// The events, and the times of the first ones.
-struct Versions(Vec<Event>, Vec<u64>);
+/// Returns the time of each event in milliseconds since 1970, as far as the cluster reports times.
+async fn read_times(client: &Client, events: &[Event]) -> Result<Vec<u64>, Failure> {
+    let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+
+    let mut unix_ms = Vec::new();
+    for chunk in events.chunks(TIMES_MAX) {
+        let revisions = chunk.iter().map(revision_of).collect();
+        match client.times(revisions, 0).await {
+            Ok(found) => unix_ms.extend(found.unix_ms),
+            // etcd and earlier releases have no times.
+            Err(error) if error.code() == Some(Code::Unimplemented) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+
+    Ok(unix_ms)
+}
+
+/// The result of `history`.
+struct Versions {
+    events: Vec<Event>,
+    /// The times of the first events. A time is 0 if the cluster recorded none.
+    unix_ms: Vec<u64>,
+}
+
+/// A put or a deletion of the key.
+struct Version<'a> {
+    kind: EventType,
+    kv: &'a KeyValue,
+    time: Option<String>,
+}
 
 impl Versions {
-    fn iter(&self) -> impl Iterator<Item = (EventType, &KeyValue, Option<String>)> {
-        let time =
-            |at: usize| self.1.get(at).filter(|it| 0 < **it).map(|it| format_time(it / 1000));
-        let events = self.0.iter().enumerate();
-        events.filter_map(move |(at, event)| Some((event.r#type(), event.kv.as_ref()?, time(at))))
+    fn iter(&self) -> impl Iterator<Item = Version<'_>> {
+        self.events.iter().enumerate().filter_map(move |(position, event)| {
+            let kv = event.kv.as_ref()?;
+            Some(Version { kind: event.r#type(), kv, time: self.time(position) })
+        })
+    }
+
+    /// Formats the time of the event at `position`, if it is known.
+    fn time(&self, position: usize) -> Option<String> {
+        match self.unix_ms.get(position) {
+            None | Some(0) => None,
+            Some(unix_ms) => Some(format_time(unix_ms / 1000)),
+        }
+    }
+}
+
+impl Version<'_> {
+    fn line(&self, style: Style) -> String {
+        let revision = self.kv.mod_revision;
+        let time = self.time.as_deref().unwrap_or("-");
+        let kind = self.kind.as_str_name();
+        let value = cell(&self.kv.value, style);
+
+        if value.is_empty() {
+            format!("{revision} {time} {kind}")
+        } else {
+            format!("{revision} {time} {kind} {value}")
+        }
+    }
+
+    fn into_json(self) -> Object {
+        let object = Object::new()
+            .field("revision", self.kv.mod_revision)
+            .optional("time", self.time)
+            .field("type", self.kind.as_str_name())
+            .optional("lease", self.kv.lease);
+
+        match self.kind {
+            EventType::Put => object.bytes("value", &self.kv.value),
+            EventType::Delete => object,
+        }
+    }
+
+    /// Returns the cells of a table row, in which a long value is cut short.
+    fn into_row(self, style: Style) -> [String; 4] {
+        let mut value = cell(&self.kv.value, style);
+        if let Some((end, _)) = value.char_indices().nth(CELL_CHARS_MAX) {
+            value.replace_range(end.., "…");
+        }
+
+        let revision = self.kv.mod_revision.to_string();
+        [revision, self.time.unwrap_or_default(), self.kind.as_str_name().to_owned(), value]
     }
 }
 
@@ -81,42 +150,21 @@ impl Report for Versions {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        for (kind, kv, time) in self.iter() {
-            let (kind, value) = (kind.as_str_name(), cell(&kv.value, style));
-            let gap = if value.is_empty() { "" } else { " " };
-            text(
-                out,
-                format!(
-                    "{} {} {kind}{gap}{value}",
-                    kv.mod_revision,
-                    time.as_deref().unwrap_or("-")
-                ),
-            );
+        for version in self.iter() {
+            text(out, version.line(style));
         }
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        Vec::from_iter(self.iter().map(|(kind, kv, time)| {
-            let version = Object::new().field("revision", kv.mod_revision).optional("time", time);
-            let version = version.field("type", kind.as_str_name()).optional("lease", kv.lease);
-            if kind == EventType::Put { version.bytes("value", &kv.value) } else { version }
-        }))
+        self.iter().map(Version::into_json).collect::<Vec<_>>()
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        let row = |(kind, kv, time): (EventType, &KeyValue, Option<String>)| {
-            let mut value = cell(&kv.value, style);
-            if let Some((end, _)) = value.char_indices().nth(CELL_CHARS_MAX) {
-                value.replace_range(end.., "…");
-            }
-            [
-                kv.mod_revision.to_string(),
-                time.unwrap_or_default(),
-                kind.as_str_name().to_owned(),
-                value,
-            ]
-        };
-        (!self.0.is_empty())
-            .then(|| Table::new(["REVISION", "TIME", "TYPE", "VALUE"], self.iter().map(row)))
+        if self.events.is_empty() {
+            return None;
+        }
+
+        let rows = self.iter().map(|version| version.into_row(style));
+        Some(Table::new(["REVISION", "TIME", "TYPE", "VALUE"], rows))
     }
 }

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use quorate_client::Client;
+use quorate_client::message::TimesResponse;
 use quorate_server::CLOCK_TOLERANCE;
 use quorate_server::backup::archive::{self, format_time};
 use time::OffsetDateTime;
@@ -11,12 +12,14 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::cli::failure::Failure;
 
+/// The error for a text that is no moment.
 const FORM: &str = "use a revision such as 41, an age such as '10m ago' or '2d ago', or a time \
                     with its zone, such as 2027-01-15T08:00:00Z or 2027-01-15T09:00:00+01:00";
 
 /// The number of seconds by which a time may be in the future, because clocks differ.
 const SKEW_MAX: u64 = 60;
 
+/// A point in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli) enum Moment {
     Revision(i64),
@@ -33,53 +36,39 @@ impl FromStr for Moment {
 }
 
 impl Moment {
+    /// Parses a revision, an age or a time. `now` is in seconds since 1970.
     fn parse(text: &str, now: u64) -> Result<Self, &'static str> {
         if let Ok(revision @ 1..) = text.parse() {
             return Ok(Self::Revision(revision));
         }
-        let time = match text.strip_suffix("ago") {
-            Some(age) => {
-                humantime::parse_duration(age).ok().and_then(|it| now.checked_sub(it.as_secs()))
-            }
-            None => OffsetDateTime::parse(text, &Rfc3339)
-                .ok()
-                .and_then(|it| it.unix_timestamp().try_into().ok()),
-        };
-        match time {
+
+        match parse_time(text, now) {
+            // In a request, the time 0 would mean no time.
             None | Some(0) => Err(FORM),
-            Some(time) if now + SKEW_MAX < time => Err("the time is in the future; check its zone"),
+            Some(time) if time > now + SKEW_MAX => Err("the time is in the future; check its zone"),
             Some(time) => Ok(Self::Time(time)),
         }
     }
 
-    /// Returns the revision of this moment in a running cluster.
+    /// Returns the revision of this moment in a running cluster. Fails if a time is ambiguous, or
+    /// lies before the cluster's history.
     pub(in crate::cli) async fn revision(self, client: &Client) -> Result<i64, Failure> {
         let time = match self {
             Self::Revision(revision) => return Ok(revision),
             Self::Time(time) => time,
         };
+
         let requested_at = unix_seconds();
         let found = client.times(Vec::new(), time * 1000).await?;
         if let [lowest, highest] = found.candidates[..] {
             let cause = "the clock jumped, or the recorded times are too coarse there";
-            return Err(ambiguous(time, cause, lowest, highest));
+            return Err(ambiguous(time, cause, lowest..=highest));
         }
 
         // If this host and the cluster disagree about the time, either of them may be right.
-        if let Some(skew) = skew(found.now_unix_ms / 1000, requested_at..=unix_seconds()) {
-            let shifted = time.saturating_add_signed(skew).max(1);
-            let other = client.times(Vec::new(), shifted * 1000).await?;
-            if other.revision != found.revision {
-                let oldest = found.compact_revision.max(1);
-                let mut all = [vec![found.revision, other.revision], other.candidates].concat();
-                all.retain(|revision| *revision != 0);
-                all.sort_unstable();
-
-                let cause =
-                    format!("this host's clock and the cluster's differ by {} s", skew.abs());
-                let lowest = if 1 < all.len() { all[0] } else { oldest };
-                return Err(ambiguous(time, &cause, lowest, all.pop().unwrap_or(oldest)));
-            }
+        let call = requested_at..=unix_seconds();
+        if let Some(skew) = skew(found.now_unix_ms / 1000, call) {
+            check_skewed_time(client, time, skew, &found).await?;
         }
 
         match found.revision {
@@ -105,19 +94,69 @@ impl Moment {
     }
 }
 
+/// Parses an age or a time with its zone into seconds since 1970.
+fn parse_time(text: &str, now: u64) -> Option<u64> {
+    if let Some(age) = text.strip_suffix("ago") {
+        let age = humantime::parse_duration(age).ok()?;
+        return now.checked_sub(age.as_secs());
+    }
+
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    time.unix_timestamp().try_into().ok()
+}
+
 fn unix_seconds() -> u64 {
     OffsetDateTime::now_utc().unix_timestamp().unsigned_abs()
 }
 
 /// Returns the seconds by which the cluster's time is ahead of this host's, unless the two agree.
-/// The cluster read its time, or else 0, while this host's clock ran through `call`.
+///
+/// The cluster read its time while this host's clock ran through `call`. That time is 0 if the
+/// cluster does not know it.
 fn skew(cluster: u64, call: RangeInclusive<u64>) -> Option<i64> {
+    if cluster == 0 {
+        return None;
+    }
+
     let nearest = cluster.max(*call.start()).min(*call.end());
     let skew = cluster.checked_signed_diff(nearest)?;
-    (cluster != 0 && CLOCK_TOLERANCE.as_secs() < skew.unsigned_abs()).then_some(skew)
+    let is_tolerated = skew.unsigned_abs() <= CLOCK_TOLERANCE.as_secs();
+    if is_tolerated { None } else { Some(skew) }
 }
 
-fn ambiguous(time: u64, cause: &str, lowest: i64, highest: i64) -> Failure {
+/// Fails if `time`, shifted by `skew` seconds, has another revision than the one that was `found`.
+async fn check_skewed_time(
+    client: &Client,
+    time: u64,
+    skew: i64,
+    found: &TimesResponse,
+) -> Result<(), Failure> {
+    let shifted_time = time.saturating_add_signed(skew).max(1);
+    let shifted = client.times(Vec::new(), shifted_time * 1000).await?;
+    if shifted.revision == found.revision {
+        return Ok(());
+    }
+
+    let mut known = vec![found.revision, shifted.revision];
+    known.extend(shifted.candidates);
+    known.retain(|revision| *revision != 0);
+    known.sort_unstable();
+
+    // A time without a revision may precede the history, so the oldest revision stands in for it.
+    let oldest = found.compact_revision.max(1);
+    let candidates = match known[..] {
+        [] => oldest..=oldest,
+        [highest] => oldest..=highest,
+        [lowest, .., highest] => lowest..=highest,
+    };
+
+    let cause = format!("this host's clock and the cluster's differ by {} s", skew.abs());
+    Err(ambiguous(time, &cause, candidates))
+}
+
+/// Returns the failure for a time at which the store may have had any of these revisions.
+fn ambiguous(time: u64, cause: &str, candidates: RangeInclusive<i64>) -> Failure {
+    let (lowest, highest) = candidates.into_inner();
     Failure::new(format!(
         "the state at {} is ambiguous, because {cause}. It lies between revision {lowest} and \
          revision {highest}; compare them with 'quorate history', and pass a revision",
@@ -139,12 +178,14 @@ mod tests {
     fn a_moment_is_a_revision_an_age_or_a_time_with_its_zone() {
         let now = 1_800_000_000;
         let parse = |text| Moment::parse(text, now);
+
         assert_eq!(parse("41"), Ok(Moment::Revision(41)));
         assert_eq!(parse("1h 10m ago"), Ok(Moment::Time(now - 4200)));
         assert_eq!(parse("2 days ago"), Ok(Moment::Time(now - 172_800)));
         for text in ["2027-01-15T08:00:00Z", "2027-01-15 09:00:00.9+01:00"] {
             assert_eq!(parse(text), Ok(Moment::Time(now)), "{text}");
         }
+
         for text in
             ["0", "-1", "10m", "ago", "99y ago", "2027-01-15T08:00:00", "2027-01-15T09:00:00Z"]
         {

@@ -61,18 +61,11 @@ pub(crate) struct Put {
 }
 
 impl Put {
-    /// Returns the options that attach a key to the lease. For `--ttl`, it grants the lease.
-    async fn options(&self, session: &Session) -> Result<PutOptions, Failure> {
-        Ok(PutOptions::new().lease(match self.ttl {
-            Some(ttl) => session.client.lease_grant(ttl).await?.id,
-            None => self.lease.unwrap_or(0),
-        }))
-    }
-
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         if let Some(json) = &self.pairs {
             return self.put_all(session, json).await;
         }
+
         let key = kv::bytes(self.key.clone().unwrap_or_default());
         if key.is_empty() {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
@@ -81,18 +74,37 @@ impl Put {
             Some(value) => kv::bytes(value),
             None => value_from_stdin()?,
         };
-        let options = self.options(session).await?;
-        let options = if self.prev_kv { options.prev_kv() } else { options };
-        session.print(&session.client.put(key, value, options).await?)
+
+        let mut options = self.lease_options(session).await?;
+        if self.prev_kv {
+            options = options.prev_kv();
+        }
+
+        let response = session.client.put(key, value, options).await?;
+        session.print(&response)
     }
 
     /// Sets all pairs of a JSON object in one transaction.
     async fn put_all(&self, session: &Session, json: &str) -> Result<(), Failure> {
         let object = if json == "-" { stdin("the object")? } else { json.into() };
         let pairs = parse(&object)?;
-        let options = self.options(session).await?;
-        let puts = pairs.into_iter().map(|(k, v)| Operation::put(k, v, options.clone()));
-        session.print(&AllDone(session.client.txn(Txn::new().and_then(puts)).await?))
+
+        let options = self.lease_options(session).await?;
+        let puts =
+            pairs.into_iter().map(|(key, value)| Operation::put(key, value, options.clone()));
+
+        let response = session.client.txn(Txn::new().and_then(puts)).await?;
+        session.print(&AllDone { response })
+    }
+
+    /// Returns the options that attach a key to the lease. For `--ttl`, it grants the lease.
+    async fn lease_options(&self, session: &Session) -> Result<PutOptions, Failure> {
+        let lease = match self.ttl {
+            Some(ttl) => session.client.lease_grant(ttl).await?.id,
+            None => self.lease.unwrap_or(0),
+        };
+
+        Ok(PutOptions::new().lease(lease))
     }
 }
 
@@ -104,6 +116,7 @@ fn value_from_stdin() -> Result<Bytes, Failure> {
         let hint = "to store an empty value, run: quorate put KEY ''";
         return Err(Failure::new(format!("{cause}; {hint}")));
     }
+
     Ok(value.into())
 }
 
@@ -112,6 +125,7 @@ pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
         note(&format!("Type {what}, then press Ctrl-D."));
     }
+
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes).map_err(|error| {
         Failure::new(format!("cannot read {what} from standard input: {error}"))
@@ -121,18 +135,26 @@ pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
 
 /// Parses a JSON object into the key-value pairs to store, in order.
 fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
-    let fail = |cause: JsonError| {
+    let invalid = |cause: JsonError| {
         let hint = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
         Failure::new(format!("--pairs: {cause}; {hint}"))
     };
-    let pairs = json::pairs(json).map_err(fail)?;
-    pairs.into_iter().map(|(key, raw)| Ok((key, json::stored(&raw).map_err(fail)?))).collect()
+
+    let mut pairs = Vec::new();
+    for (key, raw) in json::pairs(json).map_err(invalid)? {
+        let value = json::stored(&raw).map_err(invalid)?;
+        pairs.push((key, value));
+    }
+
+    Ok(pairs)
 }
 
 impl Report for PutResponse {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         text(out, "OK");
-        self.prev_kv.iter().for_each(|kv| pair(out, kv, style));
+        if let Some(previous) = &self.prev_kv {
+            pair(out, previous, style);
+        }
     }
 
     fn json(&self, style: Style) -> impl Serialize {
@@ -141,12 +163,15 @@ impl Report for PutResponse {
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        self.prev_kv.is_some().then(|| pairs_table(self.prev_kv.as_slice(), style))
+        let previous = self.prev_kv.as_ref()?;
+        Some(pairs_table(std::slice::from_ref(previous), style))
     }
 }
 
 /// The result of `put --pairs`.
-struct AllDone(TxnResponse);
+struct AllDone {
+    response: TxnResponse,
+}
 
 impl Report for AllDone {
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
@@ -154,7 +179,7 @@ impl Report for AllDone {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        self.0.json(style)
+        self.response.json(style)
     }
 }
 
@@ -166,6 +191,7 @@ mod tests {
     fn invalid_json_is_rejected_with_an_example() {
         let pairs = parse(br#"{"n": 7, "s": "a\nb"}"#).unwrap();
         assert_eq!(pairs, [("n".to_owned(), "7".to_owned()), ("s".to_owned(), "a\nb".to_owned())]);
+
         let cause = |json: &str| parse(json.as_bytes()).unwrap_err().to_string();
         assert!(cause("{}").contains("has no pairs; use an object, such as"));
         assert!(cause(r#"{"a": "\ud800"}"#).contains("--pairs: "));

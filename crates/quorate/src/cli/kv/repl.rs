@@ -43,40 +43,75 @@ pub(crate) struct Repl {}
 
 impl Repl {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let is_terminal = io::stdin().is_terminal();
-        let editor = (is_terminal && io::stdout().is_terminal())
-            .then(|| new_editor(&session.client))
-            .transpose();
-        let mut editor =
-            editor.map_err(|error| Failure::new(format!("cannot use the terminal: {error}")))?;
-        let (mut number, mut failed) = (0, 0);
-        loop {
-            // Read on a separate thread, so that the connections are polled while waiting for
-            // input.
-            let read = spawn_blocking(move || (read_line(editor.as_mut()), editor));
-            number += 1;
-            let failed_read = |error| Failure::new(format!("cannot read line {number}: {error}"));
-            let line;
-            (line, editor) = read.await.map_err(Failure::new)?;
-            let Some(line) = line.map_err(failed_read)? else { break };
+        let is_interactive = io::stdin().is_terminal();
+        let mut input = Input::new(&session.client)?;
+
+        let mut failures = 0_u64;
+        while let Some(line) = input.next_line().await? {
             match classify(&line) {
                 LineKind::Blank => continue,
                 LineKind::Quit => break,
                 LineKind::Command => {}
             }
+
             if let Err(failure) = run_line(&line, session).await {
-                failed += 1;
-                let prefix = if is_terminal { String::new() } else { format!("line {number}: ") };
-                note(&format!("Error: {prefix}{failure}"));
+                failures += 1;
+                if is_interactive {
+                    note(&format!("Error: {failure}"));
+                } else {
+                    note(&format!("Error: line {}: {failure}", input.line_number));
+                }
             }
         }
-        match failed {
-            0 => Ok(()),
-            // An interactive user has already seen each error.
-            _ if is_terminal => Ok(()),
-            1 => Err(Failure::new("one command failed")),
-            _ => Err(Failure::new(format!("{failed} commands failed"))),
+
+        // An interactive user has already seen each error.
+        if is_interactive {
+            return Ok(());
         }
+
+        match failures {
+            0 => Ok(()),
+            1 => Err(Failure::new("one command failed")),
+            _ => Err(Failure::new(format!("{failures} commands failed"))),
+        }
+    }
+}
+
+/// The lines of standard input.
+struct Input {
+    /// The editor, if both standard input and standard output are terminals.
+    editor: Option<LineEditor>,
+    /// The number of the latest line. The first line has number 1.
+    line_number: u64,
+}
+
+impl Input {
+    fn new(client: &Client) -> Result<Self, Failure> {
+        if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+            return Ok(Self { editor: None, line_number: 0 });
+        }
+
+        let editor = new_editor(client)
+            .map_err(|error| Failure::new(format!("cannot use the terminal: {error}")))?;
+        Ok(Self { editor: Some(editor), line_number: 0 })
+    }
+
+    /// Returns the next line, or `None` at the end of the input.
+    async fn next_line(&mut self) -> Result<Option<String>, Failure> {
+        self.line_number += 1;
+        let number = self.line_number;
+
+        // Read on a separate thread, so that the connections are polled while waiting for input.
+        // That thread must own the editor, and returns it with the line.
+        let mut editor = self.editor.take();
+        let read = spawn_blocking(move || {
+            let line = read_line(editor.as_mut());
+            (line, editor)
+        });
+        let (line, editor) = read.await.map_err(Failure::new)?;
+        self.editor = editor;
+
+        line.map_err(|error| Failure::new(format!("cannot read line {number}: {error}")))
     }
 }
 
@@ -84,20 +119,30 @@ type LineEditor = Editor<Names, DefaultHistory>;
 
 /// Returns an editor whose history stays in memory, because commands may contain secrets.
 fn new_editor(client: &Client) -> Result<LineEditor, ReadlineError> {
-    // Each pasted line must be a command of its own.
-    let config = Config::builder().auto_add_history(true).completion_type(CompletionType::List);
-    let mut editor = Editor::with_config(config.bracketed_paste(false).build())?;
+    let config = Config::builder()
+        .auto_add_history(true)
+        .completion_type(CompletionType::List)
+        // Each pasted line must be a command of its own.
+        .bracketed_paste(false)
+        .build();
+
+    let mut editor = Editor::with_config(config)?;
     editor.set_helper(Some(Names { client: client.clone(), runtime: Handle::current() }));
     Ok(editor)
 }
 
 /// Returns the next line, or `None` at the end of the input. Ctrl-C discards the typed text.
 fn read_line(editor: Option<&mut LineEditor>) -> Result<Option<String>, ReadlineError> {
-    let Some(editor) = editor else { return Ok(io::stdin().lines().next().transpose()?) };
+    let Some(editor) = editor else {
+        let line = io::stdin().lines().next().transpose()?;
+        return Ok(line);
+    };
+
     match editor.readline(PROMPT) {
+        Ok(line) => Ok(Some(line)),
         Err(ReadlineError::Eof) => Ok(None),
         Err(ReadlineError::Interrupted) => Ok(Some(String::new())),
-        line => line.map(Some),
+        Err(error) => Err(error),
     }
 }
 
@@ -110,27 +155,48 @@ struct Names {
 impl Names {
     /// Returns the words that may follow `before`. It may omit those that lack the `prefix`.
     async fn find(&self, before: &str, prefix: &str) -> Result<Vec<String>, Error> {
-        Ok(match Verb::named(before.trim()) {
-            None if !before.trim().is_empty() => Vec::new(),
-            None | Some(Verb::Help) => {
-                let is_lower = prefix.starts_with(char::is_lowercase);
-                let name =
-                    |it: Verb| if is_lower { it.name().to_lowercase() } else { it.to_string() };
-                Verb::ALL.map(name).into()
-            }
-            Some(Verb::Set | Verb::Get | Verb::Del) => {
-                let options = RangeOptions::new().prefix().keys_only().limit(COMPLETIONS_MAX);
-                let found = self.client.get(prefix.to_owned(), options).await?;
-                let keys =
-                    found.kvs.into_iter().filter_map(|kv| String::from_utf8(kv.key.into()).ok());
-                // The prefix itself prevents a completion that would exclude the unlisted keys.
-                keys.chain(found.more.then(|| prefix.to_owned())).collect()
-            }
+        let before = before.trim();
+        match Verb::named(before) {
+            // Only the verb and its first argument are completed.
+            None if !before.is_empty() => Ok(Vec::new()),
+            None | Some(Verb::Help) => Ok(verb_names(prefix)),
+            Some(Verb::Set | Verb::Get | Verb::Del) => self.find_keys(prefix).await,
             Some(Verb::Create | Verb::Append | Verb::Pop) => {
-                self.client.topics().await?.into_iter().map(|topic| topic.name).collect()
+                let topics = self.client.topics().await?;
+                Ok(topics.into_iter().map(|topic| topic.name).collect())
             }
-        })
+        }
     }
+
+    /// Returns the first keys with this prefix, without those that are not UTF-8.
+    async fn find_keys(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let options = RangeOptions::new().prefix().keys_only().limit(COMPLETIONS_MAX);
+        let found = self.client.get(prefix.to_owned(), options).await?;
+
+        let mut keys: Vec<_> =
+            found.kvs.into_iter().filter_map(|kv| String::from_utf8(kv.key.into()).ok()).collect();
+
+        // The prefix itself prevents a completion that would exclude the unlisted keys.
+        if found.more {
+            keys.push(prefix.to_owned());
+        }
+        Ok(keys)
+    }
+}
+
+/// Returns the names of all verbs. They are in lower case if `prefix` begins in lower case.
+fn verb_names(prefix: &str) -> Vec<String> {
+    if prefix.starts_with(char::is_lowercase) {
+        Verb::ALL.map(|verb| verb.name().to_lowercase()).into()
+    } else {
+        Verb::ALL.map(|verb| verb.to_string()).into()
+    }
+}
+
+/// Returns whether a character can be typed in an argument without quotes or escapes.
+fn is_plain(letter: char) -> bool {
+    let is_quoting = matches!(letter, '\'' | '"' | '\\');
+    !is_quoting && !letter.is_control() && !letter.is_whitespace()
 }
 
 impl Completer for Names {
@@ -144,12 +210,11 @@ impl Completer for Names {
     ) -> Result<(usize, Vec<String>), ReadlineError> {
         let start = line[..end].rfind(' ').map_or(0, |space| space + 1);
         let (before, prefix) = line[..end].split_at(start);
+
         // After an error, nothing is offered. The command itself would report it.
         let mut names = self.runtime.block_on(self.find(before, prefix)).unwrap_or_default();
-        let is_plain = |letter: char| {
-            !letter.is_control() && !letter.is_whitespace() && !"'\"\\".contains(letter)
-        };
         names.retain(|name| name.starts_with(prefix) && name.chars().all(is_plain));
+
         Ok((start, names))
     }
 }
@@ -157,6 +222,7 @@ impl Completer for Names {
 impl Hinter for Names {
     type Hint = String;
 }
+
 impl Highlighter for Names {}
 impl Validator for Names {}
 impl Helper for Names {}
@@ -174,22 +240,26 @@ fn classify(line: &str) -> LineKind {
     if line.is_empty() || line.starts_with('#') {
         return LineKind::Blank;
     }
-    let ends = ["quit", "exit"].iter().any(|word| line.eq_ignore_ascii_case(word));
-    if ends { LineKind::Quit } else { LineKind::Command }
+
+    let is_quit = ["quit", "exit"].iter().any(|word| line.eq_ignore_ascii_case(word));
+    if is_quit { LineKind::Quit } else { LineKind::Command }
 }
 
 async fn run_line(line: &str, session: &Session) -> Result<(), Failure> {
     let command: Command = line.parse().map_err(Failure::new)?;
-    match execute(&command, session).await? {
-        Outcome::Done => write("OK\n").map(drop),
+
+    let output = match execute(&command, session).await? {
+        Outcome::Done => "OK\n".to_owned(),
         // A stored value must not control the terminal.
         Outcome::Text(text) if io::stdout().is_terminal() => {
-            let lines = text.split('\n').map(|line| cell(line.as_bytes(), Style::Plain) + "\n");
-            write(String::from_iter(lines)).map(drop)
+            text.split('\n').map(|line| cell(line.as_bytes(), Style::Plain) + "\n").collect()
         }
-        Outcome::Text(text) => write(text + "\n").map(drop),
-        Outcome::Failed(failure) => Err(Failure::new(failure)),
-    }
+        Outcome::Text(text) => text + "\n",
+        Outcome::Failed(failure) => return Err(Failure::new(failure)),
+    };
+
+    write(output)?;
+    Ok(())
 }
 
 impl Target for Session {
@@ -211,16 +281,19 @@ impl Target for Session {
     }
 
     async fn create(&self, topic: &str) -> Result<bool, Failure> {
-        Ok(unless(Code::AlreadyExists, self.client.create_topic(topic).await)?.is_some())
+        let result = self.client.create_topic(topic).await;
+        Ok(unless(Code::AlreadyExists, result)?.is_some())
     }
 
     async fn append(&self, topic: &str, message: Bytes) -> Result<bool, Failure> {
-        Ok(unless(Code::NotFound, self.client.append(topic, [message]).await)?.is_some())
+        let result = self.client.append(topic, [message]).await;
+        Ok(unless(Code::NotFound, result)?.is_some())
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, Failure> {
-        let messages = unless(Code::NotFound, self.client.take(topic, 1).await)?;
-        Ok(messages.into_iter().flatten().next().map(|message| message.body))
+        let result = self.client.take(topic, 1).await;
+        let Some(messages) = unless(Code::NotFound, result)? else { return Ok(None) };
+        Ok(messages.into_iter().next().map(|message| message.body))
     }
 }
 

@@ -58,69 +58,96 @@ pub(crate) struct Txn {
 
 impl Txn {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let empty = quorate_client::Txn::new;
-        let mut txn = empty().when(self.conditions).and_then(self.success).or_else(self.failure);
-        if txn == empty() {
+        let empty = quorate_client::Txn::new();
+        let mut txn = quorate_client::Txn::new()
+            .when(self.conditions)
+            .and_then(self.success)
+            .or_else(self.failure);
+
+        // Without flags, the transaction comes from standard input, as with etcdctl.
+        if txn == empty {
             txn = parse(&put::stdin("the transaction")?)?;
         }
-        if txn == empty() {
+        if txn == empty {
             return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
         }
+
         let response = session.client.txn(txn).await?;
         session.print(&response)?;
-        match self.check && !response.succeeded {
-            true => Err(Failure::silent(CONDITION_FALSE)),
-            false => Ok(()),
+
+        if self.check && !response.succeeded {
+            return Err(Failure::silent(CONDITION_FALSE));
         }
+        Ok(())
     }
 }
 
-/// Parses the three lists of a transaction.
+/// Parses the three lists of a transaction: the conditions, and the operations of both branches.
 fn parse(input: &[u8]) -> Result<quorate_client::Txn, Failure> {
     let input = str::from_utf8(input)
         .map_err(|error| Failure::new(format!("the transaction must be UTF-8: {error}")))?;
-    let (mut txn, mut list) = (quorate_client::Txn::new(), 0_usize);
-    for (index, text) in input.lines().enumerate() {
-        if text.trim().is_empty() {
-            list += 1;
+
+    let mut txn = quorate_client::Txn::new();
+    let mut ended_lists = 0_usize;
+    for (index, line) in input.lines().enumerate() {
+        if line.trim().is_empty() {
+            ended_lists += 1;
             continue;
         }
-        txn = match list {
-            0 => condition(text).map(|condition| txn.when([condition])),
-            1 => operation(text).map(|operation| txn.and_then([operation])),
-            2 => operation(text).map(|operation| txn.or_else([operation])),
-            3.. => Err("a transaction has only three lists; remove an empty line".to_owned()),
-        }
-        .map_err(|cause| Failure::new(format!("line {}: {cause}", index + 1)))?;
+
+        let invalid = |cause: String| Failure::new(format!("line {}: {cause}", index + 1));
+        txn = match ended_lists {
+            0 => txn.when([condition(line).map_err(invalid)?]),
+            1 => txn.and_then([operation(line).map_err(invalid)?]),
+            2 => txn.or_else([operation(line).map_err(invalid)?]),
+            3.. => {
+                let cause = "a transaction has only three lists; remove an empty line";
+                return Err(invalid(cause.to_owned()));
+            }
+        };
     }
+
     Ok(txn)
 }
 
+/// Parses a condition of the form `FIELD(KEY) RELATION VALUE`.
 fn condition(text: &str) -> Result<Condition, String> {
-    let form = "the condition is malformed; use a form such as mod(KEY) > 0, with spaces";
+    let malformed = "the condition is malformed; use a form such as mod(KEY) > 0, with spaces";
+
     let words = words(text).map_err(|error| error.to_string())?;
-    let [subject, relation, value] = words.as_slice() else { return Err(form.to_owned()) };
-    let (field, key) =
-        subject.strip_suffix(')').and_then(|subject| subject.split_once('(')).ok_or(form)?;
-    let relation = match relation.as_str() {
-        "=" => Relation::Equal,
-        "!=" => Relation::NotEqual,
-        "<" => Relation::Less,
-        ">" => Relation::Greater,
-        other => return Err(format!("'{other}' is not a comparison; use =, !=, < or >")),
-    };
-    let number = || value.parse().map_err(|_| format!("{field} needs an integer, not '{value}'"));
-    let operand = match field {
-        "value" | "val" => Operand::Value(value.clone().into()),
-        "version" | "ver" => Operand::Version(number()?),
-        "create" | "c" => Operand::CreateRevision(number()?),
-        "mod" | "m" => Operand::ModRevision(number()?),
-        "lease" => Operand::Lease(lease::parse_id(value)?),
-        other => {
-            return Err(format!("'{other}' is unknown; use value, version, create, mod or lease"));
-        }
-    };
+    let [subject, relation, value] = words.as_slice() else { return Err(malformed.to_owned()) };
+
+    // The key may contain parentheses, so only the outermost ones delimit it.
+    let subject = subject.strip_suffix(')').ok_or(malformed)?;
+    let (field, key) = subject.split_once('(').ok_or(malformed)?;
+
+    let relation = parse_relation(relation)?;
+    let operand = parse_operand(field, value)?;
     Ok(Condition::new(key.to_owned(), relation, operand))
+}
+
+fn parse_relation(text: &str) -> Result<Relation, String> {
+    match text {
+        "=" => Ok(Relation::Equal),
+        "!=" => Ok(Relation::NotEqual),
+        "<" => Ok(Relation::Less),
+        ">" => Ok(Relation::Greater),
+        other => Err(format!("'{other}' is not a comparison; use =, !=, < or >")),
+    }
+}
+
+/// Parses the value with which a condition compares a field. The short names are etcdctl's.
+fn parse_operand(field: &str, value: &str) -> Result<Operand, String> {
+    let number = || value.parse().map_err(|_| format!("{field} needs an integer, not '{value}'"));
+
+    match field {
+        "value" | "val" => Ok(Operand::Value(value.to_owned().into())),
+        "version" | "ver" => Ok(Operand::Version(number()?)),
+        "create" | "c" => Ok(Operand::CreateRevision(number()?)),
+        "mod" | "m" => Ok(Operand::ModRevision(number()?)),
+        "lease" => Ok(Operand::Lease(lease::parse_id(value)?)),
+        other => Err(format!("'{other}' is unknown; use value, version, create, mod or lease")),
+    }
 }
 
 /// The syntax of an operation.
@@ -147,26 +174,31 @@ struct Keys {
     prefix: bool,
 }
 
+/// Parses a `put`, a `get` or a `del` with its arguments.
 fn operation(text: &str) -> Result<Operation, String> {
-    let form = "the operation is malformed; use put KEY VALUE [--lease ID], \
-                get KEY [END | --prefix] or del KEY [END | --prefix]";
+    let malformed = "the operation is malformed; use put KEY VALUE [--lease ID], \
+                     get KEY [END | --prefix] or del KEY [END | --prefix]";
+
     let words = words(text).map_err(|error| error.to_string())?;
+    let syntax = Syntax::try_parse_from(words).map_err(|_| malformed)?;
+
     // An empty end selects a single key.
-    Ok(match Syntax::try_parse_from(words).map_err(|_| form)? {
+    match syntax {
         Syntax::Put { key, value, lease } => {
-            Operation::put(key, value, PutOptions::new().lease(lease))
+            Ok(Operation::put(key, value, PutOptions::new().lease(lease)))
         }
         Syntax::Get(Keys { key, end, prefix }) => {
             let options = RangeOptions::new().until(end.unwrap_or_default());
-            Operation::get(key, if prefix { options.prefix() } else { options })
+            Ok(Operation::get(key, if prefix { options.prefix() } else { options }))
         }
         Syntax::Del(Keys { key, end, prefix }) => {
             let options = DeleteOptions::new().until(end.unwrap_or_default());
-            Operation::delete(key, if prefix { options.prefix() } else { options })
+            Ok(Operation::delete(key, if prefix { options.prefix() } else { options }))
         }
-    })
+    }
 }
 
+/// Returns the results of the operations that have run.
 fn results(response: &TxnResponse) -> impl Iterator<Item = Response> {
     response.responses.iter().filter_map(|operation| operation.response.clone())
 }
@@ -174,6 +206,7 @@ fn results(response: &TxnResponse) -> impl Iterator<Item = Response> {
 impl Report for TxnResponse {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         text(out, if self.succeeded { "SUCCESS" } else { "FAILURE" });
+
         for result in results(self) {
             out.push(b'\n');
             match result {
@@ -186,23 +219,29 @@ impl Report for TxnResponse {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        let responses = results(self).map(|result| operation_json(result, style));
+        let responses: Vec<_> = results(self).map(|result| operation_json(result, style)).collect();
+
         Object::response(self.header, style)
             .field("succeeded", self.succeeded)
-            .field("responses", Vec::from_iter(responses))
+            .field("responses", responses)
     }
 }
 
 /// Returns etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
 fn operation_json(result: Response, style: Style) -> Object {
-    let kind = Object::new();
-    let kind = match result {
-        Response::ResponsePut(it) => kind.field("response_put", it.json(style)),
-        Response::ResponseRange(it) => kind.field("response_range", Found::pairs(it).json(style)),
-        Response::ResponseDeleteRange(it) => kind.field("response_delete_range", it.json(style)),
-        Response::ResponseTxn(it) => kind.field("response_txn", it.json(style)),
+    let empty = Object::new();
+    let variant = match result {
+        Response::ResponsePut(put) => empty.field("response_put", put.json(style)),
+        Response::ResponseRange(range) => {
+            empty.field("response_range", Found::pairs(range).json(style))
+        }
+        Response::ResponseDeleteRange(delete) => {
+            empty.field("response_delete_range", delete.json(style))
+        }
+        Response::ResponseTxn(txn) => empty.field("response_txn", txn.json(style)),
     };
-    Object::new().field("Response", kind)
+
+    Object::new().field("Response", variant)
 }
 
 #[cfg(test)]
@@ -218,6 +257,7 @@ mod tests {
             .when([Condition::value_is("k", "")])
             .and_then([Operation::put("k", "-5", PutOptions::new().lease(255))])
             .or_else([Operation::delete("k", DeleteOptions::new().prefix())]);
+
         assert_eq!(parse(input).unwrap(), expected);
     }
 

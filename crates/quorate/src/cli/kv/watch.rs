@@ -66,9 +66,11 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        if self.key.is_empty() && !self.prefix && self.end.is_none() {
+        let is_range = self.prefix || self.end.is_some();
+        if self.key.is_empty() && !is_range {
             return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
         }
+
         let mut options =
             WatchOptions::new().start_revision(self.rev).until(kv::range_end(self.end));
         if self.prefix {
@@ -77,6 +79,7 @@ impl Watch {
         if self.prev_kv {
             options = options.prev_kv();
         }
+
         let mut watch = session.client.watch(kv::bytes(self.key), options).await?;
         loop {
             let changes = watch.next().await?;
@@ -92,48 +95,75 @@ impl Watch {
 async fn execute_all(script: OsString, changes: Changes) -> Result<(), Failure> {
     let Changes { revision, events } = changes;
     let run = move || events.into_iter().try_for_each(|event| execute(&script, event));
-    spawn_blocking(run).await.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+
+    let result = match spawn_blocking(run).await {
+        Ok(result) => result,
+        Err(panic) => Err(io::Error::from(panic)),
+    };
+    result.map_err(|error| {
         Failure::new(format!("the command failed ({error}); resume with --rev {revision}"))
     })
 }
 
+/// Runs the script for one event, and waits for it. Fails unless it exits with status 0.
 fn execute(script: &OsStr, event: Event) -> io::Result<()> {
-    let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
+    let kind = event.r#type();
+    let kv = event.kv.unwrap_or_default();
+
     let mut command = Command::new("sh");
     command.arg("-c").arg(script).stdin(Stdio::piped());
     command.env("QUORATE_WATCH_EVENT_TYPE", kind.as_str_name());
     command.env("QUORATE_WATCH_REVISION", kv.mod_revision.to_string());
-    for (name, bytes) in [("QUORATE_WATCH_KEY", &kv.key), ("QUORATE_WATCH_VALUE", &kv.value)] {
-        match bytes.len() > VARIABLE_BYTES_MAX || bytes.contains(&0) {
-            true => command.env_remove(name),
-            false => command.env(name, OsStr::from_bytes(bytes)),
-        };
-    }
+    set_variable(&mut command, "QUORATE_WATCH_KEY", &kv.key);
+    set_variable(&mut command, "QUORATE_WATCH_VALUE", &kv.value);
     let mut child = command.spawn()?;
-    // The command need not read its input.
-    drop(child.stdin.take().expect("the input is a pipe").write_all(&kv.value));
+
+    // The command need not read its input, so a failed write is no error. Closing the pipe lets a
+    // command that reads to the end finish.
+    let mut input = child.stdin.take().expect("the input is a pipe");
+    drop(input.write_all(&kv.value));
+    drop(input);
+
     let status = child.wait()?;
     if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
+}
+
+/// Sets a variable of the command. If no variable can hold these bytes, it removes the variable,
+/// so that the command does not see an inherited value.
+fn set_variable(command: &mut Command, name: &str, bytes: &[u8]) {
+    if bytes.len() > VARIABLE_BYTES_MAX || bytes.contains(&0) {
+        command.env_remove(name);
+    } else {
+        command.env(name, OsStr::from_bytes(bytes));
+    }
 }
 
 impl Report for Changes {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         for event in &self.events {
             text(out, event.r#type().as_str_name());
-            event.prev_kv.iter().chain(&event.kv).for_each(|kv| pair(out, kv, style));
+            if let Some(previous) = &event.prev_kv {
+                pair(out, previous, style);
+            }
+            if let Some(current) = &event.kv {
+                pair(out, current, style);
+            }
         }
     }
 
     /// Returns the fields of etcdctl's watch response that describe events.
     fn json(&self, style: Style) -> impl Serialize {
         let header = ResponseHeader { revision: self.revision, ..ResponseHeader::default() };
-        let events = self.events.iter().map(|event| {
-            Object::new()
-                .optional("type", event.r#type)
-                .field("kv", event.kv.as_ref().map(json::pair))
-                .optional("prev_kv", event.prev_kv.as_ref().map(json::pair))
-        });
-        let header = json::header(header, style);
-        Object::new().field("Header", header).field("Events", Vec::from_iter(events))
+        let events: Vec<_> = self.events.iter().map(event_json).collect();
+
+        Object::new().field("Header", json::header(header, style)).field("Events", events)
     }
+}
+
+/// Returns etcd's `Event`.
+fn event_json(event: &Event) -> Object {
+    Object::new()
+        .optional("type", event.r#type)
+        .field("kv", event.kv.as_ref().map(json::pair))
+        .optional("prev_kv", event.prev_kv.as_ref().map(json::pair))
 }

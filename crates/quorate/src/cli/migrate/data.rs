@@ -15,12 +15,13 @@ use super::member::Member;
 use super::process::Etcd;
 use super::{Check, Report};
 use crate::cli::Session;
-use crate::cli::cluster::status::{State, fetch_statuses, size};
+use crate::cli::cluster::status::{State, Statuses, fetch_statuses, size};
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::snapshot::progress_bar;
 use crate::output::note;
 
+/// The quota of an etcd without `--quota-backend-bytes`.
 const ETCD_QUOTA_DEFAULT: u64 = 2 << 30;
 
 /// The disk space that a download leaves free, because etcd may write to the same disk.
@@ -39,36 +40,65 @@ impl Running {
     pub(super) async fn read(options: ClientOptions) -> Result<Self, Failure> {
         let session = options.connect()?;
         let members = match session.client.member_list(MemberListOptions::new()).await {
+            Ok(list) => list.members,
+            // The usual hint suggests starting quorate, but this command looks for etcd.
             Err(error @ Error::NotConnected { .. }) => {
                 return Err(Failure::new(format!("{error}; check --endpoints and the TLS flags")));
             }
-            listed => listed?.members,
+            Err(error) => return Err(error.into()),
         };
+
         let endpoints = session.client.endpoints().cloned().collect();
-        let (states, mut errors) = fetch_statuses(&session, endpoints).await;
-        let first = states.into_iter().next();
-        let State { endpoint, status } = first.ok_or_else(|| errors.swap_remove(0))?;
+        let Statuses { states, mut errors } = fetch_statuses(&session, endpoints).await;
+        let Some(State { endpoint, status }) = states.into_iter().next() else {
+            // A client has at least one endpoint, so there is an error.
+            return Err(errors.swap_remove(0).into());
+        };
+
         if !status.quorate_version.is_empty() {
             return Err(Failure::new(format!("{endpoint} runs quorate; set --endpoints to etcd")));
         }
+
         Ok(Self { session, members, endpoint, status })
     }
 
+    /// Reports the version, and the alarms and members that a restore would not keep.
     pub(super) fn describe(&self, report: &mut Report) {
-        let Self { endpoint, status: StatusResponse { version, errors, .. }, members, .. } = self;
+        let Self { endpoint, status, members, .. } = self;
+
+        let version = status.version.as_str();
         report.fact("etcd", format!("{version} at {endpoint}, members: {}", members.len()));
-        report.fields.push(("etcdVersion", version.clone().into()));
-        for error in errors {
+        report.field("etcdVersion", version);
+
+        for error in &status.errors {
             let level = if error.contains("CORRUPT") { Refused } else { Differs };
-            let text = format!("etcd reports '{}', which a restore discards", error.trim());
-            report.add(level, "cluster", text + "; remove its cause before the snapshot");
+            let text = format!(
+                "etcd reports '{}', which a restore discards; remove its cause before the snapshot",
+                error.trim()
+            );
+            report.add(level, "cluster", text);
         }
+
+        self.check_members(report);
+    }
+
+    /// Reports the members that `--initial-cluster` cannot express. It lists voters by name.
+    fn check_members(&self, report: &mut Report) {
         let mut names = BTreeSet::new();
-        for member @ message::Member { id, name, .. } in members {
+
+        for member in &self.members {
+            let message::Member { id, name, .. } = member;
             if !is_voter(member) {
-                let text = format!("a restore omits the learner or unstarted member {id:x}");
-                report.add(Differs, "cluster", text + "; add it again after the switch");
-            } else if !names.insert(name) {
+                let text = format!(
+                    "a restore omits the learner or unstarted member {id:x}; add it again after \
+                     the switch"
+                );
+                report.add(Differs, "cluster", text);
+                continue;
+            }
+
+            let is_new_name = names.insert(name);
+            if !is_new_name {
                 let text =
                     format!("several members have the name {name}; give each its own --name");
                 report.add(Refused, "cluster", text);
@@ -78,49 +108,72 @@ impl Running {
 
     /// Returns the `--initial-cluster` for a restore of the member `own`.
     pub(super) fn initial_cluster(&self, own: &str) -> Result<String, String> {
-        let voters = self.members.iter().filter(|member| is_voter(member));
-        if !voters.clone().any(|member| member.name == own) {
+        let voters: Vec<_> = self.members.iter().filter(|member| is_voter(member)).collect();
+        if !voters.iter().any(|voter| voter.name == own) {
             return Err(format!(
                 "the cluster has no voter named {own}; check --pid and --endpoints"
             ));
         }
-        let pairs =
-            voters.flat_map(|it| it.peer_ur_ls.iter().map(|url| format!("{}={url}", it.name)));
-        Ok(Vec::from_iter(pairs.collect::<BTreeSet<_>>()).join(","))
+
+        let mut pairs = Vec::new();
+        for voter in voters {
+            pairs.extend(voter.peer_ur_ls.iter().map(|url| format!("{}={url}", voter.name)));
+        }
+        pairs.sort();
+        pairs.dedup();
+
+        Ok(pairs.join(","))
     }
 
     /// Downloads a snapshot to a file without a name, which not even a crash leaves behind.
     async fn download(&self, directory: &Path) -> Result<File, Failure> {
-        let failed = |error: io::Error| {
+        let write_failure = |error: io::Error| {
             let directory = directory.display();
             Failure::new(format!(
                 "cannot store the snapshot in {directory}: {error}; set --temp-dir"
             ))
         };
-        let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
-        let disk = rustix::fs::fstatvfs(&file).map_err(|error| failed(error.into()))?;
+
         let bytes = u64::try_from(self.status.db_size).unwrap_or(0);
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes + FREE_BYTES_MIN {
-            return Err(failed(io::ErrorKind::StorageFull.into()));
-        }
+        let mut file = create_temporary_file(directory, bytes).map_err(write_failure)?;
+
         note(&format!("Downloading a snapshot of {} from {}", size(bytes), self.endpoint));
         let client = &self.session.client;
         let mut snapshot = client.snapshot(&self.endpoint, SnapshotFormat::Etcd).await?;
+
         let bar = progress_bar();
         bar.set_length(bytes);
         while let Some(piece) = snapshot.next().await? {
-            file.write_all(&piece.blob).map_err(failed)?;
+            file.write_all(&piece.blob).map_err(write_failure)?;
             bar.inc(piece.blob.len() as u64);
         }
         bar.finish_and_clear();
+
         Ok(file)
     }
 }
 
+/// Creates a file without a name. Fails if writing `bytes` would leave too little of its disk free.
+fn create_temporary_file(directory: &Path, bytes: u64) -> io::Result<File> {
+    let file = tempfile::tempfile_in(directory)?;
+
+    let disk = rustix::fs::fstatvfs(&file)?;
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if free_bytes < bytes + FREE_BYTES_MIN {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+
+    Ok(file)
+}
+
+/// Returns whether a member is a voter that has started. It has no name before its first start.
 fn is_voter(member: &message::Member) -> bool {
     !member.is_learner && !member.name.is_empty()
 }
 
+/// Measures a snapshot, and compares it with the memory and the settings of the future member.
+///
+/// Fails if the memory is unknown, or there is no snapshot to read.
 pub(super) async fn check(
     check: &Check,
     etcd: Option<&Etcd>,
@@ -129,86 +182,163 @@ pub(super) async fn check(
     report: &mut Report,
 ) -> Result<(), Failure> {
     let pid = etcd.and_then(|etcd| etcd.pid).unwrap_or(std::process::id().cast_signed());
-    let memory = check.memory_limit.or_else(|| Memory::of_process(pid));
-    let memory = memory.ok_or(Failure::new("the memory is unknown; set --memory-limit"))?;
+    let Some(memory) = check.memory_limit.or_else(|| Memory::of_process(pid)) else {
+        return Err(Failure::new("the memory is unknown; set --memory-limit"));
+    };
+
     let name = check.snapshot.as_deref().unwrap_or(Path::new("the snapshot"));
-    let file = match (&check.snapshot, running) {
-        (Some(path), _) => File::open(path).map_err(|error| {
-            Failure::new(format!("cannot read {}: {error}; check --snapshot", path.display()))
-        })?,
-        (None, Some(running)) => running.download(&check.temp_dir).await?,
-        (None, None) => {
-            return Err(Failure::new("no snapshot; connect to etcd, or use --snapshot"));
+    let file = open_snapshot(check, running).await?;
+
+    note("Measuring the data");
+    let (backup, estimate) = match Backup::estimate(name, file) {
+        Ok(estimated) => estimated,
+        Err(error) => {
+            // A restore would fail in the same way, so this is a refusal and not a skipped check.
+            report.add(Refused, "data", error);
+            return Ok(());
         }
     };
-    note("Measuring the data");
-    let estimated = Backup::estimate(name, file).map_err(|it| report.add(Refused, "data", it));
-    let Ok((backup, estimate)) = estimated else { return Ok(()) };
-    check_memory(&estimate, memory, member.and_then(|it| it.config.quota_bytes), report);
 
-    let mut differs = |area, text: &str| report.add(Differs, area, text);
-    let (pairs_max, connections_max) = (memory.pairs_max(), memory.connections_max());
-    if pairs_max < estimate.keys {
-        let text = format!("a response has at most {pairs_max} keys, and etcd stores more");
-        differs("limits", &(text + "; read large ranges in pages, or add memory"));
+    let configured_quota = member.and_then(|member| member.config.quota_bytes);
+    let capacity = Capacity { memory, configured_quota };
+    describe_usage(&estimate, capacity, report);
+    check_capacity(&estimate, capacity, report);
+    check_limits(&estimate, memory, etcd, report);
+
+    if let Some(member) = member {
+        check_settings(&backup, &estimate, member, report);
     }
-    // Above 90 % of the limit, a member closes idle connections.
-    if let Some(Etcd { sockets, .. }) = etcd.filter(|it| connections_max / 10 * 9 < it.sockets) {
-        let text = format!("etcd has {sockets} connections, and the limit is {connections_max}");
-        differs("limits", &(text + "; add memory"));
-    }
-    let Some(Member { config, has_jwt }) = member else { return Ok(()) };
-    if config.request_bytes_max < estimate.pair_bytes_max {
-        let text = format!(
-            "a value of {} exceeds the limit of a request",
-            size(estimate.pair_bytes_max as u64)
-        );
-        differs("limits", &(text + "; it stays readable, but split it before you write it again"));
-    }
-    if config.auto_compaction.is_none() && !estimate.is_compacted {
-        let text = "the history was never compacted, and would grow in memory up to the quota; set \
-                    --auto-compaction-retention, unless a client compacts it";
-        differs("history", text);
-    }
-    if backup.auth.is_enabled() && !has_jwt {
-        let text = "the switch ends all simple tokens; restart clients that do not log in again \
-                    by themselves";
-        differs("users", text);
-    }
+
     Ok(())
 }
 
-/// Compares the usage with the memory and with the quota.
-fn check_memory(estimate: &Estimate, memory: Memory, configured: Option<u64>, report: &mut Report) {
+/// Opens the file of `--snapshot`, or else downloads a snapshot from the running cluster.
+async fn open_snapshot(check: &Check, running: Option<&Running>) -> Result<File, Failure> {
+    if let Some(path) = &check.snapshot {
+        return File::open(path).map_err(|error| {
+            Failure::new(format!("cannot read {}: {error}; check --snapshot", path.display()))
+        });
+    }
+
+    match running {
+        Some(running) => running.download(&check.temp_dir).await,
+        None => Err(Failure::new("no snapshot; connect to etcd, or use --snapshot")),
+    }
+}
+
+/// The two bounds on a member's data.
+#[derive(Clone, Copy)]
+struct Capacity {
+    memory: Memory,
+    /// The value of `--quota-backend-bytes`. Without it, the quota follows from the memory.
+    configured_quota: Option<u64>,
+}
+
+impl Capacity {
+    /// Returns the quota that would apply, in bytes.
+    fn quota(self) -> u64 {
+        self.configured_quota.unwrap_or(self.memory.default_quota())
+    }
+}
+
+/// Reports the size of the data, and the memory that it needs.
+fn describe_usage(estimate: &Estimate, capacity: Capacity, report: &mut Report) {
     let Estimate { usage, usage_live, keys, .. } = *estimate;
-    let (quota, limit) = (configured.unwrap_or(memory.default_quota()), memory.limit());
     let needed = Memory::for_usage(usage).limit();
-    let numbers = [
-        ("keys", keys as u64),
-        ("usage", usage),
-        ("usageCompacted", usage_live),
-        ("memoryNeeded", needed),
-        ("memoryLimit", limit),
-        ("quota", quota),
-    ];
-    report.fields.extend(numbers.map(|(name, number)| (name, number.into())));
-    let [used, live, needed, limit] = [usage, usage_live, needed, limit].map(size);
-    let [quota_text, default] = [quota, memory.default_quota()].map(size);
-    report.fact("data", format!("{used}, or {live} without the history, keys: {keys}"));
-    report.fact("memory", format!("a member needs {needed}, and has {limit}"));
-    let can_compact = usage_live <= quota && memory.can_hold(usage_live);
-    let or_compact = if can_compact { ", or compact etcd's history" } else { "" };
-    if !memory.can_hold(usage) || configured.is_none() && quota < usage {
+    let limit = capacity.memory.limit();
+
+    report.field("keys", keys);
+    report.field("usage", usage);
+    report.field("usageCompacted", usage_live);
+    report.field("memoryNeeded", needed);
+    report.field("memoryLimit", limit);
+    report.field("quota", capacity.quota());
+
+    let data =
+        format!("{}, or {} without the history, keys: {keys}", size(usage), size(usage_live));
+    report.fact("data", data);
+    report.fact("memory", format!("a member needs {}, and has {}", size(needed), size(limit)));
+}
+
+/// Compares the usage with the memory and with the quota, and reports the most severe problem.
+fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) {
+    let Estimate { usage, usage_live, .. } = *estimate;
+    let memory = capacity.memory;
+    let quota = capacity.quota();
+
+    // The default quota follows from the memory, so more memory is also the remedy for it.
+    let has_default_quota = capacity.configured_quota.is_none();
+    let needs_more_memory = !memory.can_hold(usage) || (has_default_quota && usage > quota);
+
+    let fits_if_compacted = usage_live <= quota && memory.can_hold(usage_live);
+    let or_compact = if fits_if_compacted { ", or compact etcd's history" } else { "" };
+
+    let used = size(usage);
+    let limit = size(memory.limit());
+    let default = size(memory.default_quota());
+
+    if needs_more_memory {
+        let needed = size(Memory::for_usage(usage).limit());
         let text = format!("the data of {used} does not fit a member with {limit}");
         report.add(Refused, "memory", format!("{text}; give it at least {needed}{or_compact}"));
-    } else if quota < usage {
-        let text = format!("the data of {used} exceeds the quota of {quota_text}, so writes fail");
+    } else if usage > quota {
+        let quota = size(quota);
+        let text = format!("the data of {used} exceeds the quota of {quota}, so writes fail");
         report.add(Refused, "memory", format!("{text}; raise --quota-backend-bytes{or_compact}"));
     } else if !memory.can_hold(quota) {
         let text = format!("--quota-backend-bytes allows more data than fits into {limit}");
         report.add(Differs, "memory", format!("{text}; add memory, or remove it to use {default}"));
-    } else if configured.is_none() && quota < ETCD_QUOTA_DEFAULT {
+    } else if has_default_quota && quota < ETCD_QUOTA_DEFAULT {
         let text = format!("the default quota is {default}, which is below etcd's 2 GiB");
-        report.add(Differs, "memory", text + "; if the data will outgrow it, add memory");
+        report.add(Differs, "memory", format!("{text}; if the data will outgrow it, add memory"));
+    }
+}
+
+/// Compares etcd's keys and connections with the limits that a member derives from its memory.
+fn check_limits(estimate: &Estimate, memory: Memory, etcd: Option<&Etcd>, report: &mut Report) {
+    let pairs_max = memory.pairs_max();
+    if estimate.keys > pairs_max {
+        let text = format!(
+            "a response has at most {pairs_max} keys, and etcd stores more; read large ranges in \
+             pages, or add memory"
+        );
+        report.add(Differs, "limits", text);
+    }
+
+    // Above 90 % of the limit, a member closes idle connections.
+    let connections_max = memory.connections_max();
+    if let Some(Etcd { sockets, .. }) = etcd
+        && *sockets > connections_max / 10 * 9
+    {
+        let text = format!(
+            "etcd has {sockets} connections, and the limit is {connections_max}; add memory"
+        );
+        report.add(Differs, "limits", text);
+    }
+}
+
+/// Reports the settings that would behave differently with this data.
+fn check_settings(backup: &Backup, estimate: &Estimate, member: &Member, report: &mut Report) {
+    let Member { config, has_jwt } = member;
+
+    if estimate.pair_bytes_max > config.request_bytes_max {
+        let text = format!(
+            "a value of {} exceeds the limit of a request; it stays readable, but split it before \
+             you write it again",
+            size(estimate.pair_bytes_max as u64)
+        );
+        report.add(Differs, "limits", text);
+    }
+
+    if config.auto_compaction.is_none() && !estimate.is_compacted {
+        let text = "the history was never compacted, and would grow in memory up to the quota; set \
+                    --auto-compaction-retention, unless a client compacts it";
+        report.add(Differs, "history", text);
+    }
+
+    if backup.auth.is_enabled() && !has_jwt {
+        let text = "the switch ends all simple tokens; restart clients that do not log in again \
+                    by themselves";
+        report.add(Differs, "users", text);
     }
 }

@@ -1,5 +1,6 @@
 //! The check of flags and certificates: a restore without data, and the first steps of a start.
 
+use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow};
@@ -19,9 +20,11 @@ const HANDSHAKE_BYTES: usize = 1 << 20;
 /// The member that would replace etcd.
 pub(super) struct Member {
     pub(super) config: ServerConfig,
+    /// True if the tokens are JWTs, and false for simple tokens.
     pub(super) has_jwt: bool,
 }
 
+/// Checks etcd's flags and certificates. Fails if the check cannot be completed.
 pub(super) async fn check(
     check: &Check,
     etcd: &Etcd,
@@ -31,67 +34,137 @@ pub(super) async fn check(
     let mut inspection = Inspection::read(&etcd.invoked)?;
     let directory = tempfile::tempdir_in(&check.temp_dir)
         .map_err(|error| anyhow!("cannot create a directory: {error}; set --temp-dir"))?;
+
     let name = inspection.settings.name.clone().unwrap_or("default".into());
-    let members =
-        running.and_then(|running| report.attempt("flags", running.initial_cluster(&name)));
-    // Without the real members, any restore serves to check the flags for a member with data.
-    let list = members.clone().unwrap_or(format!("{name}=http://localhost:2380"));
+    let members = match running {
+        Some(running) => report.attempt("flags", running.initial_cluster(&name)),
+        None => None,
+    };
+    restore_without_data(&inspection, name, members.as_deref(), directory.path(), report)?;
+
+    let config = inspection.load(directory.path());
+    for error in &inspection.errors {
+        report.add(Refused, "flags", error);
+    }
+    for warning in &inspection.warnings {
+        report.add(Differs, "flags", warning);
+    }
+    let config = config.context("an error in the flags hides later ones, and the certificates")?;
+
+    check_start(&config, members, report);
+    check_expiries(&config, report);
+    check_client_certificates(check, &config, running, report);
+    check_peer_handshakes(&config, running, report).await;
+
+    let has_jwt = inspection.settings.auth_token.is_some_and(|token| token.starts_with("jwt"));
+    Ok(Member { config, has_jwt })
+}
+
+/// Restores an empty backup, so that the flags are checked as for a member that has data.
+///
+/// `members` is the `--initial-cluster` of the running cluster, if it is known.
+fn restore_without_data(
+    inspection: &Inspection,
+    name: String,
+    members: Option<&str>,
+    data_dir: &Path,
+    report: &mut Report,
+) -> Result<()> {
+    // Without the real members, any list that has this member serves the purpose.
+    let only_this_member = format!("{name}=http://localhost:2380");
+    let members = members.unwrap_or(&only_this_member);
     let token = inspection.settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
-    match Cluster::parse(&list, token) {
+
+    match Cluster::parse(members, token) {
         Ok(cluster) => {
-            let data_dir = directory.path().to_owned();
+            let data_dir = data_dir.to_owned();
             let options = RestoreOptions { name, cluster, data_dir, revision_bump: Some(0) };
             restore_member(Backup::default(), &options)?;
         }
         Err(error) => report.add(Refused, "cluster", error),
     }
-    let config = inspection.load(directory.path());
-    inspection.errors.iter().for_each(|error| report.add(Refused, "flags", error));
-    inspection.warnings.iter().for_each(|warning| report.add(Differs, "flags", warning));
-    let config = config.context("an error in the flags hides later ones, and the certificates")?;
+
+    Ok(())
+}
+
+/// Reports the flags for the real restore, and checks the settings of the start that follows it.
+fn check_start(config: &ServerConfig, members: Option<String>, report: &mut Report) {
+    // The settings are compared with those of the restore, which is fair only for the real members.
     if let Some(members) = members {
         report.fact("restore", format!("--name {} --initial-cluster {members}", config.name));
-        report.fields.push(("initialCluster", members.into()));
-        config.check().unwrap_or_else(|error| report.add(Refused, "flags", error));
+        report.field("initialCluster", members);
+
+        if let Err(error) = config.check() {
+            report.add(Refused, "flags", error);
+        }
     }
+
     if config.force_new_cluster {
         let text = "--force-new-cluster would remove the other members at each start; remove it";
         report.add(Differs, "flags", text);
     }
-    check_certificates(check, &config, running, report).await;
-    let has_jwt = inspection.settings.auth_token.is_some_and(|it| it.starts_with("jwt"));
-    Ok(Member { config, has_jwt })
 }
 
-async fn check_certificates(
+/// Reports the certificates about whose expiry a member would warn.
+fn check_expiries(config: &ServerConfig, report: &mut Report) {
+    let expiries = config.client_tls.iter().chain(&config.peer_tls).flat_map(Tls::expiries);
+
+    for expiry in expiries {
+        if let Some(warning) = expiry.warning(SystemTime::now()) {
+            report.add(Differs, "certificates", warning);
+        }
+    }
+}
+
+/// Verifies the certificates of `--client-cert`, and the one with which this command has connected.
+fn check_client_certificates(
     check: &Check,
     config: &ServerConfig,
     running: Option<&Running>,
     report: &mut Report,
 ) {
-    let expiries = config.client_tls.iter().chain(&config.peer_tls).flat_map(Tls::expiries);
-    for warning in expiries.filter_map(|expiry| expiry.warning(SystemTime::now())) {
-        report.add(Differs, "certificates", warning);
-    }
-    if let Some(tls) = config.client_tls.as_ref().filter(|tls| tls.requires_client_certificate()) {
-        let own = running.and_then(|it| it.session.client.tls()?.config().cert_file.as_ref());
-        for file in check.client_cert_files.iter().chain(own) {
-            tls.verify_client(file).unwrap_or_else(|it| report.add(Refused, "certificates", it));
+    let verifier = config.client_tls.as_ref().filter(|tls| tls.requires_client_certificate());
+    let Some(verifier) = verifier else {
+        if !check.client_cert_files.is_empty() {
+            let text = "no CA for clients was loaded; fix etcd's TLS flags, or omit --client-cert";
+            report.add(Unchecked, "certificates", text);
         }
-    } else if !check.client_cert_files.is_empty() {
-        let text = "no CA for clients was loaded; fix etcd's TLS flags, or omit --client-cert";
-        report.add(Unchecked, "certificates", text);
+        return;
+    };
+
+    let own_tls = running.and_then(|running| running.session.client.tls());
+    let own_file = own_tls.and_then(|tls| tls.config().cert_file.as_ref());
+
+    for file in check.client_cert_files.iter().chain(own_file) {
+        if let Err(error) = verifier.verify_client(file) {
+            report.add(Refused, "certificates", error);
+        }
     }
+}
+
+/// Runs a TLS handshake of the member with itself, in memory, for each advertised peer URL.
+///
+/// The other members are assumed to have the same CA and rules, so this one stands for them.
+async fn check_peer_handshakes(
+    config: &ServerConfig,
+    running: Option<&Running>,
+    report: &mut Report,
+) {
     let Some(tls) = &config.peer_tls else { return };
-    // The other members are assumed to have the same CA and rules, so this one stands for them.
+
+    // A single member has no peers, so it would work despite a failed handshake.
+    let is_only_member = running.is_some_and(|running| running.members.len() == 1);
+    let level = if is_only_member { Differs } else { Refused };
+
     for url in config.advertise_peer_urls.iter().filter(|url| is_tls_url(url)) {
         let Ok(parsed) = Url::parse(url) else { continue };
+
         let (near, far) = tokio::io::duplex(HANDSHAKE_BYTES);
         let (connected, accepted) = tokio::join!(tls.connect(parsed.host(), near), tls.accept(far));
+
         if let Some(error) = connected.err().or(accepted.err()) {
-            let is_only = running.is_some_and(|running| running.members.len() == 1);
             let text = format!("another member could not connect to {url}, or back: {error}");
-            report.add(if is_only { Differs } else { Refused }, "certificates", text);
+            report.add(level, "certificates", text);
         }
     }
 }

@@ -80,42 +80,63 @@ pub(crate) struct Check {
 
 impl Migrate {
     pub(super) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
-        let Self::Check(it) = self;
-        let (check, options) = (it.command, it.options.or(before));
-        let (printer, mut report) = (options.printer(), Report::default());
-        let etcd = report.attempt("flags", process::find(check.pid, &check.flags));
+        let Self::Check(args) = self;
+        let options = args.options.or(before);
+        let printer = options.printer();
+
+        let report = args.command.run(options).await;
+        let exit_code = report.verdict().exit_code;
+        printer.print(&report.into_outcome())?;
+
+        if exit_code == 0 { Ok(()) } else { Err(Failure::silent(exit_code)) }
+    }
+}
+
+impl Check {
+    /// Runs all steps. A step that fails becomes a finding, and the later ones do without its
+    /// result.
+    async fn run(&self, options: ClientOptions) -> Report {
+        let mut report = Report::default();
+        let etcd = report.attempt("flags", process::find(self.pid, &self.flags));
+
         let running = report.attempt("cluster", data::Running::read(options).await);
         if let Some(running) = &running {
             running.describe(&mut report);
         }
+
         let mut member = None;
         if let Some(etcd) = &etcd {
             report.fact("flags", &etcd.source);
-            let checked = member::check(&check, etcd, running.as_ref(), &mut report).await;
+            let checked = member::check(self, etcd, running.as_ref(), &mut report).await;
             member = report.attempt("flags", checked);
         }
+
         let checked =
-            data::check(&check, etcd.as_ref(), running.as_ref(), member.as_ref(), &mut report)
-                .await;
+            data::check(self, etcd.as_ref(), running.as_ref(), member.as_ref(), &mut report).await;
         report.attempt("data", checked);
-        let code = report.verdict().0;
-        printer.print(&report.outcome())?;
-        if code == 0 { Ok(()) } else { Err(Failure::silent(code)) }
+
+        report
     }
 }
 
+/// Parses a size with an optional decimal or binary unit, such as `600MB` or `8Gi`.
 fn parse_memory(text: &str) -> Result<Memory, &'static str> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    const INVALID: &str = "use a whole number such as 8GiB or 600MB, at least 128MiB";
+
+    let unit_start = text.find(char::is_alphabetic).unwrap_or(text.len());
+    let (number, unit) = text.split_at(unit_start);
+
+    let number: u64 = number.parse().map_err(|_| INVALID)?;
     let scale = match unit.trim_end_matches('B') {
-        "" => Some(1),
-        "M" => Some(1_000_000),
-        "G" => Some(1_000_000_000),
-        "Mi" => Some(1 << 20),
-        "Gi" => Some(1 << 30),
-        _ => None,
+        "" => 1,
+        "M" => 1_000_000,
+        "G" => 1_000_000_000,
+        "Mi" => 1 << 20,
+        "Gi" => 1 << 30,
+        _ => return Err(INVALID),
     };
-    let bytes = number.parse::<u64>().ok().zip(scale).and_then(|(it, scale)| it.checked_mul(scale));
-    bytes.and_then(Memory::new).ok_or("use a whole number such as 8GiB or 600MB, at least 128MiB")
+
+    number.checked_mul(scale).and_then(Memory::new).ok_or(INVALID)
 }
 
 /// The kinds of findings, in descending order of severity.
@@ -124,8 +145,21 @@ fn parse_memory(text: &str) -> Result<Memory, &'static str> {
 enum Level {
     /// The restore, the start, a connection or the writes would fail.
     Refused,
+    /// A part of the check could not run.
     Unchecked,
+    /// The switch would work, but change the behaviour.
     Differs,
+}
+
+impl Level {
+    /// Returns the remedy for a finding whose text names none.
+    fn default_remedy(self) -> &'static str {
+        match self {
+            Refused => "correct or remove the setting",
+            Unchecked => "remove the cause, and repeat the check",
+            Differs => "no change is needed, unless you rely on the setting",
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -136,59 +170,99 @@ struct Finding {
     remedy: String,
 }
 
+/// The overall result, which follows from the most severe finding.
+struct Verdict {
+    exit_code: u8,
+    /// The value of the field `result` in the JSON.
+    result: &'static str,
+    last_line: &'static str,
+}
+
+/// The facts and the findings that the steps have collected.
 #[derive(Debug, Default)]
 struct Report {
     /// The lines that precede the findings.
     facts: Vec<String>,
     /// The further fields of the JSON.
-    fields: Vec<(&'static str, serde_json::Value)>,
+    fields: Vec<Field>,
     findings: Vec<Finding>,
 }
 
+#[derive(Debug)]
+struct Field {
+    name: &'static str,
+    value: serde_json::Value,
+}
+
 impl Report {
+    /// Adds a line to the text output.
     fn fact(&mut self, name: &str, text: impl Display) {
         self.facts.push(format!("{name:<10} {text}"));
     }
 
+    /// Adds a field to the JSON output.
+    fn field(&mut self, name: &'static str, value: impl Into<serde_json::Value>) {
+        self.fields.push(Field { name, value: value.into() });
+    }
+
     /// Adds a finding. As in all errors, a semicolon separates the problem from the remedy.
     fn add(&mut self, level: Level, area: &'static str, text: impl Display) {
+        // The alternate form of an `anyhow` error includes its causes.
         let text = format!("{text:#}");
-        let (problem, remedy) = text.split_once("; ").unwrap_or((
-            &text,
-            match level {
-                Refused => "correct or remove the setting",
-                Unchecked => "remove the cause, and repeat the check",
-                Differs => "no change is needed, unless you rely on the setting",
-            },
-        ));
+        let (problem, remedy) = text.split_once("; ").unwrap_or((&text, level.default_remedy()));
+
         self.findings.push(Finding { level, area, problem: problem.into(), remedy: remedy.into() });
     }
 
     /// Returns the result of a step, or records why it is missing.
     fn attempt<T>(&mut self, area: &'static str, result: Result<T, impl Display>) -> Option<T> {
-        result.map_err(|error| self.add(Unchecked, area, error)).ok()
-    }
-
-    /// Returns the exit code, the result for JSON and the last line.
-    fn verdict(&self) -> (u8, &'static str, &'static str) {
-        match self.findings.iter().map(|finding| finding.level).min() {
-            Some(Refused) => (1, "refused", "Not ready: fix each refusal, and repeat the check."),
-            Some(Unchecked) => (3, "incomplete", "Incomplete: some parts were not checked."),
-            Some(Differs) | None => (0, "ready", "Ready. Next steps: docs/deploying/migration.md"),
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.add(Unchecked, area, error);
+                None
+            }
         }
     }
 
-    fn outcome(mut self) -> Outcome {
-        let (_, result, last_line) = self.verdict();
+    fn verdict(&self) -> Verdict {
+        let most_severe = self.findings.iter().map(|finding| finding.level).min();
+
+        match most_severe {
+            Some(Refused) => Verdict {
+                exit_code: 1,
+                result: "refused",
+                last_line: "Not ready: fix each refusal, and repeat the check.",
+            },
+            Some(Unchecked) => Verdict {
+                exit_code: 3,
+                result: "incomplete",
+                last_line: "Incomplete: some parts were not checked.",
+            },
+            Some(Differs) | None => Verdict {
+                exit_code: 0,
+                result: "ready",
+                last_line: "Ready. Next steps: docs/deploying/migration.md",
+            },
+        }
+    }
+
+    /// Returns the facts, then the findings with the most severe first, and then the verdict.
+    fn into_outcome(mut self) -> Outcome {
+        let verdict = self.verdict();
         self.findings.sort_by_key(|finding| finding.level);
+
         let mut lines = self.facts;
         for Finding { level, area, problem, remedy } in &self.findings {
             let level = format!("{level:?}").to_uppercase();
             lines.push(format!("\n{level:<10} {area}: {problem}\n{:<10} Remedy: {remedy}", ""));
         }
-        lines.push(format!("\n{last_line}"));
-        let outcome = Outcome::new(None, lines).field("result", result);
-        let add = |outcome: Outcome, (name, value)| outcome.field(name, value);
-        self.fields.into_iter().fold(outcome, add).field("findings", self.findings)
+        lines.push(format!("\n{}", verdict.last_line));
+
+        let mut outcome = Outcome::new(None, lines).field("result", verdict.result);
+        for Field { name, value } in self.fields {
+            outcome = outcome.field(name, value);
+        }
+        outcome.field("findings", self.findings)
     }
 }

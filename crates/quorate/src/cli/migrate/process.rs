@@ -9,6 +9,7 @@ use anyhow::{Result, anyhow, bail};
 use quorate::settings::etcd::Invoked;
 use quorate_os::{Launch, launch_of};
 
+/// The settings of an etcd, and the facts about its process.
 pub(super) struct Etcd {
     /// A description of the source.
     pub(super) source: String,
@@ -21,16 +22,24 @@ pub(super) struct Etcd {
 /// Returns the given flags, or else reads the given process, or else the only etcd.
 pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd> {
     if let Some(first) = flags.first() {
+        // A whole command line of etcd begins with the program.
         let has_program = !first.as_bytes().starts_with(b"-");
+        let arguments = if has_program { &flags[1..] } else { flags };
+
         let invoked = Invoked {
-            arguments: flags[usize::from(has_program)..].to_vec(),
+            arguments: arguments.to_vec(),
             environment: env::vars_os().collect(),
             root: "/".into(),
             working_directory: PathBuf::new(),
         };
         return Ok(Etcd { source: "from the command line".into(), pid, sockets: 0, invoked });
     }
-    let pid = pid.map_or_else(only_etcd, Ok)?;
+
+    let pid = match pid {
+        Some(pid) => pid,
+        None => only_etcd()?,
+    };
+
     read(pid).map_err(|error| {
         anyhow!(
             "cannot read the process {pid}: {error}; check --pid, and run as root or as its user"
@@ -38,14 +47,18 @@ pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd> {
     })
 }
 
+/// Returns the process id of the etcd member on this host. Fails unless there is exactly one.
 fn only_etcd() -> Result<i32> {
-    let is_proxy = |word: &OsString| word == "gateway" || word == "grpc-proxy";
-    let is_member = |pid: &i32| {
-        pid.cast_unsigned() != std::process::id()
-            && !launch_of(*pid).is_ok_and(|launch| launch.arguments.first().is_some_and(is_proxy))
-    };
-    let named = quorate_os::processes().into_iter().filter(|it| it.name == "etcd" && !it.is_zombie);
-    let pids: Vec<_> = named.map(|process| process.pid.as_raw_pid()).filter(is_member).collect();
+    // This program may itself be installed under the name `etcd`.
+    let own_pid = std::process::id().cast_signed();
+
+    let pids: Vec<i32> = quorate_os::processes()
+        .into_iter()
+        .filter(|process| process.name == "etcd" && !process.is_zombie)
+        .map(|process| process.pid.as_raw_pid())
+        .filter(|&pid| pid != own_pid && !is_proxy(pid))
+        .collect();
+
     match pids[..] {
         [pid] => Ok(pid),
         [] => bail!("no etcd runs on this host; use --pid, or pass etcd's flags after --"),
@@ -53,9 +66,17 @@ fn only_etcd() -> Result<i32> {
     }
 }
 
+/// Returns whether a process is known to run one of etcd's proxies instead of a member.
+fn is_proxy(pid: i32) -> bool {
+    let Ok(launch) = launch_of(pid) else { return false };
+    launch.arguments.first().is_some_and(|command| command == "gateway" || command == "grpc-proxy")
+}
+
+/// Reads the arguments, the environment and the directories of a running etcd.
 fn read(pid: i32) -> Result<Etcd> {
     let Launch { arguments, environment, root, working_directory, sockets } = launch_of(pid)?;
     let environment = environment.into_iter().collect();
+
     let invoked = Invoked { arguments, environment, root, working_directory };
     Ok(Etcd { source: format!("from the process {pid}"), pid: Some(pid), sockets, invoked })
 }

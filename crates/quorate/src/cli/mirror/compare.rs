@@ -16,8 +16,9 @@ pub(super) struct Scope<'a> {
 
 impl Scope<'_> {
     pub(super) fn contains(self, key: &[u8]) -> bool {
-        key.starts_with(self.prefix.as_bytes())
-            && (self.revisions == Revisions::Identical || key != OWNER_KEY.as_bytes())
+        // In a plain copy, the owner key belongs to the mirror, and not to the copied data.
+        let is_own_key = self.revisions == Revisions::Different && key == OWNER_KEY.as_bytes();
+        key.starts_with(self.prefix.as_bytes()) && !is_own_key
     }
 }
 
@@ -34,6 +35,13 @@ impl fmt::Display for Difference {
     }
 }
 
+/// One side, and the revision at which it is compared.
+#[derive(Clone, Copy)]
+pub(super) struct SideAt<'a> {
+    pub(super) side: &'a Side,
+    pub(super) revision: i64,
+}
+
 /// A pass over both sides that finds their differences. It retries while a side is unavailable.
 pub(super) struct Differences<'a> {
     source: &'a Side,
@@ -45,18 +53,14 @@ pub(super) struct Differences<'a> {
 }
 
 impl<'a> Differences<'a> {
-    /// Compares each side at its revision.
-    pub(super) fn new(
-        (source, source_revision): (&'a Side, i64),
-        (target, target_revision): (&'a Side, i64),
-        scope: Scope<'a>,
-    ) -> Self {
+    pub(super) fn new(source: SideAt<'a>, target: SideAt<'a>, scope: Scope<'a>) -> Self {
         let prefix = scope.prefix.as_bytes();
         let comparison = Comparison {
-            source: Pairs::of_prefix(&source.client, prefix, source_revision),
-            target: Pairs::of_prefix(&target.client, prefix, target_revision),
+            source: Pairs::of_prefix(&source.side.client, prefix, source.revision),
+            target: Pairs::of_prefix(&target.side.client, prefix, target.revision),
         };
-        Self { source, target, scope, comparison, keys: 0 }
+
+        Self { source: source.side, target: target.side, scope, comparison, keys: 0 }
     }
 
     /// Compares the target with an empty source, so that each of its keys is a difference.
@@ -65,25 +69,39 @@ impl<'a> Differences<'a> {
         self
     }
 
+    /// Returns the next key that differs, or `None` at the end of the pass.
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, Stop> {
+        while let Some(versions) = self.next_versions().await? {
+            if !self.scope.contains(versions.key()) {
+                continue;
+            }
+
+            if versions.source.is_some() {
+                self.keys += 1;
+            }
+            if let Some(problem) = self.problem(&versions) {
+                return Ok(Some(Difference { problem, repair: versions.repair() }));
+            }
+        }
+
+        Ok(None)
+    }
+
+    /// Returns the next key of either side. It retries while a side is unavailable.
+    async fn next_versions(&mut self) -> Result<Option<Versions>, Stop> {
         loop {
             match self.comparison.next().await {
-                Ok(None) => return Ok(None),
-                Ok(Some(versions)) if !self.scope.contains(versions.key()) => {}
-                Ok(Some(versions)) => {
-                    self.keys += u64::from(versions.source.is_some());
-                    if let Some(problem) = self.problem(&versions) {
-                        return Ok(Some(Difference { problem, repair: versions.repair() }));
-                    }
-                }
+                Ok(versions) => return Ok(versions),
                 Err(ReadError::Source(error)) => self.source.prepare_retry(error).await?,
                 Err(ReadError::Target(error)) => self.target.prepare_retry(error).await?,
             }
         }
     }
 
+    /// Describes the difference between the sides' versions of a key, if there is one.
     fn problem(&self, Versions { source, target }: &Versions) -> Option<&'static str> {
         let Some(source) = source else { return Some("exists only in the target") };
+
         let has_revisions = self.scope.revisions == Revisions::Identical;
         match target {
             None => Some("is missing in the target"),

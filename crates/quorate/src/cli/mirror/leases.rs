@@ -13,8 +13,11 @@ use super::side::{Side, has_text};
 
 /// The time to live for a lease that has ended in the source, but whose keys are still replayed.
 const ENDED_TTL_SECONDS: i64 = 60;
+
+/// The number of leases that are read, granted or revoked at a time.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 
+/// The grants, renewals and revocations that give the target the source's leases.
 pub(super) struct Leases<'a> {
     source: &'a Side,
     target: &'a Side,
@@ -41,22 +44,35 @@ impl<'a> Leases<'a> {
         let mut missing: Vec<_> =
             ids.iter().copied().filter(|&id| !self.renewals.contains(id)).collect();
         while !missing.is_empty() {
-            let ids = missing.split_off(missing.len().saturating_sub(CONCURRENT_REQUESTS_MAX));
-            let ttls = try_join_all(ids.iter().map(|&id| self.source_ttl(id))).await?;
-            // A lagging member can deny a new lease, so the list must confirm the end.
-            let listed =
-                if ttls.contains(&None) { self.source.leases().await? } else { BTreeSet::new() };
-            let mut grants = Vec::new();
-            for (id, ttl) in ids.into_iter().zip(ttls) {
-                if ttl.is_none() && listed.contains(&id) {
-                    missing.push(id);
-                } else {
-                    grants.push(self.grant_one(id, ttl.unwrap_or(ENDED_TTL_SECONDS)));
-                }
-            }
-            try_join_all(grants).await?;
+            let batch = missing.split_off(missing.len().saturating_sub(CONCURRENT_REQUESTS_MAX));
+            let postponed = self.grant_batch(batch).await?;
+            missing.extend(postponed);
         }
+
         Ok(())
+    }
+
+    /// Grants leases with the source's times to live. Returns the leases that need another attempt,
+    /// because the source has not reported that time yet.
+    async fn grant_batch(&self, ids: Vec<i64>) -> Result<Vec<i64>, Stop> {
+        let ttls = try_join_all(ids.iter().map(|&id| self.source_ttl(id))).await?;
+
+        // A lagging member can deny a new lease, so the list must confirm the end.
+        let has_denial = ttls.contains(&None);
+        let listed = if has_denial { self.source.leases().await? } else { BTreeSet::new() };
+
+        let mut grants = Vec::new();
+        let mut postponed = Vec::new();
+        for (id, ttl) in ids.into_iter().zip(ttls) {
+            match ttl {
+                Some(ttl) => grants.push(self.grant_one(id, ttl)),
+                None if listed.contains(&id) => postponed.push(id),
+                None => grants.push(self.grant_one(id, ENDED_TTL_SECONDS)),
+            }
+        }
+        try_join_all(grants).await?;
+
+        Ok(postponed)
     }
 
     /// Grants new leases and revokes ended ones. The target has applied the source's revision
@@ -64,42 +80,61 @@ impl<'a> Leases<'a> {
     pub(super) async fn reconcile(&mut self, applied: i64) -> Result<bool, Stop> {
         let present = self.refresh().await?;
         let wanted = self.source.leases().await?;
-        let revision = self.source.header().await?.revision;
+        // This read follows the list, so its revision includes the deletions of all ended leases.
+        let source_revision = self.source.header().await?.revision;
+
         self.grant(&(&wanted - &present)).await?;
         let mut is_equal = wanted.is_subset(&present);
-        let earlier = std::mem::take(&mut self.ended);
-        let mut due = Vec::new();
+
+        // An ended lease is revoked only after the target has applied the deletion of its keys.
+        let ended_earlier = std::mem::take(&mut self.ended);
+        let mut revocable = Vec::new();
         for &id in present.difference(&wanted) {
-            match earlier.get(&id) {
-                Some(&end) if end <= applied => due.push(id),
-                Some(_) | None => is_equal = false,
+            let known_end = ended_earlier.get(&id).copied();
+            if known_end.is_some_and(|end| end <= applied) {
+                revocable.push(id);
+            } else {
+                is_equal = false;
             }
-            self.ended.insert(id, earlier.get(&id).copied().unwrap_or(revision));
+
+            self.ended.insert(id, known_end.unwrap_or(source_revision));
         }
-        for ids in due.chunks(CONCURRENT_REQUESTS_MAX) {
+
+        for ids in revocable.chunks(CONCURRENT_REQUESTS_MAX) {
             try_join_all(ids.iter().map(|&id| self.revoke_if_unused(id))).await?;
         }
+
         Ok(is_equal)
     }
 
+    /// Returns the seconds that the source has granted to a lease, unless it denies that lease.
     async fn source_ttl(&self, id: i64) -> Result<Option<i64>, Stop> {
-        let lease = self.source.call(async |client| client.lease_time_to_live(id, false).await);
-        Ok(Some(lease.await?.granted_ttl).filter(|&ttl| ttl > 0))
+        let read = self.source.call(async |client| client.lease_time_to_live(id, false).await);
+        let ttl = read.await?.granted_ttl;
+
+        Ok(if ttl > 0 { Some(ttl) } else { None })
     }
 
+    /// Grants a lease in the target, and starts its renewals.
     async fn grant_one(&self, id: i64, ttl: i64) -> Result<(), Stop> {
-        match self.target.retry(async |client| client.lease_grant_with_id(id, ttl).await).await {
-            Err(error) if !has_text(&error, "lease already exists") => Err(self.target.stop(error)),
-            Ok(_) | Err(_) => {
-                self.renewals.insert(id);
-                Ok(())
-            }
+        let grant = self.target.retry(async |client| client.lease_grant_with_id(id, ttl).await);
+
+        // An earlier attempt may have succeeded without an answer.
+        if let Err(error) = grant.await
+            && !has_text(&error, "lease already exists")
+        {
+            return Err(self.target.stop(error));
         }
+
+        self.renewals.insert(id);
+        Ok(())
     }
 
     /// Revokes a lease unless it still has keys, which are then outside the mirrored prefix.
     async fn revoke_if_unused(&self, id: i64) -> Result<(), Stop> {
-        let lease = self.target.call(async |client| client.lease_time_to_live(id, true).await);
-        if lease.await?.keys.is_empty() { self.target.revoke(id).await } else { Ok(()) }
+        let read = self.target.call(async |client| client.lease_time_to_live(id, true).await);
+        let lease = read.await?;
+
+        if lease.keys.is_empty() { self.target.revoke(id).await } else { Ok(()) }
     }
 }

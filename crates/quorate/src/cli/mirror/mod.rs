@@ -95,10 +95,12 @@ impl Mirror {
 
     pub(super) async fn run(&self, session: &Session) -> Result<(), Failure> {
         let credentials = Credentials::from(*self.target.clone());
-        let options = credentials.apply("dest-", session.timeouts.clone())?;
+        let target_options = credentials.apply("dest-", session.timeouts.clone())?;
+        let target_client = Client::connect(self.to.split(','), target_options)?;
+
         let source = Side::new("source", session.client.clone());
-        let target = Side::new("target", Client::connect(self.to.split(','), options)?);
-        Ok(run::run(self, session, &source, &target).await?)
+        let target = Side::new("target", target_client);
+        run::run(self, session, &source, &target).await.map_err(Failure::from)
     }
 }
 
@@ -123,6 +125,7 @@ enum Stop {
 }
 
 impl Stop {
+    /// Returns the error for a target that cannot be made equal to the source without a loss.
     fn different(problem: &str) -> Self {
         let text = format!(
             "{problem}. If the clients have switched to the target, do not start this mirror \

@@ -28,6 +28,7 @@ impl Owner {
         })
     }
 
+    /// Returns the put that records this state in the target.
     pub(super) fn put(&self) -> Change {
         let Self { cluster, history, revision, prefix } = self;
         let value = format!("{cluster:x} {history:x} {revision} {prefix}");
@@ -66,6 +67,7 @@ mod tests {
             let Change::Put { value, .. } = owner.put() else { panic!("it is a put") };
             assert_eq!(Owner::parse(&value), Some(owner));
         }
+
         assert_eq!(Owner::parse(b"ab prefix"), None);
     }
 

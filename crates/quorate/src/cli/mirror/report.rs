@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::Revisions;
 use crate::cli::output::{Report, Style, text};
 
+/// The state of the mirror, as docs/deploying/mirror.md defines it for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(super) enum State {
@@ -18,6 +19,7 @@ pub(super) enum State {
     NoLongerSafe,
 }
 
+/// One line of the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Progress {
     #[serde(flatten)]
@@ -28,16 +30,18 @@ pub(super) struct Progress {
     pub(super) revisions: Revisions,
 }
 
-impl Report for Progress {
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let (source, target) = (self.source_revision, self.target_revision);
+impl Progress {
+    fn line(&self) -> String {
+        let source = self.source_revision;
+        let target = self.target_revision;
         let revisions = match self.revisions {
             Revisions::Identical => "revisions and versions are identical on both sides",
             Revisions::Different => {
                 "revisions differ in a plain copy, so clients must release their locks and restart"
             }
         };
-        let line = match self.state {
+
+        match self.state {
             State::Started => format!("started at revision {source}; {revisions}"),
             State::Copying { keys } => format!("copying revision {source}: {keys} keys are done"),
             State::Compacted => "the next revision was compacted; copying the differences".into(),
@@ -55,8 +59,13 @@ impl Report for Progress {
                 "do not switch: the source has changed again, or a check has not succeeded in time"
                     .into()
             }
-        };
-        text(out, line);
+        }
+    }
+}
+
+impl Report for Progress {
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        text(out, self.line());
     }
 
     fn json(&self, _: Style) -> impl Serialize {

@@ -11,8 +11,15 @@ use tokio::time::{Instant, sleep};
 
 use super::{Failure, OWNER_KEY, Stop};
 
+/// The pause before a request is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The minimum time between two warnings that a side is unavailable.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The codes of rejections after which the same request may succeed.
+const TRANSIENT_CODES: [Code; 4] =
+    [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::Cancelled];
 
 /// The source or the target.
 pub(super) struct Side {
@@ -52,24 +59,32 @@ impl Side {
         if !is_transient(&error) {
             return Err(self.stop(error));
         }
+
         self.back_off(&error).await;
         Ok(())
     }
 
+    /// Warns of a transient error, and pauses before the next attempt.
     pub(super) async fn back_off(&self, error: &Error) {
-        if self.warned_at.get().is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        let is_warning_due = self.warned_at.get().is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_warning_due {
             self.warned_at.set(Some(Instant::now()));
             tracing::warn!(%error, "the {} is unavailable; retrying", self.name);
         }
+
         sleep(RETRY_INTERVAL).await;
+
         // Without sessions, only a read moves the client away from a member that has no quorum.
         drop(self.client.get(OWNER_KEY, RangeOptions::new()).await);
     }
 
+    /// Converts an error that a retry cannot fix into the reason why the step ends.
     pub(super) fn stop(&self, error: Error) -> Stop {
         if matches!(error, Error::Compacted { .. }) || has_text(&error, "has been compacted") {
             return Stop::Compacted;
         }
+
+        // The usual hints name flags such as `--user`, which apply only to the source.
         let is_target_denied = self.name == "target" && error.is_access_denied();
         let note = if is_target_denied { " (the target's flags begin with --dest-)" } else { "" };
         let is_future = has_text(&error, "is a future revision");
@@ -96,9 +111,11 @@ impl Side {
     /// as for etcd.
     pub(super) async fn history(&self) -> u64 {
         // All members are asked at once, so that a frozen one delays nothing.
-        let ask = |endpoint| Box::pin(self.client.status(endpoint));
-        let first = select_ok(self.client.endpoints().map(ask)).await;
-        first.map_or(0, |(status, _)| status.quorate_history)
+        let requests =
+            self.client.endpoints().map(|endpoint| Box::pin(self.client.status(endpoint)));
+        let first_answer = select_ok(requests).await;
+
+        first_answer.map_or(0, |(status, _)| status.quorate_history)
     }
 
     /// Returns the header of a linearizable read.
@@ -107,9 +124,11 @@ impl Side {
         Ok(read.await?.header.unwrap_or_default())
     }
 
+    /// Returns the ids of all leases.
     pub(super) async fn leases(&self) -> Result<BTreeSet<i64>, Stop> {
         // etcd lists the leases of one member, so that member must catch up first.
         self.header().await?;
+
         let list = self.call(Client::lease_list).await?;
         Ok(list.leases.iter().map(|lease| lease.id).collect())
     }
@@ -119,7 +138,9 @@ impl Side {
         self.call(async |client| {
             // Older etcd releases accept a watch at the compacted revision, but omit its deletions.
             client.get(OWNER_KEY, RangeOptions::new().revision(revision)).await?;
-            client.watch("", WatchOptions::new().prefix().start_revision(revision + 1)).await
+
+            let options = WatchOptions::new().prefix().start_revision(revision + 1);
+            client.watch("", options).await
         })
         .await
     }
@@ -127,25 +148,29 @@ impl Side {
     /// Revokes a lease, unless it has already ended.
     pub(super) async fn revoke(&self, id: i64) -> Result<(), Stop> {
         match self.retry(async |client| client.lease_revoke(id).await).await {
-            Err(error) if error.code() != Some(Code::NotFound) => Err(self.stop(error)),
-            Ok(_) | Err(_) => Ok(()),
+            Ok(_) => Ok(()),
+            Err(error) if error.code() == Some(Code::NotFound) => Ok(()),
+            Err(error) => Err(self.stop(error)),
         }
     }
 }
 
+/// Returns whether the same request may succeed later.
 pub(super) fn is_transient(error: &Error) -> bool {
+    if error.is_access_denied() {
+        return false;
+    }
+
     match error {
-        _ if error.is_access_denied() => false,
         Error::NotConnected { .. } | Error::NoAnswer { .. } | Error::OutcomeUnknown { .. } => true,
         Error::Rejected { code, .. } => {
-            [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::Cancelled]
-                .contains(code)
-                || has_text(error, "too many requests")
+            TRANSIENT_CODES.contains(code) || has_text(error, "too many requests")
         }
         Error::Endpoint(_) | Error::Compacted { .. } | Error::Lost(_) => false,
     }
 }
 
+/// Returns whether the cluster's message contains `text`.
 pub(super) fn has_text(error: &Error, text: &str) -> bool {
     error.message().is_some_and(|message| message.contains(text))
 }

@@ -1,5 +1,7 @@
 //! The request that creates one revision of the target.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use quorate_client::{Condition, DeleteOptions, Operand, Operation, RangeOptions, Relation, Txn};
 
@@ -10,6 +12,7 @@ use crate::cli::kv::bulk::pager::key_after;
 
 /// The default limit of etcd and quorate on the operations or conditions of a transaction.
 pub(super) const OPERATIONS_MAX: usize = 128;
+
 /// The largest range that is deleted under conditions. quorate limits the work of a transaction.
 const TXN_RANGE_KEYS_MAX: usize = 100_000;
 
@@ -18,6 +21,7 @@ const TXN_RANGE_KEYS_MAX: usize = 100_000;
 /// The keys must be unchanged since then, which rejects duplicates and protects foreign writes.
 /// The `previous` changes must have created that revision, which orders concurrent requests.
 pub(super) fn guard(changes: &[Change], previous: &[Change], revision: i64) -> Txn {
+    // A deletion leaves no revision to compare, so a put is the better proof of the order.
     let order = match previous.iter().find(|change| change.is_put()) {
         Some(put) => Some(Condition::mod_revision_is(put.key().clone(), revision)),
         None => previous.first().map(|delete| Condition::is_missing(delete.key().clone())),
@@ -25,13 +29,18 @@ pub(super) fn guard(changes: &[Change], previous: &[Change], revision: i64) -> T
     let unchanged = changes.iter().map(|change| {
         Condition::new(change.key().clone(), Relation::Less, Operand::ModRevision(revision + 1))
     });
-    Txn::new().when(order.into_iter().chain(unchanged).take(OPERATIONS_MAX))
+
+    let conditions = order.into_iter().chain(unchanged);
+    Txn::new().when(conditions.take(OPERATIONS_MAX))
 }
 
 /// A request for more changes than a transaction can list.
 pub(super) enum Bulk {
+    /// The revocation of a lease that has exactly the deleted keys.
     Revoke(i64),
+    /// The deletion of one range that is too large for a transaction.
     Delete { start: Bytes, end: Bytes },
+    /// A transaction in which ranges replace the deletions of adjacent keys.
     Txn(Vec<Operation>),
 }
 
@@ -42,71 +51,105 @@ impl Bulk {
         revision: i64,
         changes: &[Change],
     ) -> Result<Self, Stop> {
-        let puts: Vec<_> = changes.iter().filter(|c| c.is_put()).map(Change::key).collect();
+        let put_keys: Vec<_> =
+            changes.iter().filter(|change| change.is_put()).map(Change::key).collect();
         let mut operations = Vec::new();
-        for mut run in changes.chunk_by(|a, b| !a.is_put() && !b.is_put() && a.key() < b.key()) {
+
+        // A run is either one put, or deletions in key order. Each step below consumes the leading
+        // changes of a run that one operation can express.
+        for mut run in changes.chunk_by(are_ordered_deletions) {
             while let Some(first) = run.first() {
+                // Past the default limit, no further reads are spent on the search for ranges.
                 let length = if operations.len() < OPERATIONS_MAX {
-                    range_length(target, revision, run, &puts).await?
+                    range_length(target, revision, run, &put_keys).await?
                 } else {
                     1
                 };
-                let (start, end) = (first.key().clone(), key_after(run[length - 1].key()));
-                if length == changes.len() && length > TXN_RANGE_KEYS_MAX {
+                let start = first.key().clone();
+                let end = key_after(run[length - 1].key());
+
+                let is_one_range = length == changes.len();
+                if is_one_range && length > TXN_RANGE_KEYS_MAX {
                     return Ok(Self::Delete { start, end });
                 }
-                if run.len() == changes.len()
-                    && length < run.len()
-                    && let Some(id) = lease_of_exactly(target, run).await?
-                {
+
+                // If the whole write deletes scattered keys, their lease may have ended.
+                let is_scattered = run.len() == changes.len() && !is_one_range;
+                if is_scattered && let Some(id) = lease_of_exactly(target, run).await? {
                     return Ok(Self::Revoke(id));
                 }
-                operations.push(match length {
-                    1 => first.operation(),
-                    _ => Operation::delete(start, DeleteOptions::new().until(end)),
-                });
+
+                if length == 1 {
+                    operations.push(first.operation());
+                } else {
+                    operations.push(Operation::delete(start, DeleteOptions::new().until(end)));
+                }
                 run = &run[length..];
             }
         }
+
         Ok(Self::Txn(operations))
     }
 }
 
+/// Returns whether two consecutive changes may come from the deletion of one range.
+fn are_ordered_deletions(first: &Change, second: &Change) -> bool {
+    let are_deletions = !first.is_put() && !second.is_put();
+    are_deletions && first.key() < second.key()
+}
+
 /// Returns the number of leading `deletions` that have no other key between them, at least 1.
+///
+/// The other keys are those of the target at `revision`, and the `put_keys` of the same write.
 async fn range_length(
     target: &Side,
     revision: i64,
     deletions: &[Change],
-    puts: &[&Bytes],
+    put_keys: &[&Bytes],
 ) -> Result<usize, Stop> {
-    let (mut low, mut high) = (1, deletions.len());
-    // The search starts with the usual case, in which all deletions form one range.
+    // The answer lies in `low..=high`. The binary search starts with the usual case, in which all
+    // deletions form one range.
+    let mut low = 1;
+    let mut high = deletions.len();
     let mut length = high;
+
     while low < high {
-        let keys = deletions[0].key().clone()..key_after(deletions[length - 1].key());
-        let options = RangeOptions::new().until(keys.end.clone()).revision(revision).count_only();
-        let read =
-            target.call(async |client| client.get(keys.start.clone(), options.clone()).await);
-        let count = usize::try_from(read.await?.count);
-        if count == Ok(length) && !puts.iter().any(|&key| keys.contains(key)) {
+        let range = deletions[0].key().clone()..key_after(deletions[length - 1].key());
+        let count = count_keys(target, revision, &range).await?;
+
+        let has_only_deleted_keys = usize::try_from(count) == Ok(length);
+        if has_only_deleted_keys && !put_keys.iter().any(|&key| range.contains(key)) {
             low = length;
         } else {
             high = length - 1;
         }
         length = (low + high).div_ceil(2);
     }
+
     Ok(low)
+}
+
+/// Returns the number of keys that the target has in this range at `revision`.
+async fn count_keys(target: &Side, revision: i64, range: &Range<Bytes>) -> Result<i64, Stop> {
+    let options = RangeOptions::new().until(range.end.clone()).revision(revision).count_only();
+    let read = target.call(async |client| client.get(range.start.clone(), options.clone()).await);
+
+    Ok(read.await?.count)
 }
 
 /// Returns the lease that has the keys of `deletions` and no others.
 async fn lease_of_exactly(target: &Side, deletions: &[Change]) -> Result<Option<i64>, Stop> {
-    let key = deletions[0].key();
-    let first = target.call(async |client| client.get(key.clone(), RangeOptions::new()).await);
-    let Some(id) = first.await?.kvs.first().map(|kv| kv.lease).filter(|&id| id != 0) else {
+    let first_key = deletions[0].key();
+    let read = target.call(async |client| client.get(first_key.clone(), RangeOptions::new()).await);
+    let id = read.await?.kvs.first().map_or(0, |kv| kv.lease);
+    if id == 0 {
         return Ok(None);
-    };
-    let mut keys =
-        target.call(async |client| client.lease_time_to_live(id, true).await).await?.keys;
-    keys.sort();
-    Ok(keys.iter().eq(deletions.iter().map(Change::key)).then_some(id))
+    }
+
+    let read = target.call(async |client| client.lease_time_to_live(id, true).await);
+    let mut lease_keys = read.await?.keys;
+    lease_keys.sort();
+
+    let has_same_keys = lease_keys.iter().eq(deletions.iter().map(Change::key));
+    Ok(if has_same_keys { Some(id) } else { None })
 }

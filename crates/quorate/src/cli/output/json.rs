@@ -16,7 +16,16 @@ const EMPTY: [&str; 5] = ["0", "false", "\"\"", "[]", "null"];
 
 /// A JSON object whose fields keep their order.
 #[derive(Clone, Debug, Default)]
-pub(in crate::cli) struct Object(Vec<(Cow<'static, str>, Box<RawValue>)>);
+pub(in crate::cli) struct Object {
+    fields: Vec<Field>,
+}
+
+/// A field whose value is already serialized.
+#[derive(Clone, Debug)]
+struct Field {
+    name: Cow<'static, str>,
+    value: Box<RawValue>,
+}
 
 impl Object {
     pub(in crate::cli) fn new() -> Self {
@@ -35,14 +44,15 @@ impl Object {
         value: impl Serialize,
     ) -> Self {
         let value = to_raw_value(&value).expect("all keys in the output are strings");
-        self.0.push((name.into(), value));
+        self.fields.push(Field { name: name.into(), value });
         self
     }
 
     /// Adds a field, unless it is zero, false, empty or `None`.
     pub(in crate::cli) fn optional(self, name: &'static str, value: impl Serialize) -> Self {
+        // Only the serialized form shows whether a value of any type is empty.
         let mut object = self.field(name, value);
-        object.0.pop_if(|(_, value)| EMPTY.contains(&value.get()));
+        object.fields.pop_if(|field| EMPTY.contains(&field.value.get()));
         object
     }
 
@@ -56,19 +66,19 @@ impl Object {
 
     /// Adds an id, unless it is zero.
     pub(in crate::cli) fn id(self, name: &'static str, number: u64, style: Style) -> Self {
-        self.optional(name, (number != 0).then(|| id(number, style)))
+        if number == 0 { self } else { self.field(name, id(number, style)) }
     }
 
     /// Adds all fields of another object.
     pub(super) fn extend(mut self, other: Self) -> Self {
-        self.0.extend(other.0);
+        self.fields.extend(other.fields);
         self
     }
 }
 
 impl Serialize for Object {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
+        serializer.collect_map(self.fields.iter().map(|field| (&field.name, &field.value)))
     }
 }
 
@@ -124,6 +134,7 @@ mod tests {
             .id("id", 0, Style::Hex)
             .optional("b", "0")
             .optional("a", base64(&[0xfb, 0xff, 0xfe, 0]));
+
         let text = serde_json::to_string(&object).unwrap();
         assert_eq!(text, r#"{"header":{},"z":0,"b":"0","a":"+//+AA=="}"#);
     }

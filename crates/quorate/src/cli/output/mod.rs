@@ -88,7 +88,9 @@ impl Outcome {
 
 impl Report for Outcome {
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        self.lines.iter().for_each(|it| text(out, it));
+        for line in &self.lines {
+            text(out, line);
+        }
     }
 
     fn json(&self, style: Style) -> impl Serialize {
@@ -111,7 +113,8 @@ pub(super) struct Printer {
 impl Printer {
     /// Prints a report. A closed pipe, as with `| head`, is not an error.
     pub(super) fn print(self, report: &impl Report) -> Result<(), Failure> {
-        write(self.render(report, terminal_columns())).map(drop)
+        write(self.render(report, terminal_columns()))?;
+        Ok(())
     }
 
     /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
@@ -122,16 +125,22 @@ impl Printer {
 
     /// Returns whether a list is printed as a table.
     pub(super) fn shows_table(self) -> bool {
-        self.format.map_or_else(|| io::stdout().is_terminal(), |format| format == Format::Table)
+        match self.format {
+            Some(format) => format == Format::Table,
+            None => io::stdout().is_terminal(),
+        }
     }
 
     /// Renders a report for a terminal with this number of columns, or else for a pipe.
     pub(super) fn render<R: Report>(self, report: &R, columns: Option<usize>) -> Vec<u8> {
         let is_table = R::IS_TABLE_ON_TERMINAL && columns.is_some();
-        // Scripts expect one line for each row.
+        let default_format = if is_table { Format::Table } else { Format::Simple };
+
+        // In a pipe no cell wraps, because scripts expect one line for each row.
         let columns = columns.unwrap_or(usize::MAX);
+
         let mut out = Vec::new();
-        match self.format.unwrap_or(if is_table { Format::Table } else { Format::Simple }) {
+        match self.format.unwrap_or(default_format) {
             Format::Simple => report.simple(self.style, &mut out),
             Format::Json => {
                 serde_json::to_writer(&mut out, &report.json(self.style))
@@ -143,14 +152,21 @@ impl Printer {
                 None => report.simple(self.style, &mut out),
             },
         }
+
         out
     }
 }
 
 /// Returns the width of standard output, if it is a terminal.
 fn terminal_columns() -> Option<usize> {
-    let size = io::stdout().is_terminal().then(ratatui::crossterm::terminal::size)?;
-    Some(size.ok().filter(|size| 0 < size.0).map_or(COLUMNS_DEFAULT, |size| size.0.into()))
+    if !io::stdout().is_terminal() {
+        return None;
+    }
+
+    match ratatui::crossterm::terminal::size() {
+        Ok((columns, _rows)) if columns > 0 => Some(columns.into()),
+        Ok(_) | Err(_) => Some(COLUMNS_DEFAULT),
+    }
 }
 
 /// Writes to standard output, and returns false if the pipe is closed.
@@ -169,11 +185,13 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     if !is_interactive() {
         return Err(Failure::new("there is no terminal to ask, so nothing was changed; add --yes"));
     }
+
+    // After an error, the answer stays empty and counts as no.
     let mut answer = String::new();
-    // After an error, the answer is empty.
-    drop(
-        write!(io::stderr(), "{question} [y/N] ").and_then(|()| io::stdin().read_line(&mut answer)),
-    );
+    if write!(io::stderr(), "{question} [y/N] ").is_ok() {
+        drop(io::stdin().read_line(&mut answer));
+    }
+
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::new("cancelled; nothing was changed")),
@@ -199,19 +217,31 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Returns whether a character controls a terminal, or changes the direction of its text.
-pub(super) fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+pub(super) fn is_control(character: char) -> bool {
+    let changes_direction = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    character.is_control() || changes_direction
 }
 
 /// Formats bytes for a table cell. Control characters are escaped.
 pub(super) fn cell(bytes: &[u8], style: Style) -> String {
     match style {
-        Style::Plain => String::from_utf8_lossy(bytes)
-            .chars()
-            .flat_map(|c| if is_control(c) { c.escape_default().collect() } else { vec![c] })
-            .collect(),
+        Style::Plain => escape_controls(&String::from_utf8_lossy(bytes)),
         Style::Hex => hex(bytes),
     }
+}
+
+/// Replaces each control character by its escape sequence, such as `\n`.
+fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_control(character) {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+
+    escaped
 }
 
 /// Writes a key and its value on two lines.
@@ -222,12 +252,17 @@ pub(super) fn pair(out: &mut Vec<u8>, kv: &KeyValue, style: Style) {
 
 /// Returns a table of key-value pairs with their revisions and versions.
 pub(super) fn pairs_table(pairs: &[KeyValue], style: Style) -> Table {
-    let row = |kv: &KeyValue| {
-        let numbers = [kv.create_revision, kv.mod_revision, kv.version];
-        let [created, modified, version] = numbers.map(|number| number.to_string());
-        [cell(&kv.key, style), cell(&kv.value, style), created, modified, version]
-    };
-    Table::new(["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"], pairs.iter().map(row))
+    let rows = pairs.iter().map(|pair| {
+        [
+            cell(&pair.key, style),
+            cell(&pair.value, style),
+            pair.create_revision.to_string(),
+            pair.mod_revision.to_string(),
+            pair.version.to_string(),
+        ]
+    });
+
+    Table::new(["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"], rows)
 }
 
 /// Rows under a heading.

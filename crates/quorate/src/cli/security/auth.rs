@@ -1,6 +1,6 @@
 //! `auth`: enables and disables access control.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use quorate_client::message::AuthEnableResponse;
@@ -21,7 +21,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-#[command(mut_subcommands = |it| it.after_help(EXAMPLES))]
+#[command(mut_subcommands = |command| command.after_help(EXAMPLES))]
 pub(crate) enum Auth {
     /// Require a user for all requests; the user root must exist, and receives the role root
     Enable,
@@ -42,33 +42,28 @@ pub(crate) enum Auth {
 
 impl Auth {
     pub(in crate::cli) async fn run(self, options: ClientOptions) -> Result<(), Failure> {
-        options.printer().print(&match self {
+        let printer = options.printer();
+
+        // `reset-root` works offline, so each of the other commands creates its own client.
+        let outcome = match self {
             Self::Enable => {
-                let header = enable(&options.connect()?.client).await?.header;
+                let client = options.connect()?.client;
+                let header = enable(&client).await?.header;
                 Outcome::new(header, ["Authentication Enabled".into()])
             }
             Self::Disable => {
-                let header = options.connect()?.client.auth_disable().await?.header;
+                let client = options.connect()?.client;
+                let header = client.auth_disable().await?.header;
                 Outcome::new(header, ["Authentication Disabled".into()])
             }
-            Self::ResetRoot { data_dir, input } => {
-                quorate_server::reset_root(&data_dir, &input.read("root")?)
-                    .map_err(Failure::new)?;
-                let text =
-                    "Reset prepared; start the member to set root's password in the whole cluster";
-                Outcome::new(None, [text.into()])
-            }
             Self::Status => {
-                let status = options.connect()?.client.auth_status().await?;
-                let lines = [
-                    format!("Authentication Status: {}", status.enabled),
-                    format!("AuthRevision: {}", status.auth_revision),
-                ];
-                Outcome::new(status.header, lines)
-                    .optional("authRevision", status.auth_revision)
-                    .optional("enabled", status.enabled)
+                let client = options.connect()?.client;
+                status(&client).await?
             }
-        })
+            Self::ResetRoot { data_dir, input } => reset_root(&data_dir, &input)?,
+        };
+
+        printer.print(&outcome)
     }
 }
 
@@ -78,9 +73,34 @@ async fn enable(client: &Client) -> Result<AuthEnableResponse, Error> {
         Err(error) if error.message() == Some("etcdserver: root user does not have root role") => {}
         result => return result,
     }
-    if !client.role_list().await?.roles.iter().any(|role| role == "root") {
+
+    let roles = client.role_list().await?.roles;
+    if !roles.iter().any(|role| role == "root") {
         client.role_add("root").await?;
     }
     client.user_grant_role("root", "root").await?;
+
     client.auth_enable().await
+}
+
+/// Returns the result of `auth status`.
+async fn status(client: &Client) -> Result<Outcome, Failure> {
+    let status = client.auth_status().await?;
+
+    let lines = [
+        format!("Authentication Status: {}", status.enabled),
+        format!("AuthRevision: {}", status.auth_revision),
+    ];
+    Ok(Outcome::new(status.header, lines)
+        .optional("authRevision", status.auth_revision)
+        .optional("enabled", status.enabled))
+}
+
+/// Reads a new password for root, and prepares its reset in the directory of a stopped member.
+fn reset_root(data_dir: &Path, input: &PasswordInput) -> Result<Outcome, Failure> {
+    let password = input.read("root")?;
+    quorate_server::reset_root(data_dir, &password).map_err(Failure::new)?;
+
+    let text = "Reset prepared; start the member to set root's password in the whole cluster";
+    Ok(Outcome::new(None, [text.into()]))
 }

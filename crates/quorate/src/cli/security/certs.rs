@@ -12,6 +12,9 @@ use crate::cli::ClientOptions;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Report, Style, Table, text};
 
+/// The next step after a change of existing folders.
+const COPY_HINT: &str = "Copy the folders to their hosts; members reload them without a restart.";
+
 /// The arguments of `quorate certs`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -109,6 +112,36 @@ enum StepName {
     Finish,
 }
 
+impl StepName {
+    /// Describes the effect of this step, once it is complete.
+    fn result(self) -> &'static str {
+        match self {
+            Self::Begin => "Added the new CAs",
+            Self::Switch => "Renewed all certificates",
+            Self::Finish => "Removed the old CAs",
+        }
+    }
+
+    /// Returns the argument that selects the following step, if there is one.
+    fn next_name(self) -> Option<&'static str> {
+        match self {
+            Self::Begin => Some("switch"),
+            Self::Switch => Some("finish"),
+            Self::Finish => None,
+        }
+    }
+}
+
+impl From<StepName> for Step {
+    fn from(name: StepName) -> Self {
+        match name {
+            StepName::Begin => Self::Begin,
+            StepName::Switch => Self::Switch,
+            StepName::Finish => Self::Finish,
+        }
+    }
+}
+
 #[derive(Args, Debug)]
 struct Lifetime {
     /// Days until the new certificates expire; they never outlast their CA
@@ -125,72 +158,104 @@ impl Lifetime {
 impl Certs {
     pub(in crate::cli) fn run(&self, options: ClientOptions) -> Result<(), Failure> {
         let message = self.change().map_err(Failure::new)?;
-        let listings = Directory::open(&self.dir).and_then(|directory| directory.list());
-        let certificates = listings.map_err(Failure::new)?.into_iter().map(Row::new).collect();
-        options.with_json(self.json).printer().print(&Summary { message, certificates })
+
+        let directory = Directory::open(&self.dir).map_err(Failure::new)?;
+        let listings = directory.list().map_err(Failure::new)?;
+        let certificates = listings.into_iter().map(Row::new).collect();
+
+        let printer = options.with_json(self.json).printer();
+        printer.print(&Summary { message, certificates })
     }
 
     /// Makes the requested change, and returns its description with the next step.
     fn change(&self) -> Result<Option<String>, Error> {
-        const COPY: &str =
-            "Copy the folders to their hosts; members reload them without a restart.";
-        let open = || Directory::open(&self.dir);
-        let folder = |name: &str| self.dir.join(name).display().to_string();
-        let serve =
-            |name: &str| format!("  quorate serve --name {name} --certs {} …", folder(name));
-        let connect = |name: &str| format!("  quorate --certs {} get KEY", folder(name));
-        Ok(Some(match &self.action {
+        let message = match &self.action {
             Action::Show => return Ok(None),
-            Action::Create { members, lifetime } => {
-                let members: Vec<_> = members.iter().map(|member| parse_member(member)).collect();
-                Directory::create(&self.dir, &members, lifetime.duration())?;
-                let commands: String = members.iter().map(|(name, _)| serve(name) + "\n").collect();
-                format!(
-                    "Created the certificates. Keep {} secret, and back it up.\n\
-                     Copy each member's folder to its host, and use https:// in all URLs:\n\
-                     {commands}Then connect as {ROOT}:\n{}",
-                    folder("ca"),
-                    connect(ROOT)
-                )
-            }
+            Action::Create { members, lifetime } => self.create(members, lifetime.duration())?,
             Action::AddMember { member, lifetime } => {
-                let (name, hosts) = parse_member(member);
-                open()?.add_member(&name, &hosts, lifetime.duration())?;
-                let next = "Copy it to its host, run `quorate member add`, and start the member";
-                format!("Created {}. {next}:\n{}", folder(&name), serve(&name))
+                self.add_member(member, lifetime.duration())?
             }
-            Action::AddClient { name, lifetime } => {
-                open()?.add_client(name, lifetime.duration())?;
-                format!(
-                    "Created {}, which acts as the user {name}:\n{}",
-                    folder(name),
-                    connect(name)
-                )
-            }
+            Action::AddClient { name, lifetime } => self.add_client(name, lifetime.duration())?,
             Action::Renew { names, new_keys, lifetime } => {
-                open()?.renew(names, lifetime.duration(), *new_keys)?;
-                format!("Renewed the certificates.\n{COPY}")
+                Directory::open(&self.dir)?.renew(names, lifetime.duration(), *new_keys)?;
+                format!("Renewed the certificates.\n{COPY_HINT}")
             }
             Action::Revoke { name } => {
-                open()?.revoke(name)?;
-                format!("Added {name} to the revocation lists in all folders.\n{COPY}")
+                Directory::open(&self.dir)?.revoke(name)?;
+                format!("Added {name} to the revocation lists in all folders.\n{COPY_HINT}")
             }
-            Action::RotateCa { step, lifetime } => {
-                let (step, done, next) = match step {
-                    StepName::Begin => (Step::Begin, "Added the new CAs", Some("switch")),
-                    StepName::Switch => (Step::Switch, "Renewed all certificates", Some("finish")),
-                    StepName::Finish => (Step::Finish, "Removed the old CAs", None),
-                };
-                open()?.rotate(step, lifetime.duration())?;
-                let next = next.map(|next| {
-                    format!("\nOnce all members and clients use them, run the step '{next}'.")
-                });
-                format!("{done}.\n{COPY}{}", next.unwrap_or_default())
-            }
-        }))
+            Action::RotateCa { step, lifetime } => self.rotate(*step, lifetime.duration())?,
+        };
+
+        Ok(Some(message))
+    }
+
+    /// Creates the directory for these members, and returns the instructions for its use.
+    fn create(&self, members: &[String], lifetime: Duration) -> Result<String, Error> {
+        let members: Vec<_> = members.iter().map(|member| parse_member(member)).collect();
+        Directory::create(&self.dir, &members, lifetime)?;
+
+        let ca_folder = self.folder("ca");
+        let serve_commands: String =
+            members.iter().map(|(name, _)| self.serve_command(name) + "\n").collect();
+        let client_command = self.client_command(ROOT);
+
+        Ok(format!(
+            "Created the certificates. Keep {ca_folder} secret, and back it up.\n\
+             Copy each member's folder to its host, and use https:// in all URLs:\n\
+             {serve_commands}Then connect as {ROOT}:\n{client_command}"
+        ))
+    }
+
+    /// Creates the folder of a member, and returns the instructions for its use.
+    fn add_member(&self, member: &str, lifetime: Duration) -> Result<String, Error> {
+        let (name, hosts) = parse_member(member);
+        Directory::open(&self.dir)?.add_member(&name, &hosts, lifetime)?;
+
+        let next = "Copy it to its host, run `quorate member add`, and start the member";
+        Ok(format!("Created {}. {next}:\n{}", self.folder(&name), self.serve_command(&name)))
+    }
+
+    /// Creates the folder of a client, and returns the instructions for its use.
+    fn add_client(&self, name: &str, lifetime: Duration) -> Result<String, Error> {
+        Directory::open(&self.dir)?.add_client(name, lifetime)?;
+
+        let folder = self.folder(name);
+        let command = self.client_command(name);
+        Ok(format!("Created {folder}, which acts as the user {name}:\n{command}"))
+    }
+
+    /// Runs one step of the replacement of the CAs, and returns its description.
+    fn rotate(&self, step: StepName, lifetime: Duration) -> Result<String, Error> {
+        Directory::open(&self.dir)?.rotate(step.into(), lifetime)?;
+
+        let result = step.result();
+        match step.next_name() {
+            Some(next) => Ok(format!(
+                "{result}.\n{COPY_HINT}\n\
+                 Once all members and clients use them, run the step '{next}'."
+            )),
+            None => Ok(format!("{result}.\n{COPY_HINT}")),
+        }
+    }
+
+    /// Returns the path of a folder in the directory, for a message.
+    fn folder(&self, name: &str) -> String {
+        self.dir.join(name).display().to_string()
+    }
+
+    /// Returns an example of the command that starts this member.
+    fn serve_command(&self, member: &str) -> String {
+        format!("  quorate serve --name {member} --certs {} …", self.folder(member))
+    }
+
+    /// Returns an example of a command that connects as this client.
+    fn client_command(&self, client: &str) -> String {
+        format!("  quorate --certs {} get KEY", self.folder(client))
     }
 }
 
+/// Parses `NAME[=HOST,…]` into the name and the hosts.
 fn parse_member(text: &str) -> (String, Vec<String>) {
     match text.split_once('=') {
         Some((name, hosts)) => (name.to_owned(), hosts.split(',').map(str::to_owned).collect()),
@@ -206,6 +271,7 @@ struct Summary {
     certificates: Vec<Row>,
 }
 
+/// One certificate in the output.
 #[derive(Serialize)]
 struct Row {
     name: String,
@@ -224,13 +290,13 @@ impl Row {
             Ok(left) if left <= EXPIRY_WARNING => "expiring",
             Ok(_) => "valid",
         };
-        let (file, expires) = (file.display().to_string(), format_time(certificate.not_after()));
+
         Self {
             name,
-            file,
+            file: file.display().to_string(),
             serial: certificate.serial(),
             hosts: certificate.hosts(),
-            expires,
+            expires: format_time(certificate.not_after()),
             state,
         }
     }
@@ -244,8 +310,13 @@ impl Report for Summary {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        if let Some(message) = &self.message {
+            text(out, message);
+            return;
+        }
+
         let rows: Vec<_> = self.certificates.iter().map(|row| row.cells().join(", ")).collect();
-        text(out, self.message.clone().unwrap_or(rows.join("\n")));
+        text(out, rows.join("\n"));
     }
 
     fn json(&self, _: Style) -> impl Serialize {
@@ -253,7 +324,12 @@ impl Report for Summary {
     }
 
     fn table(&self, _: Style) -> Option<Table> {
+        // After a change, the message with the next step replaces the list.
+        if self.message.is_some() {
+            return None;
+        }
+
         let rows = self.certificates.iter().map(Row::cells);
-        self.message.is_none().then(|| Table::new(["FILE", "STATE", "EXPIRES", "HOSTS"], rows))
+        Some(Table::new(["FILE", "STATE", "EXPIRES", "HOSTS"], rows))
     }
 }

@@ -15,7 +15,13 @@ use crate::cli::options::{VARIABLE_PREFIXES, variable};
 
 /// A text that `Debug` hides.
 #[derive(Clone)]
-pub(in crate::cli) struct Secret(pub(super) String);
+pub(in crate::cli) struct Secret(String);
+
+impl Secret {
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
 
 impl From<String> for Secret {
     fn from(text: String) -> Self {
@@ -78,12 +84,23 @@ impl Credentials {
     /// token replaces both its user and its token.
     pub(in crate::cli) fn or(self, mut other: Self) -> Self {
         if self.certs.is_some() {
-            (other.cacert, other.cert, other.key) = (None, None, None);
+            other.cacert = None;
+            other.cert = None;
+            other.key = None;
         }
+
         if self.user.is_some() || self.auth_jwt_token.is_some() {
-            (other.user, other.auth_jwt_token) = (None, None);
-            other.password.take_if(|_| self.user.as_ref().is_none_or(|user| user.0.contains(':')));
+            other.user = None;
+            other.auth_jwt_token = None;
+
+            // Only a user without an inline password may take its password from `other`.
+            let needs_password =
+                self.user.as_ref().is_some_and(|user| !user.as_str().contains(':'));
+            if !needs_password {
+                other.password = None;
+            }
         }
+
         Self {
             certs: self.certs.or(other.certs),
             cacert: self.cacert.or(other.cacert),
@@ -106,39 +123,58 @@ impl Credentials {
         side: &str,
         mut options: Options,
     ) -> Result<Options, Failure> {
+        // The flags take precedence over the variables, and each prefix over the later ones.
+        let variable_side = side.to_ascii_uppercase().replace('-', "_");
         for prefix in VARIABLE_PREFIXES {
-            let side = side.to_ascii_uppercase().replace('-', "_");
-            self = self.or(Self::from_variables(&format!("{prefix}{side}"))?);
+            let variables = Self::from_variables(&format!("{prefix}{variable_side}"))?;
+            self = self.or(variables);
         }
+
         if let Some(config) = self.tls_config(side)? {
-            options = options.tls(Tls::load(config).map_err(Failure::new)?);
+            let tls = Tls::load(config).map_err(Failure::new)?;
+            options = options.tls(tls);
         }
-        match (self.user, self.password, self.auth_jwt_token) {
-            (None, None, None) => Ok(options),
-            (None, None, Some(token)) => Ok(options.token(token.0)),
-            (Some(name), Some(password), None) => Ok(options.user(name.0, password.0)),
-            (Some(Secret(user)), None, None) => Ok(match user.split_once(':') {
-                Some((name, password)) => options.user(name, password),
-                None => {
-                    let fix = format!("set --{side}password or its variable");
-                    options.user(&user, prompt(&format!("Password for --{side}user {user}"), &fix)?)
-                }
-            }),
-            (None, Some(_), None) => {
-                Err(Failure::usage(format!("a password is set without a user; add --{side}user")))
-            }
-            (_, _, Some(_)) => Err(Failure::usage(format!(
-                "--{side}auth-jwt-token replaces a user and a password; set only one of them"
-            ))),
-        }
+
+        self.add_login(side, options)
     }
 
+    /// Adds the user or the token to `options`, and prompts for a missing password.
+    fn add_login(self, side: &str, options: Options) -> Result<Options, Failure> {
+        if let Some(Secret(token)) = self.auth_jwt_token {
+            if self.user.is_some() || self.password.is_some() {
+                return Err(Failure::usage(format!(
+                    "--{side}auth-jwt-token replaces a user and a password; set only one of them"
+                )));
+            }
+            return Ok(options.token(token));
+        }
+
+        let Some(Secret(user)) = self.user else {
+            if self.password.is_some() {
+                let text = format!("a password is set without a user; add --{side}user");
+                return Err(Failure::usage(text));
+            }
+            return Ok(options);
+        };
+
+        // With a separate password, a colon is part of the user's name.
+        if let Some(Secret(password)) = self.password {
+            return Ok(options.user(user, password));
+        }
+        if let Some((name, password)) = user.split_once(':') {
+            return Ok(options.user(name, password));
+        }
+
+        let fix = format!("set --{side}password or its variable");
+        let password = prompt(&format!("Password for --{side}user {user}"), &fix)?;
+        Ok(options.user(user, password))
+    }
+
+    /// Reads the options from the variables whose names begin with `prefix`.
     fn from_variables(prefix: &str) -> Result<Self, Failure> {
         let text = |name| variable(&format!("{prefix}{name}"));
-        let switch = |name| {
-            let value = text(name)?.as_deref().map(parse_boolean).transpose();
-            value.map_err(|fix| Failure::usage(format!("{prefix}{name} is invalid; {fix}")))
-        };
+        let switch = |name| boolean_variable(&format!("{prefix}{name}"));
+
         Ok(Self {
             // QUORATE_CERTS is the folder of a member.
             certs: text("CLIENT_CERTS")?.map(PathBuf::from),
@@ -159,8 +195,10 @@ impl Credentials {
             let text = format!("only one of --{side}cert and --{side}key is set; set both");
             return Err(Failure::usage(text));
         }
+
         let mut config = self.certs.as_deref().map(TlsConfig::client_folder).unwrap_or_default();
-        if let (Some(file), None) = (&config.cert_file, &self.cert)
+        if self.cert.is_none()
+            && let Some(file) = &config.cert_file
             && matches!(file.try_exists(), Ok(false))
         {
             return Err(Failure::new(format!(
@@ -168,15 +206,16 @@ impl Credentials {
                 file.display()
             )));
         }
+
+        // An option for a single file takes precedence over the folder's file.
         config.trusted_ca_file = self.cacert.clone().or(config.trusted_ca_file);
         config.cert_file = self.cert.clone().or(config.cert_file);
         config.key_file = self.key.clone().or(config.key_file);
         config.insecure_skip_verify = self.insecure_skip_tls_verify == Some(true);
-        let is_requested = config.trusted_ca_file.is_some()
-            || config.cert_file.is_some()
-            || config.insecure_skip_verify
-            || self.insecure_transport == Some(false);
-        Ok(is_requested.then_some(config))
+
+        let has_files = config.trusted_ca_file.is_some() || config.cert_file.is_some();
+        let has_tls_switch = config.insecure_skip_verify || self.insecure_transport == Some(false);
+        if has_files || has_tls_switch { Ok(Some(config)) } else { Ok(None) }
     }
 }
 
@@ -238,6 +277,17 @@ impl From<TargetCredentials> for Credentials {
     }
 }
 
+/// Reads a variable that is true or false, if it is set.
+fn boolean_variable(name: &str) -> Result<Option<bool>, Failure> {
+    let Some(text) = variable(name)? else { return Ok(None) };
+
+    match parse_boolean(&text) {
+        Ok(value) => Ok(Some(value)),
+        Err(fix) => Err(Failure::usage(format!("{name} is invalid; {fix}"))),
+    }
+}
+
+/// Parses any of etcd's spellings of true and false.
 pub(super) fn parse_boolean(text: &str) -> Result<bool, &'static str> {
     boolean(text).map(|text| text == "true").ok_or("use true or false")
 }
@@ -247,6 +297,7 @@ pub(super) fn prompt(label: &str, fix: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() && !io::stderr().is_terminal() {
         return Err(Failure::usage(format!("there is no terminal to read a password from; {fix}")));
     }
+
     rpassword::prompt_password(format!("{label}: "))
         .map_err(|error| Failure::new(format!("cannot read the password: {error}; {fix}")))
 }

@@ -27,7 +27,7 @@ A lock or an election needs readwrite on the prefix NAME/.";
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-#[command(mut_subcommands = |it| it.after_help(EXAMPLES))]
+#[command(mut_subcommands = |command| command.after_help(EXAMPLES))]
 pub(crate) enum Role {
     /// Add a role without permissions
     Add { role: String },
@@ -63,6 +63,16 @@ pub(crate) enum Access {
     Readwrite,
 }
 
+impl From<Access> for PermissionType {
+    fn from(access: Access) -> Self {
+        match access {
+            Access::Read => Self::Read,
+            Access::Write => Self::Write,
+            Access::Readwrite => Self::Readwrite,
+        }
+    }
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct Selection {
     /// The key, or the start of the range
@@ -89,7 +99,9 @@ pub(crate) struct Selection {
 
 impl Selection {
     fn keys(self) -> Keys {
-        let (key, is_prefix) = (self.key.unwrap_or_default().into_vec(), self.prefix == Some(true));
+        let key = self.key.unwrap_or_default().into_vec();
+        let is_prefix = self.prefix == Some(true);
+
         match (self.topic, self.end) {
             (Some(topic), _) if is_prefix => Keys::topic_prefix(&topic),
             (Some(topic), _) => Keys::topic(&topic),
@@ -103,10 +115,12 @@ impl Selection {
 
 impl Role {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (client, style) = (&session.client, session.printer.style);
-        session.print(&match self {
+        let client = &session.client;
+
+        let outcome = match self {
             Self::Add { role } => {
-                Outcome::new(client.role_add(&role).await?.header, [format!("Role {role} created")])
+                let header = client.role_add(&role).await?.header;
+                Outcome::new(header, [format!("Role {role} created")])
             }
             Self::Delete { role } => {
                 let header = client.role_delete(&role).await?.header;
@@ -114,56 +128,76 @@ impl Role {
             }
             Self::Get { role } => {
                 let found = client.role_get(&role).await?;
-                Outcome::new(found.header, lines(&role, &found.perm, style))
-                    .optional("perm", json(&found.perm))
+                let lines = lines(&role, &found.perm, session.printer.style);
+                Outcome::new(found.header, lines).optional("perm", json(&found.perm))
             }
             Self::List => {
                 let list = client.role_list().await?;
                 Outcome::new(list.header, list.roles.clone()).optional("roles", list.roles)
             }
             Self::GrantPermission { role, access, selection } => {
-                let kind = match access {
-                    Access::Read => PermissionType::Read,
-                    Access::Write => PermissionType::Write,
-                    Access::Readwrite => PermissionType::Readwrite,
-                };
-                let done = client.role_grant_permission(&role, kind, selection.keys()).await?;
-                Outcome::new(done.header, [format!("Role {role} updated")])
+                let keys = selection.keys();
+                let header = client.role_grant_permission(&role, access.into(), keys).await?.header;
+                Outcome::new(header, [format!("Role {role} updated")])
             }
             Self::RevokePermission { role, selection } => {
-                let keys = selection.keys();
-                let (key, end) = keys.bounds();
-                let noun = if end.is_empty() { "key" } else { "range" };
-                let range = range(key, end, style);
-                let text = format!("Permission of {noun} {range} is revoked from role {role}");
-                Outcome::new(client.role_revoke_permission(&role, keys).await?.header, [text])
+                revoke_permission(session, &role, selection.keys()).await?
             }
-        })
+        };
+
+        session.print(&outcome)
     }
 }
 
+async fn revoke_permission(session: &Session, role: &str, keys: Keys) -> Result<Outcome, Failure> {
+    let (key, end) = keys.bounds();
+    let noun = if end.is_empty() { "key" } else { "range" };
+    let range = format_range(key, end, session.printer.style);
+    let text = format!("Permission of {noun} {range} is revoked from role {role}");
+
+    let header = session.client.role_revoke_permission(role, keys).await?.header;
+    Ok(Outcome::new(header, [text]))
+}
+
+/// Returns the implicit permission of the role root, which covers all keys.
 pub(super) fn root_permission() -> Permission {
     let perm_type = PermissionType::Readwrite.into();
     Permission { perm_type, key: "".into(), range_end: "\0".into() }
 }
 
-/// Formats a role in etcdctl's layout.
+/// Formats a role in etcdctl's layout, which lists a `readwrite` permission under both headings.
 pub(super) fn lines(name: &str, permissions: &[Permission], style: Style) -> Vec<String> {
-    let mut lines = vec![format!("Role {name}")];
-    for (heading, other) in [("Read", PermissionType::Write), ("Write", PermissionType::Read)] {
-        lines.push(format!("KV {heading}:"));
-        for permission in permissions.iter().filter(|it| it.perm_type() != other) {
-            let Permission { key, range_end, .. } = permission;
-            let range = range(key, range_end, style);
-            lines.push(match !key.is_empty() && prefix_end(key) == range_end {
-                true => format!("\t{range} (prefix {})", cell(key, style)),
-                false => format!("\t{range}"),
-            });
+    let mut read_lines = vec!["KV Read:".to_owned()];
+    let mut write_lines = vec!["KV Write:".to_owned()];
+    for permission in permissions {
+        let line = permission_line(permission, style);
+        match permission.perm_type() {
+            PermissionType::Read => read_lines.push(line),
+            PermissionType::Write => write_lines.push(line),
+            PermissionType::Readwrite => {
+                read_lines.push(line.clone());
+                write_lines.push(line);
+            }
         }
     }
-    lines
+
+    [vec![format!("Role {name}")], read_lines, write_lines].concat()
 }
 
+/// Formats the keys of a permission as an indented line.
+fn permission_line(permission: &Permission, style: Style) -> String {
+    let Permission { key, range_end, .. } = permission;
+    let range = format_range(key, range_end, style);
+
+    let is_prefix = !key.is_empty() && prefix_end(key) == range_end;
+    if is_prefix {
+        format!("\t{range} (prefix {})", cell(key, style))
+    } else {
+        format!("\t{range}")
+    }
+}
+
+/// Returns a list of etcd's `Permission`.
 pub(super) fn json(permissions: &[Permission]) -> Vec<Object> {
     let object = |permission: &Permission| {
         Object::new()
@@ -174,7 +208,8 @@ pub(super) fn json(permissions: &[Permission]) -> Vec<Object> {
     permissions.iter().map(object).collect()
 }
 
-fn range(key: &[u8], end: &[u8], style: Style) -> String {
+/// Formats a key, or a range of keys, as etcdctl does.
+fn format_range(key: &[u8], end: &[u8], style: Style) -> String {
     let key = cell(key, style);
     match end {
         b"" => key,

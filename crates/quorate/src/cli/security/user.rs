@@ -4,6 +4,7 @@ use std::io;
 
 use clap::{Args, Subcommand};
 use quorate_client::Client;
+use quorate_client::message::Permission;
 
 use super::EXIT_CODES;
 use super::credentials::{Secret, parse_boolean, prompt};
@@ -25,7 +26,7 @@ While access control is enabled, changes need the role root: add --user root or 
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-#[command(mut_subcommands = |it| it.after_help(EXAMPLES))]
+#[command(mut_subcommands = |command| command.after_help(EXAMPLES))]
 pub(crate) enum User {
     /// Add a user
     Add(Add),
@@ -57,7 +58,8 @@ pub(crate) enum User {
 impl User {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let client = &session.client;
-        session.print(&match self {
+
+        let outcome = match self {
             Self::Add(add) => add.run(client).await?,
             Self::Delete { name } => {
                 let header = client.user_delete(&name).await?.header;
@@ -69,7 +71,8 @@ impl User {
                 Outcome::new(list.header, list.users.clone()).optional("users", list.users)
             }
             Self::Passwd { name, input } => {
-                let header = client.user_change_password(&name, &input.read(&name)?).await?.header;
+                let password = input.read(&name)?;
+                let header = client.user_change_password(&name, &password).await?.header;
                 Outcome::new(header, ["Password updated".into()])
             }
             Self::GrantRole { user, role } => {
@@ -80,28 +83,43 @@ impl User {
                 let header = client.user_revoke_role(&user, &role).await?.header;
                 Outcome::new(header, [format!("Role {role} is revoked from user {user}")])
             }
-        })
+        };
+
+        session.print(&outcome)
     }
 }
 
+/// Returns the result of `user get`. With `has_detail`, it has the permissions of each role.
 async fn get(session: &Session, name: &str, has_detail: bool) -> Result<Outcome, Failure> {
     let user = session.client.user_get(name).await?;
-    let (mut lines, mut details) = (vec![format!("User: {name}")], Vec::new());
+
+    let mut lines = vec![format!("User: {name}")];
+    let mut details = Vec::new();
     if has_detail {
-        for name in &user.roles {
-            // A user can have the role root even if that role was never added.
-            let permissions = match name.as_str() {
-                "root" => vec![role::root_permission()],
-                name => session.client.role_get(name).await?.perm,
-            };
+        for role_name in &user.roles {
+            let permissions = permissions_of(&session.client, role_name).await?;
+
             lines.push(String::new());
-            lines.extend(role::lines(name, &permissions, session.printer.style));
-            details.push(Object::new().field("perm", role::json(&permissions)).field("role", name));
+            lines.extend(role::lines(role_name, &permissions, session.printer.style));
+
+            let detail = Object::new().field("perm", role::json(&permissions));
+            details.push(detail.field("role", role_name));
         }
     } else {
-        lines.push(format!("Roles: {}", user.roles.join(" ")).trim_end().to_owned());
+        let line = format!("Roles: {}", user.roles.join(" "));
+        lines.push(line.trim_end().to_owned());
     }
+
     Ok(Outcome::new(user.header, lines).optional("details", details).optional("roles", user.roles))
+}
+
+async fn permissions_of(client: &Client, role_name: &str) -> Result<Vec<Permission>, Failure> {
+    // A user can have the role root even if that role was never added.
+    if role_name == "root" {
+        return Ok(vec![role::root_permission()]);
+    }
+
+    Ok(client.role_get(role_name).await?.perm)
 }
 
 #[derive(Args, Debug)]
@@ -123,16 +141,23 @@ pub(crate) struct Add {
 
 impl Add {
     async fn run(self, client: &Client) -> Result<Outcome, Failure> {
-        let whole = self.name.0.as_str();
-        let (name, password) = match (self.new_user_password, whole.split_once(':')) {
-            _ if self.no_password => (whole, None),
-            (Some(password), _) => (whole, Some(non_empty(&password.0)?)),
-            (None, Some((name, password))) => (name, Some(non_empty(password)?)),
-            (None, None) => (whole, Some(self.input.read(whole)?)),
+        // A colon separates a password from the name only if no flag determines the password.
+        let mut name = self.name.as_str();
+        let password = if self.no_password {
+            None
+        } else if let Some(password) = &self.new_user_password {
+            Some(non_empty(password.as_str())?)
+        } else if let Some((bare_name, password)) = name.split_once(':') {
+            name = bare_name;
+            Some(non_empty(password)?)
+        } else {
+            Some(self.input.read(name)?)
         };
+
         if name.is_empty() {
             return Err(Failure::usage("the new user has no name; specify one"));
         }
+
         let header = client.user_add(name, password.as_deref()).await?.header;
         Ok(Outcome::new(header, [format!("User {name} created")]))
     }
@@ -154,19 +179,25 @@ impl PasswordInput {
             let line = line.map_err(|error| Failure::new(format!("cannot read stdin: {error}")))?;
             return non_empty(&line.unwrap_or_default());
         }
+
         let fix = "use --interactive=false to read it from standard input";
-        let password = non_empty(&prompt(&format!("New password of {name}"), fix)?)?;
-        if prompt("Repeat the password", fix)? != password {
+        let typed = prompt(&format!("New password of {name}"), fix)?;
+        let password = non_empty(&typed)?;
+
+        let repeated = prompt("Repeat the password", fix)?;
+        if repeated != password {
             return Err(Failure::usage("the passwords differ; run the command again"));
         }
+
         Ok(password)
     }
 }
 
 /// Rejects an empty password, which usually comes from an unset variable in a script.
 fn non_empty(password: &str) -> Result<String, Failure> {
-    match password {
-        "" => Err(Failure::usage("the new password is empty; choose another one")),
-        password => Ok(password.to_owned()),
+    if password.is_empty() {
+        return Err(Failure::usage("the new password is empty; choose another one"));
     }
+
+    Ok(password.to_owned())
 }

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_server::backup::archive::{self, ArchiveError, Key, Point, Progress, Restored};
+use quorate_server::backup::archive::{
+    self, ArchiveError, Key, Point, Progress, Restored, Verified,
+};
 use tokio::task::spawn_blocking;
 
 use super::progress_bar;
@@ -70,9 +72,12 @@ impl KeyFile {
                  without --from"
             )));
         }
+
         let url = url.to_owned();
         let key = Key::load(self.key_file.as_deref()).map_err(Failure::new)?;
-        let run = move || {
+
+        // The readers of an archive block, so they must not run in an asynchronous task.
+        let reader = spawn_blocking(move || {
             let bar = progress_bar();
             let result = read(&url, &key, &|done, total| {
                 bar.set_length(total);
@@ -80,55 +85,71 @@ impl KeyFile {
             });
             bar.finish_and_clear();
             result
-        };
-        spawn_blocking(run).await.map_err(Failure::new)?.map_err(Failure::new)
+        });
+
+        let result = reader.await.map_err(Failure::new)?;
+        result.map_err(Failure::new)
     }
 }
 
 impl Verify {
     pub(super) async fn run(self, printer: Printer) -> Result<(), Failure> {
-        // The verification may take long, and the archive's end is that of its start.
+        // The verification may take long, but only sees the points that existed at its start. The
+        // age of the last point is therefore measured at the start.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let mut found = self.key.read(&self.url, archive::verify).await?;
-        if let (Some(max_age), Some([_, last])) = (self.max_age, found.periods.last()) {
-            found.errors.extend(check_age(last, now, max_age).err());
+        let mut verified = self.key.read(&self.url, archive::verify).await?;
+
+        if let Some(max_age) = self.max_age
+            && let Some([_, last]) = verified.periods.last()
+            && let Err(error) = check_age(last, now, max_age)
+        {
+            verified.errors.push(error);
         }
 
-        let mut lines = vec![format!("Archive {}", found.url)];
-        lines.extend(
-            found.periods.iter().map(|[from, to]| format!("Restorable from {from} to {to}")),
-        );
-        lines.extend(found.warnings.iter().map(|text| format!("Warning: {text}")));
-        lines.extend(found.errors.iter().map(|text| format!("Error: {text}")));
-        lines.push(format!("Matching digests: {}; errors: {}", found.digests, found.errors.len()));
-        let periods = found.periods.iter();
-        let periods =
-            periods.map(|[from, to]| Object::new().field("from", json(from)).field("to", json(to)));
-        let outcome = Outcome::new(None, lines)
-            .field("url", &found.url)
-            .field("periods", Vec::from_iter(periods))
-            .field("digests", found.digests)
-            .field("warnings", &found.warnings)
-            .field("errors", &found.errors);
-        printer.print(&outcome)?;
-        if found.errors.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
+        printer.print(&outcome(&verified))?;
+        if verified.errors.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
     }
+}
+
+/// Describes the periods and the faults that a verification has found.
+fn outcome(verified: &Verified) -> Outcome {
+    let Verified { url, periods, digests, errors, warnings } = verified;
+
+    let mut lines = vec![format!("Archive {url}")];
+    lines.extend(periods.iter().map(|[from, to]| format!("Restorable from {from} to {to}")));
+    lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
+    lines.extend(errors.iter().map(|error| format!("Error: {error}")));
+    lines.push(format!("Matching digests: {digests}; errors: {}", errors.len()));
+
+    let periods: Vec<Object> = periods
+        .iter()
+        .map(|[from, to]| Object::new().field("from", json(from)).field("to", json(to)))
+        .collect();
+
+    Outcome::new(None, lines)
+        .field("url", url)
+        .field("periods", periods)
+        .field("digests", digests)
+        .field("warnings", warnings)
+        .field("errors", errors)
 }
 
 /// Fails unless the last point of an archive is recent. `now` is in seconds since 1970.
 fn check_age(last: &Point, now: u64, max_age: Duration) -> Result<(), String> {
     let limit = humantime::format_duration(max_age);
+
     match last.time {
         Some(time) if time.abs_diff(now) <= max_age.as_secs() => Ok(()),
         Some(time) if time < now => Err(format!(
             "the last point is {last}, which is over {limit} old; check the cluster with \
              'quorate doctor'"
         )),
-        // A time in the future would pass the test until it has come.
+        // A time far in the future must fail, or it would hide a stopped backup until then.
         Some(_) | None => Err(format!("the age of {last} is unknown; check the members' clocks")),
     }
 }
 
+/// Returns the JSON of a point in an archive.
 pub(super) fn json(point: &Point) -> Object {
     let time = point.time.map(archive::format_time);
     Object::new().field("revision", point.revision).field("time", time)
@@ -144,6 +165,7 @@ mod tests {
             let point = Point { index: 1, revision: 1, time };
             check_age(&point, 1000, Duration::from_mins(1)).is_ok()
         };
+
         let times = [Some(939), Some(940), Some(1001), Some(9000), None];
         assert_eq!(times.map(passes), [false, true, true, false, false]);
     }

@@ -45,28 +45,49 @@ pub(crate) struct BackupFile {
 }
 
 impl BackupFile {
+    /// Reads and verifies the whole file.
     fn load(&self) -> Result<Backup, Failure> {
-        let is_skipped = self.skip_hash_check == Some(true);
-        let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
+        // The file is absent only for `restore --from`, which does not load one.
         let file = self.file.clone().unwrap_or_default();
-        if file.is_dir() || file.to_string_lossy().contains("://") {
+
+        let is_archive = file.is_dir() || file.to_string_lossy().contains("://");
+        if is_archive {
             return Err(Failure::new(format!(
                 "{} is no file; for an archive, use `snapshot verify` or `snapshot restore --from`",
                 file.display()
             )));
         }
+
+        let is_skipped = self.skip_hash_check == Some(true);
+        let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
         Backup::load(&file, check).map_err(Failure::new)
     }
 }
 
 impl Snapshot {
+    /// Runs the subcommand. Only `save` connects to a member.
     pub(super) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
         match self {
-            Self::Save(it) => it.command.run(&it.options.or(before).connect()?).await,
-            Self::Status(it) => it.options.or(before).printer().print(&status::run(&it.command)?),
-            Self::Restore(it) => it.options.or(before).printer().print(&it.command.run().await?),
-            Self::Salvage(it) => it.command.run(&it.options.or(before).printer()),
-            Self::Verify(it) => it.command.run(it.options.or(before).printer()).await,
+            Self::Save(args) => {
+                let session = args.options.or(before).connect()?;
+                args.command.run(&session).await
+            }
+            Self::Status(args) => {
+                let printer = args.options.or(before).printer();
+                printer.print(&status::run(&args.command)?)
+            }
+            Self::Restore(args) => {
+                let printer = args.options.or(before).printer();
+                printer.print(&args.command.run().await?)
+            }
+            Self::Salvage(args) => {
+                let printer = args.options.or(before).printer();
+                args.command.run(&printer)
+            }
+            Self::Verify(args) => {
+                let printer = args.options.or(before).printer();
+                args.command.run(printer).await
+            }
         }
     }
 }

@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::failure::Failure;
 
+/// The permissions of a backup. It is not encrypted, so only its owner may read it.
+const OWNER_ONLY: u32 = 0o600;
+
 /// A partial backup. Dropping it without [`Self::finish`] removes its file.
 #[derive(Debug)]
 pub(super) struct PartFile {
@@ -28,16 +31,22 @@ impl PartFile {
             )));
         }
 
-        let name = target.file_name().map(ToOwned::to_owned);
-        let mut name =
-            name.ok_or_else(|| Failure::new(format!("{shown} does not end in a file name")))?;
-        name.push(".part");
-        let part = target.with_file_name(name);
+        let Some(name) = target.file_name() else {
+            return Err(Failure::new(format!("{shown} does not end in a file name")));
+        };
+        let mut part_name = name.to_owned();
+        part_name.push(".part");
+        let part = target.with_file_name(part_name);
 
         // An existing file or link could be readable for other users.
         fs::remove_file(&part).ok();
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&part);
-        let file = file.map_err(|error| failure(&part, &error))?;
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(OWNER_ONLY)
+            .open(&part)
+            .map_err(|error| failure(&part, &error))?;
+
         Ok(Self { file, part, target: target.to_owned() })
     }
 
@@ -52,13 +61,17 @@ impl PartFile {
 
     /// Makes the backup durable under its final name.
     pub(super) fn finish(self) -> Result<(), Failure> {
+        self.sync_and_rename().map_err(|error| self.failure(&error))
+    }
+
+    fn sync_and_rename(&self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.part, &self.target)?;
+
+        // The new name is durable only once its folder is synced. The parent of a bare file name
+        // is the empty path, which cannot be opened.
         let folder = self.target.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let finish = || {
-            self.file.sync_all()?;
-            fs::rename(&self.part, &self.target)?;
-            File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-        };
-        finish().map_err(|error| self.failure(&error))
+        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_server::Cluster;
+use quorate_server::backup::archive::Point;
 use quorate_server::backup::{self, Backup, RestoreOptions};
 
 use super::BackupFile;
@@ -98,6 +99,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(super) async fn run(self) -> Result<Outcome, Failure> {
+        // The flags are checked first, because loading the backup may take long.
         if self.mark_compacted == Some(true) && self.bump_revision == Some(0) {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
@@ -105,13 +107,10 @@ impl Restore {
         let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)
             .map_err(Failure::new)?;
         self.check_peer_urls(&cluster)?;
-        let (backup, point) = match &self.from {
-            Some(url) => {
-                self.key.restore(url, self.at).await.map(|it| (it.backup, Some(it.point)))?
-            }
-            None => (self.file.load()?, None),
-        };
+
+        let Loaded { backup, point } = self.load().await?;
         let warnings = self.warnings(&backup);
+
         let data_dir =
             self.data_dir.unwrap_or_else(|| PathBuf::from(format!("{}.quorate", self.name)));
         let options = RestoreOptions {
@@ -122,10 +121,101 @@ impl Restore {
         };
         let defers_bump = options.defers_bump(&backup);
         let status = backup::restore_member(backup, &options).map_err(Failure::new)?;
-        let data_dir = options.data_dir.display().to_string();
-        let cluster = format!("{:x}", options.cluster.id);
-        let (keys, revision) = (status.keys, status.revision);
+
+        let summary = Summary {
+            data_dir: options.data_dir,
+            cluster_id: options.cluster.id,
+            keys: status.keys,
+            revision: status.revision,
+            defers_bump,
+            point,
+            warnings,
+        };
+        Ok(summary.into_outcome())
+    }
+
+    /// Fails if `--initial-advertise-peer-urls` is set and contradicts `--initial-cluster`.
+    fn check_peer_urls(&self, cluster: &Cluster) -> Result<(), Failure> {
+        // The restore itself reports a name that is not in the cluster.
+        let Some(member) = cluster.member(&self.name) else { return Ok(()) };
+
+        // The URLs of a parsed member are sorted, and do not end in a slash.
+        let mut urls: Vec<&str> =
+            self.initial_advertise_peer_urls.iter().map(|url| url.trim_end_matches('/')).collect();
+        urls.sort_unstable();
+
+        if urls.is_empty() || member.peer_urls == urls {
+            return Ok(());
+        }
+
+        Err(Failure::new(format!(
+            "--initial-advertise-peer-urls differs from --initial-cluster; use {}",
+            member.peer_urls.join(",")
+        )))
+    }
+
+    /// Replays the archive that `--from` names, or else reads the file.
+    async fn load(&self) -> Result<Loaded, Failure> {
+        let Some(url) = &self.from else {
+            return Ok(Loaded { backup: self.file.load()?, point: None });
+        };
+
+        let restored = self.key.restore(url, self.at).await?;
+        Ok(Loaded { backup: restored.backup, point: Some(restored.point) })
+    }
+
+    /// Returns the backup's own warnings, and those about differences from etcdutl.
+    fn warnings(&self, backup: &Backup) -> Vec<String> {
+        let mut warnings = backup.warnings.clone();
+
+        // etcdutl keeps the revision and the history by default, so its users may expect that.
+        let is_etcd = backup.source.is_none() && self.from.is_none();
+        let compacts_unrequested =
+            self.bump_revision != Some(0) && self.mark_compacted != Some(true);
+        if is_etcd && compacts_unrequested {
+            let text = "the revision was increased and the history compacted; if etcd accepted no \
+                        write after this snapshot, --bump-revision 0 keeps both";
+            warnings.push(text.into());
+        }
+
+        if self.initial_memory_map_size.is_some() {
+            warnings.push("--initial-memory-map-size is ignored; quorate maps no files".into());
+        }
+        if self.wal_dir.is_some() {
+            warnings.push("--wal-dir is ignored; the log is in the data directory".into());
+        }
+
+        warnings
+    }
+}
+
+/// The state to restore.
+struct Loaded {
+    backup: Backup,
+    /// The state's point in its archive. A file has none.
+    point: Option<Point>,
+}
+
+/// The result of a restore.
+struct Summary {
+    data_dir: PathBuf,
+    cluster_id: u64,
+    keys: i64,
+    revision: i64,
+    /// True if the cluster raises the revision further when it starts.
+    defers_bump: bool,
+    /// The state's point in its archive. A file has none.
+    point: Option<Point>,
+    warnings: Vec<String>,
+}
+
+impl Summary {
+    fn into_outcome(self) -> Outcome {
+        let Self { data_dir, cluster_id, keys, revision, defers_bump, point, warnings } = self;
+        let data_dir = data_dir.display().to_string();
+        let cluster = format!("{cluster_id:x}");
         let noun = if keys == 1 { "key" } else { "keys" };
+
         let mut lines = vec![
             format!("Snapshot restored to {data_dir}"),
             format!("{keys} {noun}, revision {revision}, new cluster {cluster}"),
@@ -133,47 +223,18 @@ impl Restore {
         if defers_bump {
             lines.push("The cluster raises the revision further when it starts".to_owned());
         }
-        lines.extend(point.map(|point| format!("The state is that of {point} in the archive")));
+        if let Some(point) = point {
+            lines.push(format!("The state is that of {point} in the archive"));
+        }
         lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
-        Ok(Outcome::new(None, lines)
+
+        Outcome::new(None, lines)
             .field("dataDir", data_dir)
             .field("cluster", cluster)
             .field("revision", revision)
             .field("raisesRevision", defers_bump)
             .field("totalKey", keys)
             .optional("point", point.as_ref().map(archive::json))
-            .field("warnings", warnings))
-    }
-
-    fn check_peer_urls(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let urls = self.initial_advertise_peer_urls.iter();
-        let mut urls: Vec<_> = urls.map(|url| url.trim_end_matches('/')).collect();
-        urls.sort_unstable();
-        match cluster.member(&self.name) {
-            Some(member) if !urls.is_empty() && member.peer_urls != urls => {
-                Err(Failure::new(format!(
-                    "--initial-advertise-peer-urls differs from --initial-cluster; use {}",
-                    member.peer_urls.join(",")
-                )))
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    fn warnings(&self, backup: &Backup) -> Vec<String> {
-        let mut warnings = backup.warnings.clone();
-        let is_etcd = backup.source.is_none() && self.from.is_none();
-        if is_etcd && self.bump_revision != Some(0) && self.mark_compacted != Some(true) {
-            let text = "the revision was increased and the history compacted; if etcd accepted no \
-                        write after this snapshot, --bump-revision 0 keeps both";
-            warnings.push(text.into());
-        }
-        if self.initial_memory_map_size.is_some() {
-            warnings.push("--initial-memory-map-size is ignored; quorate maps no files".into());
-        }
-        if self.wal_dir.is_some() {
-            warnings.push("--wal-dir is ignored; the log is in the data directory".into());
-        }
-        warnings
+            .field("warnings", warnings)
     }
 }

@@ -1,7 +1,7 @@
 //! `snapshot salvage`: makes a backup from the data directory of a stopped member.
 
 use std::io::{BufWriter, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_server::backup;
@@ -24,6 +24,9 @@ Exit status: 0 if nothing is missing, 3 if the backup lacks writes, 1 if there i
 /// The exit status for a backup that lacks writes.
 const INCOMPLETE: u8 = 3;
 
+/// The folders with a member's own files. Each of them may be a link to another disk.
+const MEMBER_FOLDERS: [&str; 3] = ["member", "member/snap", "member/snap/db"];
+
 /// Make a backup from the data directory of a stopped member, even a damaged one
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -42,32 +45,8 @@ pub(crate) struct Salvage {
 }
 
 impl Salvage {
-    /// Rejects a file that a mistyped command would name. It must never replace the member's data.
-    fn check_file(&self) -> Result<(), Failure> {
-        let folder = std::path::absolute(&self.file).ok();
-        let folder = folder.and_then(|file| file.parent()?.canonicalize().ok());
-
-        // Each of these folders may be a link to another disk.
-        let own = ["member", "member/snap", "member/snap/db"].iter();
-        let mut own = own.filter_map(|name| self.data_dir.join(name).canonicalize().ok());
-        let is_own = folder.is_some_and(|folder| own.any(|own| folder.starts_with(own)));
-
-        let problem = if is_own {
-            "is among the member's own files"
-        } else if self.file.is_dir() {
-            "is a directory"
-        } else if self.file.as_os_str() == "-" {
-            "is no file, and a salvage cannot write to a pipe"
-        } else {
-            return Ok(());
-        };
-        Err(Failure::new(format!(
-            "'{}' {problem}; name a new file for the backup",
-            self.file.display()
-        )))
-    }
-
     pub(super) fn run(self, printer: &Printer) -> Result<(), Failure> {
+        // The file is created first, so that a wrong path fails before the data is loaded.
         self.check_file()?;
         let part = PartFile::create(&self.file, self.force)?;
         let salvage = backup::Salvage::load(&self.data_dir).map_err(Failure::new)?;
@@ -76,33 +55,71 @@ impl Salvage {
         written.map_err(|error| part.failure(&error))?;
         part.finish()?;
 
-        let (status, last) = (salvage.status(), salvage.info().last_included);
-        let (keys, revision) = (status.keys, status.revision);
-        let (term, index) = (last.term.value(), last.index.value());
-        let (missing, warnings) = (salvage.missing(), salvage.warnings());
-
-        let file = self.file.display().to_string();
-        let noun = if keys == 1 { "key" } else { "keys" };
-        let mut lines = vec![
-            format!("Snapshot saved at {file}"),
-            format!("{keys} {noun}, revision {revision}, log term {term}, log index {index}"),
-            format!(
-                "Missing: {}",
-                missing.as_deref().unwrap_or("nothing that this directory held")
-            ),
-        ];
-        lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
-
-        let is_complete = missing.is_none();
-        let outcome = Outcome::new(None, lines)
-            .field("file", file)
-            .field("revision", revision)
-            .field("totalKey", keys)
-            .field("term", term)
-            .field("index", index)
-            .optional("missing", missing)
-            .field("warnings", warnings);
-        printer.print(&outcome)?;
-        if is_complete { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
+        let missing = salvage.missing();
+        printer.print(&outcome(&self.file, &salvage, missing.as_deref()))?;
+        if missing.is_none() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
     }
+
+    /// Rejects a file that a mistyped command would name. It must never replace the member's data.
+    fn check_file(&self) -> Result<(), Failure> {
+        let problem = if self.is_file_among_member_files() {
+            "is among the member's own files"
+        } else if self.file.is_dir() {
+            "is a directory"
+        } else if self.file.as_os_str() == "-" {
+            "is no file, and a salvage cannot write to a pipe"
+        } else {
+            return Ok(());
+        };
+
+        let file = self.file.display();
+        Err(Failure::new(format!("'{file}' {problem}; name a new file for the backup")))
+    }
+
+    /// Returns whether the file would be written below one of the [`MEMBER_FOLDERS`].
+    fn is_file_among_member_files(&self) -> bool {
+        let Some(folder) = canonical_folder(&self.file) else { return false };
+
+        MEMBER_FOLDERS
+            .iter()
+            .filter_map(|name| self.data_dir.join(name).canonicalize().ok())
+            .any(|member_folder| folder.starts_with(member_folder))
+    }
+}
+
+/// Returns the folder of a file, with all links resolved. The file itself need not exist.
+fn canonical_folder(file: &Path) -> Option<PathBuf> {
+    let file = std::path::absolute(file).ok()?;
+    file.parent()?.canonicalize().ok()
+}
+
+/// Describes the backup in `file`. `missing` describes the writes that it lacks.
+fn outcome(file: &Path, salvage: &backup::Salvage, missing: Option<&str>) -> Outcome {
+    let file = file.display().to_string();
+    let warnings = salvage.warnings();
+
+    let status = salvage.status();
+    let keys = status.keys;
+    let revision = status.revision;
+    let noun = if keys == 1 { "key" } else { "keys" };
+
+    let last_entry = salvage.info().last_included;
+    let term = last_entry.term.value();
+    let index = last_entry.index.value();
+
+    let mut lines = vec![
+        format!("Snapshot saved at {file}"),
+        format!("{keys} {noun}, revision {revision}, log term {term}, log index {index}"),
+        format!("Missing: {}", missing.unwrap_or("nothing that this directory held")),
+    ];
+    lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
+
+    Outcome::new(None, lines)
+        .field("file", file)
+        .field("revision", revision)
+        .field("totalKey", keys)
+        .field("term", term)
+        .field("index", index)
+        .optional("missing", missing)
+        .field("warnings", warnings)
 }

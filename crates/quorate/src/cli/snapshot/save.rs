@@ -62,63 +62,81 @@ impl Save {
             Format::Native => SnapshotFormat::Native,
             Format::Etcd => SnapshotFormat::Etcd,
         };
-        let start = async || {
-            let endpoint = choose_endpoint(session, self.allow_stale).await?;
-            Ok::<_, Failure>(session.client.snapshot(&endpoint, format).await?)
-        };
-        let file = &self.file;
-        if file.as_os_str() == "-" {
-            if io::stdout().is_terminal() {
-                return Err(Failure::new(
-                    "a backup is binary; redirect the output, or name a file",
-                ));
-            }
-            let failed = |error| Failure::new(format!("cannot write the output: {error}"));
-            let saved =
-                download(start().await?, format, &mut io::stdout(), failed, "stdout").await?;
-            // Standard output has only the backup.
-            note(String::from_utf8_lossy(&session.printer.render(&saved, None)).trim_end());
+        let request = Request { session, format, allow_stale: self.allow_stale };
+
+        if self.file.as_os_str() == "-" {
+            let saved = request.write_stdout().await?;
+
+            // The summary goes to stderr, because standard output must have only the backup.
+            let summary = session.printer.render(&saved, None);
+            note(String::from_utf8_lossy(&summary).trim_end());
             return Ok(());
         }
 
-        session.print(&write_file(file, self.force, format, start()).await?)
+        let saved = request.write_file(&self.file, self.force).await?;
+        session.print(&saved)
     }
 }
 
 /// Saves a current backup to a new file, for another command.
 pub(in crate::cli) async fn to_file(session: &Session, file: &Path) -> Result<(), Failure> {
-    let format = SnapshotFormat::Native;
-    let start = async {
-        let endpoint = choose_endpoint(session, false).await?;
-        Ok(session.client.snapshot(&endpoint, format).await?)
-    };
-    write_file(file, false, format, start).await.map(drop)
+    let request = Request { session, format: SnapshotFormat::Native, allow_stale: false };
+    request.write_file(file, false).await?;
+    Ok(())
 }
 
-/// Creates the file, and only then starts the download.
-async fn write_file(
-    file: &Path,
-    overwrites: bool,
+/// A request for a backup that has not been sent yet.
+struct Request<'a> {
+    session: &'a Session,
     format: SnapshotFormat,
-    start: impl Future<Output = Result<SnapshotStream, Failure>>,
-) -> Result<Outcome, Failure> {
-    let part = PartFile::create(file, overwrites)?;
-    let name = file.display().to_string();
-    let failed = |error| part.failure(&error);
+    /// True if a state that no quorum confirms is acceptable.
+    allow_stale: bool,
+}
 
-    let saved = download(start.await?, format, &mut part.file(), failed, &name).await?;
-    part.finish()?;
-    Ok(saved)
+impl Request<'_> {
+    /// Downloads the backup to standard output, unless that is a terminal.
+    async fn write_stdout(&self) -> Result<Outcome, Failure> {
+        if io::stdout().is_terminal() {
+            return Err(Failure::new("a backup is binary; redirect the output, or name a file"));
+        }
+
+        let snapshot = self.send().await?;
+        let write_failure = |error| Failure::new(format!("cannot write the output: {error}"));
+        download(snapshot, self.format, &mut io::stdout(), write_failure, "stdout").await
+    }
+
+    /// Downloads the backup to a file, which may exist only with `overwrites`.
+    async fn write_file(&self, file: &Path, overwrites: bool) -> Result<Outcome, Failure> {
+        // The file is created first, so that a wrong path causes no work for a member.
+        let part = PartFile::create(file, overwrites)?;
+        let snapshot = self.send().await?;
+
+        let name = file.display().to_string();
+        let write_failure = |error| part.failure(&error);
+        let saved = download(snapshot, self.format, &mut part.file(), write_failure, &name).await?;
+
+        part.finish()?;
+        Ok(saved)
+    }
+
+    /// Chooses a member, and requests the backup from it.
+    async fn send(&self) -> Result<SnapshotStream, Failure> {
+        let endpoint = choose_endpoint(self.session, self.allow_stale).await?;
+        Ok(self.session.client.snapshot(&endpoint, self.format).await?)
+    }
 }
 
 /// Returns the first endpoint whose state a quorum confirms. Otherwise `allow_stale` selects
 /// the endpoint that has applied the most entries.
 async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoint, Failure> {
-    let (mut unconnected, mut unconfirmed, mut causes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut failed_attempts = Vec::new();
+    let mut unconfirmed = Vec::new();
+    let mut causes = Vec::new();
+
     for endpoint in session.client.endpoints() {
         match session.client.linearize(endpoint).await {
             Ok(()) => return Ok(endpoint.clone()),
-            Err(Error::NotConnected { attempts }) => unconnected.extend(attempts),
+            Err(Error::NotConnected { attempts }) => failed_attempts.extend(attempts),
             Err(error) if error.is_access_denied() => return Err(error.into()),
             Err(error) => {
                 unconfirmed.push(endpoint.clone());
@@ -126,9 +144,12 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
             }
         }
     }
+
+    // If no endpoint is reachable, `--allow-stale` would not help.
     if unconfirmed.is_empty() {
-        return Err(Error::NotConnected { attempts: unconnected }.into());
+        return Err(Error::NotConnected { attempts: failed_attempts }.into());
     }
+
     if !allow_stale {
         return Err(Failure::new(format!(
             "no endpoint is known to be current, so the backup could lack acknowledged writes \
@@ -136,30 +157,42 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
             causes.join(", ")
         )));
     }
-    let (states, _) = fetch_statuses(session, unconfirmed).await;
-    let usable = states.into_iter().filter(|it| !it.status.quorate_is_stale);
-    let newest = usable.max_by_key(|it| it.status.raft_applied_index);
-    let State { endpoint, .. } = newest.ok_or_else(|| {
-        Failure::new(
-            "no endpoint can send a backup; if a member has restarted without a quorum, stop it \
-             and run 'quorate snapshot salvage'",
-        )
-    })?;
+
+    let endpoint = newest_endpoint(session, unconfirmed).await?;
     note(&format!("Warning: {endpoint} may be behind, so the backup may lack writes"));
     Ok(endpoint)
 }
 
-/// Writes the snapshot to `out`, and verifies it. `file` is only its name.
+/// Returns the endpoint that has applied the most entries. A member that has not caught up since
+/// its restart cannot send a backup, and is ignored.
+async fn newest_endpoint(session: &Session, endpoints: Vec<Endpoint>) -> Result<Endpoint, Failure> {
+    let states = fetch_statuses(session, endpoints).await.states;
+    let newest = states
+        .into_iter()
+        .filter(|state| !state.status.quorate_is_stale)
+        .max_by_key(|state| state.status.raft_applied_index);
+
+    match newest {
+        Some(State { endpoint, .. }) => Ok(endpoint),
+        None => Err(Failure::new(
+            "no endpoint can send a backup; if a member has restarted without a quorum, stop it \
+             and run 'quorate snapshot salvage'",
+        )),
+    }
+}
+
+/// Writes the snapshot to `out`, and verifies it. `file` is the name of `out` in the result.
 async fn download(
     mut snapshot: SnapshotStream,
     format: SnapshotFormat,
     out: &mut dyn Write,
-    failed: impl Fn(io::Error) -> Failure + Copy,
+    write_failure: impl Fn(io::Error) -> Failure + Copy,
     file: &str,
 ) -> Result<Outcome, Failure> {
     let bar = progress_bar();
-    let mut sum = Checksum::default();
+    let mut checksum = Checksum::default();
     let mut revision = 0;
+
     while let Some(piece) = snapshot.next().await? {
         // An older member ignores the requested format.
         if format == SnapshotFormat::Etcd && piece.version.starts_with("quorate") {
@@ -168,30 +201,56 @@ async fn download(
                 "{endpoint}: this member cannot write etcd's format; upgrade it"
             )));
         }
-        revision = piece.header.as_ref().map_or(revision, |header| header.revision);
-        out.write_all(&piece.blob).map_err(failed)?;
-        sum.update(&piece.blob);
-        bar.set_length(sum.bytes.saturating_add(piece.remaining_bytes));
-        bar.set_position(sum.bytes);
+
+        if let Some(header) = &piece.header {
+            revision = header.revision;
+        }
+        out.write_all(&piece.blob).map_err(write_failure)?;
+        checksum.update(&piece.blob);
+
+        bar.set_length(checksum.bytes.saturating_add(piece.remaining_bytes));
+        bar.set_position(checksum.bytes);
     }
     bar.finish_and_clear();
-    let bytes = sum.bytes;
-    let Some(sha256) = sum.check() else {
-        let endpoint = snapshot.endpoint();
+
+    let endpoint = snapshot.endpoint();
+    let bytes = checksum.bytes;
+    let Some(sha256) = checksum.check() else {
         return Err(Failure::new(format!(
             "{endpoint}: the snapshot is incomplete or corrupt (SHA-256 mismatch after {bytes} \
              bytes); retry the command"
         )));
     };
-    out.flush().map_err(failed)?;
-    let (endpoint, size) = (snapshot.endpoint().as_given(), size(bytes));
-    let text = format!("Snapshot saved at {file}\n{size}, revision {revision}, from {endpoint}");
-    Ok(Outcome::new(None, [text])
-        .field("file", file)
-        .field("endpoint", endpoint)
-        .field("revision", revision)
-        .field("totalSize", bytes)
-        .field("sha256", sha256))
+    out.flush().map_err(write_failure)?;
+
+    let saved = Saved { file, endpoint: endpoint.as_given(), revision, bytes, sha256 };
+    Ok(saved.into_outcome())
+}
+
+/// A backup that was downloaded and verified.
+struct Saved<'a> {
+    file: &'a str,
+    endpoint: &'a str,
+    revision: i64,
+    bytes: u64,
+    /// The checksum in hexadecimal.
+    sha256: String,
+}
+
+impl Saved<'_> {
+    fn into_outcome(self) -> Outcome {
+        let Self { file, endpoint, revision, bytes, sha256 } = self;
+        let size = size(bytes);
+        let text =
+            format!("Snapshot saved at {file}\n{size}, revision {revision}, from {endpoint}");
+
+        Outcome::new(None, [text])
+            .field("file", file)
+            .field("endpoint", endpoint)
+            .field("revision", revision)
+            .field("totalSize", bytes)
+            .field("sha256", sha256)
+    }
 }
 
 /// Returns a progress bar, which is hidden unless stderr is a terminal.
@@ -207,25 +266,32 @@ const SHA_BYTES: usize = 32;
 /// A verifier for a stream that ends with the SHA-256 of all preceding bytes.
 #[derive(Default)]
 struct Checksum {
-    sum: Sha256,
-    last: Vec<u8>,
+    /// The hash of all bytes before `tail`.
+    hasher: Sha256,
+    /// The last [`SHA_BYTES`] bytes, which are the digest if the stream ends here.
+    tail: Vec<u8>,
+    /// The length of the stream so far.
     bytes: u64,
 }
 
 impl Checksum {
     fn update(&mut self, bytes: &[u8]) {
         self.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        self.last.extend_from_slice(bytes);
-        let over = self.last.len().saturating_sub(SHA_BYTES);
-        self.sum.update(&self.last[..over]);
-        self.last.drain(..over);
+        self.tail.extend_from_slice(bytes);
+
+        let excess = self.tail.len().saturating_sub(SHA_BYTES);
+        self.hasher.update(&self.tail[..excess]);
+        self.tail.drain(..excess);
     }
 
     /// Returns the checksum in hexadecimal if it matches the end of the stream.
     fn check(self) -> Option<String> {
-        let sum = self.sum.finalize();
-        let hex = || sum.iter().map(|byte| format!("{byte:02x}")).collect();
-        (sum.as_slice() == self.last).then(hex)
+        let digest = self.hasher.finalize();
+        if digest.as_slice() != self.tail {
+            return None;
+        }
+
+        Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 }
 
@@ -237,12 +303,14 @@ mod tests {
     fn the_checksum_is_verified_for_any_chunk_size() {
         let mut bytes = vec![7; 1000];
         bytes.extend_from_slice(&Sha256::digest(&bytes));
+
         for piece in [1, 31, 32, 33, 500, 2000] {
             let mut sum = Checksum::default();
             bytes.chunks(piece).for_each(|piece| sum.update(piece));
             assert_eq!(sum.bytes, 1032);
             assert!(sum.check().is_some(), "pieces of {piece}");
         }
+
         for cut in [0, 31, 1000, 1031] {
             let mut sum = Checksum::default();
             sum.update(&bytes[..cut]);

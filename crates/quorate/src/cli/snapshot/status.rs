@@ -1,6 +1,6 @@
 //! `snapshot status`: verifies and summarizes a backup without contacting a member.
 
-use quorate_server::backup::hash_kv;
+use quorate_server::backup::{BackupInfo, hash_kv};
 
 use super::BackupFile;
 use crate::cli::cluster::status::size;
@@ -19,20 +19,23 @@ that etcd wrote has no cluster id.
 
 Exit status: 0 if the file is valid, 1 if it is not.";
 
+/// Loads the backup, which verifies it, and summarizes its contents.
 pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
     let backup = file.load()?;
+
+    // The revision 0 stands for the current one.
     let view = backup.store.reader().view();
     let hash = hash_kv(&view, 0).map_err(Failure::new)?;
     let status = view.status();
     let topics = backup.topics.status();
+
+    // A file that etcd wrote does not name its source.
     let source = backup.source.as_ref();
-    let mut members: Vec<String> = source
-        .iter()
-        .flat_map(|source| &source.members)
-        .map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(",")))
-        .collect();
-    members.sort();
     let cluster = source.map(|source| format!("{:x}", source.cluster));
+    let member = source.map(|source| format!("{:x}", source.member));
+    let members = source.map(list_members).unwrap_or_default();
+
+    let heading = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "CLUSTER"];
     let cells = [
         format!("{hash:x}"),
         status.revision.to_string(),
@@ -40,7 +43,7 @@ pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
         size(backup.bytes),
         cluster.clone().unwrap_or_else(|| "-".into()),
     ];
-    let heading = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "CLUSTER"];
+
     // The first five fields are those of etcdctl.
     Ok(Outcome::new(None, [cells.join(", ")])
         .with_table(Table::new(heading, [cells]))
@@ -54,7 +57,19 @@ pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
         .field("topics", topics.topics)
         .field("messages", topics.messages)
         .field("cluster", cluster)
-        .field("member", source.map(|source| format!("{:x}", source.member)))
+        .field("member", member)
         .field("members", members)
         .field("warnings", &backup.warnings))
+}
+
+/// Returns the members of the backup's cluster as `NAME=PEER-URLS`, sorted.
+fn list_members(source: &BackupInfo) -> Vec<String> {
+    let mut members: Vec<String> = source
+        .members
+        .iter()
+        .map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(",")))
+        .collect();
+
+    members.sort();
+    members
 }

@@ -5,15 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::sample::{Cluster, Member, Role, Status};
+use super::sample::{Cluster, Leader, Member, PollResult, Role, Sample, Status};
 
 /// The number of throughput values to keep. Each poll adds one value, which fills one column of the
 /// plot.
 const RATES_MAX: usize = 400;
+
 /// The minimum time over which throughput is averaged. A shorter time would make the plot noisy.
 const RATE_SPAN: Duration = Duration::from_millis(900);
+
 /// The gap between two samples at which the throughput is shown as unknown.
 const GAP_MAX: Duration = Duration::from_secs(10);
+
 /// The number of events to keep.
 const EVENTS_MAX: usize = 50;
 
@@ -30,14 +33,14 @@ pub(super) struct Model {
     failure: Option<String>,
     /// The last status of each member, by id.
     last: BTreeMap<String, LastStatus>,
-    /// Recent commit indexes, each with the time of its sample.
-    commits: VecDeque<(Duration, u64)>,
+    /// Recent commit indexes, oldest first.
+    commits: VecDeque<Commit>,
     /// Committed entries per second, newest first. `None` stands for an unknown rate.
     rates: VecDeque<Option<u64>>,
     /// The events, newest first.
-    events: VecDeque<(Duration, String)>,
+    events: VecDeque<Event>,
     /// The last leader, with its term.
-    leader: Option<(String, u64)>,
+    leadership: Option<Leadership>,
     /// The time at which the last leader was last seen, if there is currently no leader.
     leader_lost_at: Option<Duration>,
     /// The id of the member that the user selected.
@@ -54,6 +57,34 @@ pub(super) struct LastStatus {
     pub(super) status: Status,
 }
 
+/// A change in the cluster, with the time of the poll that showed it.
+#[derive(Debug)]
+pub(super) struct Event {
+    pub(super) at: Duration,
+    pub(super) text: String,
+}
+
+/// The cluster's commit index at the time of a sample.
+#[derive(Clone, Copy, Debug)]
+struct Commit {
+    at: Duration,
+    index: u64,
+}
+
+/// A leader in one term. The same member in a later term is a new leadership.
+#[derive(Debug, PartialEq, Eq)]
+struct Leadership {
+    id: String,
+    term: u64,
+}
+
+/// The summary of the cluster in the header.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Banner {
+    pub(super) health: Health,
+    pub(super) text: String,
+}
+
 /// The health of the cluster, which selects the colour of the banner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
@@ -67,100 +98,143 @@ pub(super) enum Health {
 
 impl Model {
     /// Records the result of a poll, unless the display is paused.
-    pub(super) fn record(&mut self, at: Duration, answer: Result<(String, Cluster), String>) {
+    pub(super) fn record(&mut self, at: Duration, result: PollResult) {
         if self.is_paused {
             return;
         }
-        match answer {
-            Ok((endpoint, cluster)) => self.on_answer(at, endpoint, cluster),
-            Err(cause) => {
-                if self.failure.replace(cause).is_none() {
-                    self.push_event(at, "no member answers".to_owned());
-                }
-                self.lose_leader();
-                self.push_rate(None);
-            }
+
+        match result {
+            Ok(sample) => self.on_sample(at, sample),
+            Err(cause) => self.on_failure(at, cause),
         }
     }
 
-    fn on_answer(&mut self, at: Duration, endpoint: String, cluster: Cluster) {
+    fn on_sample(&mut self, at: Duration, sample: Sample) {
+        let Sample { endpoint, cluster } = sample;
+
         if let Some(before) = self.cluster.take() {
-            self.compare(at, &before, &cluster);
+            self.compare_members(at, &before, &cluster);
         }
         self.compare_leaders(at, &cluster);
-        for member in &cluster.members {
-            if let Some(status) = &member.status {
-                self.last.insert(member.id.clone(), LastStatus { at, status: status.clone() });
-            }
-        }
-        self.last.retain(|id, _| cluster.member(id).is_some());
-        self.count(at, &cluster);
+        self.record_statuses(at, &cluster);
+        self.record_commit(at, &cluster);
+
+        // These fields change last, because the loss of a leader is dated to the previous sample.
         self.failure = None;
         self.endpoint = endpoint;
         self.seen_at = at;
         self.cluster = Some(cluster);
     }
 
+    fn on_failure(&mut self, at: Duration, cause: String) {
+        // A series of failed polls is one event.
+        if self.failure.is_none() {
+            self.push_event(at, "no member answers".to_owned());
+        }
+        self.failure = Some(cause);
+
+        self.lose_leader();
+        self.push_rate(None);
+    }
+
     /// Records an event for each member that joined, left, stopped responding or recovered.
-    fn compare(&mut self, at: Duration, before: &Cluster, now: &Cluster) {
+    fn compare_members(&mut self, at: Duration, before: &Cluster, now: &Cluster) {
         for member in &now.members {
             let name = member.name();
-            match before.member(&member.id).map(|old| (old.status.is_some(), &member.status)) {
-                None => self.push_event(at, format!("{name} is a member now")),
-                Some((true, None)) => self.push_event(at, format!("{name} does not answer")),
-                Some((false, Some(_))) => self.push_event(at, format!("{name} answers again")),
-                Some((true, Some(_)) | (false, None)) => {}
+            let Some(earlier) = before.member(&member.id) else {
+                self.push_event(at, format!("{name} is a member now"));
+                continue;
+            };
+
+            match (earlier.status(), member.status()) {
+                (Some(_), None) => self.push_event(at, format!("{name} does not answer")),
+                (None, Some(_)) => self.push_event(at, format!("{name} answers again")),
+                (Some(_), Some(_)) | (None, None) => {}
             }
         }
-        for gone in before.members.iter().filter(|old| now.member(&old.id).is_none()) {
-            self.push_event(at, format!("{} is no longer a member", gone.name()));
+
+        for member in &before.members {
+            if now.member(&member.id).is_none() {
+                self.push_event(at, format!("{} is no longer a member", member.name()));
+            }
         }
     }
 
+    /// Records an event if the leader or its term has changed.
     fn compare_leaders(&mut self, at: Duration, now: &Cluster) {
-        let Some((leader, status)) = now.leader() else { return self.lose_leader() };
-        let now = (leader.id.clone(), status.term);
-        if self.leader.as_ref() != Some(&now) {
-            let pause = self.leader_lost_at.map_or(String::new(), |lost_at| {
-                let pause = at.saturating_sub(lost_at).as_secs_f64();
+        let Some(Leader { member, status }) = now.leader() else {
+            self.lose_leader();
+            return;
+        };
+
+        let leadership = Leadership { id: member.id.clone(), term: status.term };
+        if self.leadership.as_ref() != Some(&leadership) {
+            let mut text = format!("{} leads in term {}", member.name(), status.term);
+            if let Some(lost_at) = self.leader_lost_at {
                 // The time is measured between samples, so it is an upper bound.
-                format!(", after less than {pause:.1} s without a leader")
-            });
-            self.push_event(at, format!("{} leads in term {}{pause}", leader.name(), status.term));
+                let seconds = at.saturating_sub(lost_at).as_secs_f64();
+                text += &format!(", after less than {seconds:.1} s without a leader");
+            }
+            self.push_event(at, text);
         }
-        self.leader = Some(now);
+
+        self.leadership = Some(leadership);
         self.leader_lost_at = None;
     }
 
     /// Records that the leader was lost at some time after the previous sample.
     fn lose_leader(&mut self) {
-        if self.leader.is_some() {
+        if self.leadership.is_some() {
             self.leader_lost_at.get_or_insert(self.seen_at);
         }
     }
 
     fn push_event(&mut self, at: Duration, text: String) {
-        self.events.push_front((at, text));
+        self.events.push_front(Event { at, text });
         self.events.truncate(EVENTS_MAX);
     }
 
+    /// Stores the status of each responding member. A silent member keeps its last one until it is
+    /// removed.
+    fn record_statuses(&mut self, at: Duration, now: &Cluster) {
+        for member in &now.members {
+            if let Some(status) = &member.status {
+                self.last.insert(member.id.clone(), LastStatus { at, status: status.clone() });
+            }
+        }
+
+        self.last.retain(|id, _| now.member(id).is_some());
+    }
+
     /// Records the commit index and its growth rate.
-    fn count(&mut self, at: Duration, now: &Cluster) {
-        let commits = now.members.iter().filter_map(Member::status).map(|s| s.commit_index);
-        let known = self.commits.back().map_or(0, |(_, commit)| *commit);
+    fn record_commit(&mut self, at: Duration, now: &Cluster) {
         // If the most up-to-date member stops responding, the highest reported commit index may
         // fall. Keep the earlier value in that case.
-        let commit = commits.max().unwrap_or(0).max(known);
-        let from =
-            self.commits.iter().rev().find(|(then, _)| RATE_SPAN <= at.saturating_sub(*then));
-        let rate = from.and_then(|(then, from)| {
-            let span = at.saturating_sub(*then);
-            let millis = u64::try_from(span.as_millis()).ok()?;
-            (commit - from).saturating_mul(1000).checked_div(millis).filter(|_| span < GAP_MAX)
-        });
+        let reported = now.statuses().map(|status| status.commit_index).max().unwrap_or(0);
+        let known = self.commits.back().map_or(0, |commit| commit.index);
+        let latest = Commit { at, index: reported.max(known) };
+
+        let rate = self.rate_until(latest);
         self.push_rate(rate);
-        self.commits.push_back((at, commit));
-        self.commits.retain(|(then, _)| at.saturating_sub(*then) <= GAP_MAX);
+
+        self.commits.push_back(latest);
+        self.commits.retain(|commit| at.saturating_sub(commit.at) <= GAP_MAX);
+    }
+
+    /// Returns the entries per second since the newest sample that is [`RATE_SPAN`] older than
+    /// `latest`. Returns `None` if there is no such sample within [`GAP_MAX`].
+    fn rate_until(&self, latest: Commit) -> Option<u64> {
+        let start =
+            self.commits.iter().rfind(|commit| latest.at.saturating_sub(commit.at) >= RATE_SPAN)?;
+
+        let span = latest.at.saturating_sub(start.at);
+        if span >= GAP_MAX {
+            return None;
+        }
+
+        let entries = latest.index - start.index;
+        let millis = u64::try_from(span.as_millis()).ok()?;
+        entries.saturating_mul(1000).checked_div(millis)
     }
 
     fn push_rate(&mut self, rate: Option<u64>) {
@@ -171,9 +245,19 @@ impl Model {
 
 /// Queries and selection.
 impl Model {
-    /// Returns the latest sample and the endpoint that sent it.
-    pub(super) fn cluster(&self) -> Option<(&Cluster, &str)> {
-        self.cluster.as_ref().map(|cluster| (cluster, self.endpoint.as_str()))
+    /// Returns the latest sample, even if later polls have failed.
+    pub(super) fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.as_ref()
+    }
+
+    /// Returns the sample of the latest poll, unless that poll has failed.
+    fn current_cluster(&self) -> Option<&Cluster> {
+        if self.failure.is_some() { None } else { self.cluster.as_ref() }
+    }
+
+    /// Returns the endpoint that sent the latest sample.
+    pub(super) fn endpoint(&self) -> &str {
+        &self.endpoint
     }
 
     /// Returns the error of the latest poll, if it failed.
@@ -181,15 +265,21 @@ impl Model {
         self.failure.as_deref()
     }
 
-    /// Returns the last status of a member, and whether it is from the latest poll.
-    pub(super) fn known(&self, id: &str) -> Option<(&LastStatus, bool)> {
-        let known = self.last.get(id)?;
-        Some((known, self.failure.is_none() && known.at == self.seen_at))
+    /// Returns the last status of a member, however old it is.
+    pub(super) fn last_status(&self, id: &str) -> Option<&LastStatus> {
+        self.last.get(id)
+    }
+
+    /// Returns the status of a member, if it responded to the latest poll.
+    pub(super) fn current_status(&self, id: &str) -> Option<&Status> {
+        let last = self.last.get(id)?;
+        let is_current = self.failure.is_none() && last.at == self.seen_at;
+        is_current.then_some(&last.status)
     }
 
     /// Returns the role of a member, if it responded to the latest poll.
     pub(super) fn role(&self, id: &str) -> Option<Role> {
-        self.known(id).filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role)
+        self.current_status(id).map(|status| status.role)
     }
 
     /// Returns the rates in entries per second, oldest first.
@@ -198,13 +288,15 @@ impl Model {
     }
 
     /// Returns the events, newest first.
-    pub(super) fn events(&self) -> impl Iterator<Item = (Duration, &str)> {
-        self.events.iter().map(|(at, text)| (*at, text.as_str()))
+    pub(super) fn events(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter()
     }
 
     /// Returns the member whose details are shown. The default is the polled member.
     pub(super) fn selected(&self) -> Option<&Member> {
         let cluster = self.cluster.as_ref()?;
+
+        // The chosen member may have been removed since.
         let chosen = self.chosen.as_deref().and_then(|id| cluster.member(id));
         chosen.or_else(|| cluster.member(&cluster.polled)).or_else(|| cluster.members.first())
     }
@@ -212,70 +304,101 @@ impl Model {
     /// Returns the number of entries by which a member lags behind the leader. If the leader has no
     /// match index for the member, the member's own last status is used.
     pub(super) fn lag(&self, id: &str) -> Option<u64> {
-        let (_, leader) = self.cluster.as_ref().filter(|_| self.failure.is_none())?.leader()?;
-        let peer = leader.peers.iter().find(|peer| peer.id == id)?;
+        let leader = self.current_cluster()?.leader()?;
+        let peer = leader.status.peers.iter().find(|peer| peer.id == id)?;
+
         let match_index = match peer.match_index {
             0 => self.last.get(id)?.status.last_index,
             match_index => match_index,
         };
-        Some(leader.last_index.saturating_sub(match_index))
+        Some(leader.status.last_index.saturating_sub(match_index))
     }
 
     /// Returns the distinct problems that the members report, such as alarms and full disks.
     pub(super) fn problems(&self) -> BTreeSet<&str> {
-        let members = self.cluster.iter().filter(|_| self.failure.is_none());
-        let statuses = members.flat_map(|cluster| &cluster.members).filter_map(Member::status);
-        statuses.flat_map(|status| &status.problems).map(String::as_str).collect()
+        let Some(cluster) = self.current_cluster() else { return BTreeSet::new() };
+        cluster.statuses().flat_map(|status| &status.problems).map(String::as_str).collect()
     }
 
-    /// Returns the health of the cluster and the text of the banner.
-    pub(super) fn health(&self) -> (Health, String) {
-        let Some(cluster) = self.cluster.as_ref().filter(|_| self.failure.is_none()) else {
+    /// Returns the health of the cluster, and a text that explains it.
+    pub(super) fn banner(&self) -> Banner {
+        let Some(cluster) = self.current_cluster() else {
             let cause = self.failure.as_deref().unwrap_or("waiting for the first poll");
-            return (Health::Lost, format!("No member answers: {cause}"));
+            return Banner { health: Health::Lost, text: format!("No member answers: {cause}") };
         };
-        let silent: Vec<_> =
-            cluster.members.iter().filter(|m| m.status.is_none()).map(Member::name).collect();
-        let missing = match silent[..] {
-            [] => String::new(),
-            [one] => format!(" {one} does not answer."),
-            [_, _, ..] => format!(" {} do not answer.", silent.join(", ")),
-        };
-        let Some((leader, status)) = cluster.leader() else {
-            let voters = cluster.members.iter().filter(|member| !member.is_learner);
-            let answering = voters.clone().filter_map(Member::status).count();
-            let what = match answering * 2 > voters.count() {
-                true => "An election is in progress.",
-                false => "Start a majority of the voters.",
+
+        let silent = describe_silent(cluster);
+        let Some(leader) = cluster.leader() else {
+            let advice = if has_responding_majority(cluster) {
+                "An election is in progress."
+            } else {
+                "Start a majority of the voters."
             };
-            return (Health::Lost, format!("No leader.{missing} {what}"));
+            return Banner { health: Health::Lost, text: format!("No leader.{silent} {advice}") };
         };
-        let leads = format!("{} leads in term {}.", leader.name(), status.term);
-        let is_apart =
-            |it: &&Member| it.status().is_some_and(|it| it.leader.as_ref() != Some(&leader.id));
-        let apart = cluster.members.iter().filter(is_apart);
-        let apart = apart.map(|member| format!(" {} does not follow it.", member.name()));
-        let faults = String::from_iter(apart) + &missing;
-        match (faults.is_empty() && self.problems().is_empty(), cluster.members.len()) {
-            (false, _) => (Health::Degraded, format!("Degraded: {leads}{faults}")),
-            (true, 1) => (Health::Healthy, format!("Healthy: {leads}")),
-            (true, all) => (Health::Healthy, format!("Healthy: {leads} All {all} members answer.")),
+
+        let leads = format!("{} leads in term {}.", leader.member.name(), leader.status.term);
+        let faults = describe_not_following(cluster, leader.member) + &silent;
+        if !faults.is_empty() || !self.problems().is_empty() {
+            return Banner { health: Health::Degraded, text: format!("Degraded: {leads}{faults}") };
         }
+
+        let text = match cluster.members.len() {
+            1 => format!("Healthy: {leads}"),
+            count => format!("Healthy: {leads} All {count} members answer."),
+        };
+        Banner { health: Health::Healthy, text }
     }
 
-    /// Selects the next or previous member.
+    /// Selects the next or previous member. The selection wraps around at both ends.
     pub(super) fn select(&mut self, direction: Direction) {
         let Some(cluster) = &self.cluster else { return };
-        let selected = self.selected().map(|member| &member.id);
         let count = cluster.members.len();
-        let index = cluster.members.iter().position(|member| Some(&member.id) == selected);
-        let index = match (index, direction) {
+
+        let selected = self.selected().map(|member| &member.id);
+        let current = cluster.members.iter().position(|member| Some(&member.id) == selected);
+        let next = match (current, direction) {
             (None, Direction::Down | Direction::Up) => 0,
             (Some(index), Direction::Down) => (index + 1) % count,
             (Some(index), Direction::Up) => (index + count - 1) % count,
         };
-        self.chosen = cluster.members.get(index).map(|member| member.id.clone());
+
+        self.chosen = cluster.members.get(next).map(|member| member.id.clone());
     }
+}
+
+/// Returns a sentence about the members that do not respond, if any. It begins with a space.
+fn describe_silent(cluster: &Cluster) -> String {
+    let names: Vec<&str> =
+        cluster.members.iter().filter(|member| member.status.is_none()).map(Member::name).collect();
+
+    match names[..] {
+        [] => String::new(),
+        [name] => format!(" {name} does not answer."),
+        [_, _, ..] => format!(" {} do not answer.", names.join(", ")),
+    }
+}
+
+/// Returns a sentence for each responding member that does not know `leader` as its leader. Each
+/// sentence begins with a space.
+fn describe_not_following(cluster: &Cluster, leader: &Member) -> String {
+    let mut text = String::new();
+    for member in &cluster.members {
+        if let Some(status) = member.status()
+            && status.leader.as_ref() != Some(&leader.id)
+        {
+            text += &format!(" {} does not follow it.", member.name());
+        }
+    }
+
+    text
+}
+
+/// Returns whether enough voters respond to elect a leader.
+fn has_responding_majority(cluster: &Cluster) -> bool {
+    let voters = cluster.members.iter().filter(|member| !member.is_learner);
+    let responding = voters.clone().filter(|voter| voter.status.is_some());
+    responding.count() * 2 > voters.count()
 }
 
 /// A direction in the member list.
@@ -293,7 +416,8 @@ pub(super) mod tests {
     fn a_member_that_answers_but_has_no_leader_degrades_the_cluster() {
         let mut sample = cluster([Some("Leader"), Some("Follower"), Some("Candidate")], 2, 100);
         sample.members[2].status.as_mut().unwrap().leader = None;
-        let text = Model { cluster: Some(sample), ..Model::default() }.health().1;
+
+        let text = Model { cluster: Some(sample), ..Model::default() }.banner().text;
         assert_eq!(text, "Degraded: n1 leads in term 2. n3 does not follow it.");
     }
 
@@ -301,6 +425,7 @@ pub(super) mod tests {
     pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64) -> Cluster {
         let leader = roles.iter().position(|role| *role == Some("Leader"));
         let id = |index: usize| format!("{}", index + 1).repeat(16);
+
         let member = |(index, role): (usize, &Option<&str>)| {
             let peers: Vec<_> =
                 (0..3).filter(|other| role == &Some("Leader") && *other != index).collect();
@@ -330,6 +455,7 @@ pub(super) mod tests {
                     "log": (commit - 7..=commit + 2).map(entry).collect::<Vec<_>>(),
                 })
             });
+
             serde_json::json!({
                 "id": id(index), "name": format!("n{}", index + 1), "is_learner": false,
                 "client_urls": [format!("http://10.0.0.{}:2379", index + 1)],
@@ -338,6 +464,7 @@ pub(super) mod tests {
                 "status": status,
             })
         };
+
         let members: Vec<_> = roles.iter().enumerate().map(member).collect();
         let cluster = serde_json::json!({
             "cluster": "cdf818194e3a8c32", "asked": id(0), "members": members,
@@ -352,18 +479,23 @@ pub(super) mod tests {
     pub(in super::super) const NEW_LEADER: [Option<&str>; 3] =
         [Some("Follower"), None, Some("Leader")];
 
+    /// Returns a successful poll.
+    fn polled(cluster: Cluster) -> PollResult {
+        Ok(Sample { endpoint: "10.0.0.1:2379".to_owned(), cluster })
+    }
+
     /// Returns a model that has received these samples, half a second apart.
     pub(in super::super) fn model(samples: &[Cluster]) -> Model {
         let mut model = Model::default();
         for (sample, half_seconds) in samples.iter().zip(0u32..) {
             let at = half_seconds * Duration::from_millis(500);
-            model.record(at, Ok(("10.0.0.1:2379".to_owned(), sample.clone())));
+            model.record(at, polled(sample.clone()));
         }
         model
     }
 
     fn events(model: &Model) -> Vec<&str> {
-        let mut events: Vec<_> = model.events().map(|(_, text)| text).collect();
+        let mut events: Vec<_> = model.events().map(|event| event.text.as_str()).collect();
         events.reverse();
         events
     }
@@ -385,38 +517,43 @@ pub(super) mod tests {
                 "n3 leads in term 8, after less than 1.5 s without a leader",
             ]
         );
-        let (health, why) = model.health();
+
+        let Banner { health, text } = model.banner();
         assert_eq!(health, Health::Degraded);
-        assert_eq!(why, "Degraded: n3 leads in term 8. n2 does not answer.");
+        assert_eq!(text, "Degraded: n3 leads in term 8. n2 does not answer.");
         assert_eq!(model.lag(&"2".repeat(16)), Some(103 - 90), "the dead one falls behind");
         assert_eq!(model.lag(&"3".repeat(16)), None, "the leader has no lag");
+
         let at = Duration::from_secs(2);
-        model.record(at, Ok((String::new(), cluster(HEALTHY.map(|_| Some("Follower")), 8, 101))));
+        model.record(at, polled(cluster(HEALTHY.map(|_| Some("Follower")), 8, 101)));
         assert_eq!(events(&model).last(), Some(&"n2 answers again"));
     }
 
     #[test]
     fn without_a_majority_nobody_is_elected() {
         let one = [Some("Candidate"), None, None];
-        let (health, why) = model(&[cluster(HEALTHY, 7, 100), cluster(one, 9, 100)]).health();
-        assert_eq!(health, Health::Lost);
-        assert_eq!(why, "No leader. n2, n3 do not answer. Start a majority of the voters.");
-        let (health, why) = model(&[cluster(LEADER_DEAD, 8, 100)]).health();
-        assert_eq!(health, Health::Lost);
-        assert_eq!(why, "No leader. n2 does not answer. An election is in progress.");
+        let banner = model(&[cluster(HEALTHY, 7, 100), cluster(one, 9, 100)]).banner();
+        assert_eq!(banner.health, Health::Lost);
+        assert_eq!(banner.text, "No leader. n2, n3 do not answer. Start a majority of the voters.");
+
+        let banner = model(&[cluster(LEADER_DEAD, 8, 100)]).banner();
+        assert_eq!(banner.health, Health::Lost);
+        assert_eq!(banner.text, "No leader. n2 does not answer. An election is in progress.");
     }
 
     #[test]
     fn rates_follow_the_commit_index_and_skip_gaps() {
         let samples = [100, 150, 250, 350, 340].map(|commit| cluster(HEALTHY, 7, commit));
         let mut model = model(&samples);
+
         // Each rate is averaged over one second. The drop from 350 to 340 in the last sample is
         // treated as no change.
         let expected = [None, None, Some(150), Some(200), Some(100)];
         assert_eq!(model.rates().collect::<Vec<_>>(), expected);
+
         model.record(Duration::from_secs(3), Err("refused".to_owned()));
         let later = Duration::from_secs(60);
-        model.record(later, Ok((String::new(), cluster(HEALTHY, 7, 9000))));
+        model.record(later, polled(cluster(HEALTHY, 7, 9000)));
         assert_eq!(model.rates().rev().take(2).collect::<Vec<_>>(), [None, None]);
     }
 
@@ -425,9 +562,13 @@ pub(super) mod tests {
         let mut model = model(&[cluster(HEALTHY, 7, 100)]);
         model.record(Duration::from_secs(1), Err("connection refused".to_owned()));
         assert_eq!(model.failure(), Some("connection refused"));
-        assert_eq!(model.health(), (Health::Lost, "No member answers: connection refused".into()));
-        let (known, is_new) = model.known(&"2".repeat(16)).unwrap();
-        assert_eq!((known.status.commit_index, is_new), (100, false));
+
+        let text = "No member answers: connection refused".to_owned();
+        assert_eq!(model.banner(), Banner { health: Health::Lost, text });
+
+        let id = "2".repeat(16);
+        assert_eq!(model.last_status(&id).unwrap().status.commit_index, 100);
+        assert!(model.current_status(&id).is_none());
         assert_eq!(model.lag(&"1".repeat(16)), None);
         assert_eq!(events(&model), ["n2 leads in term 7", "no member answers"]);
     }
@@ -437,16 +578,19 @@ pub(super) mod tests {
         let mut model = model(&[cluster(HEALTHY, 7, 100)]);
         let name = |model: &Model| model.selected().unwrap().name().to_owned();
         assert_eq!(name(&model), "n1", "the polled member is the default");
+
         model.select(Direction::Up);
         assert_eq!(name(&model), "n3");
         model.select(Direction::Down);
         model.select(Direction::Down);
         assert_eq!(name(&model), "n2");
+
         let mut fewer = cluster(HEALTHY, 7, 101);
         fewer.members.remove(1);
-        model.record(Duration::from_secs(1), Ok((String::new(), fewer)));
+        model.record(Duration::from_secs(1), polled(fewer));
         assert_eq!(name(&model), "n1");
         assert!(events(&model).contains(&"n2 is no longer a member"));
+
         let mut nobody = Model::default();
         nobody.select(Direction::Down);
         assert!(nobody.selected().is_none());
@@ -456,7 +600,7 @@ pub(super) mod tests {
     fn a_paused_display_ignores_samples() {
         let mut model = model(&[cluster(HEALTHY, 7, 100)]);
         model.is_paused = true;
-        model.record(Duration::from_secs(1), Ok((String::new(), cluster(NEW_LEADER, 8, 200))));
+        model.record(Duration::from_secs(1), polled(cluster(NEW_LEADER, 8, 200)));
         assert_eq!(events(&model), ["n2 leads in term 7"]);
     }
 }

@@ -14,7 +14,7 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, Ke
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::model::{Direction, Model};
-use super::sample::Cluster;
+use super::sample::{Cluster, PollResult, Sample};
 use super::view;
 use crate::cli::cluster::status::cause;
 use crate::cli::failure::Failure;
@@ -23,12 +23,9 @@ use crate::supervisor;
 /// The capacity of the input queue.
 const QUEUE_LENGTH: usize = 16;
 
-/// A sample and the endpoint that sent it, or the error of the poll.
-type Sample = Result<(String, Cluster), String>;
-
 /// An input of the event loop.
 enum Input {
-    Sample(Sample),
+    Poll(PollResult),
     /// A key press, a resize, or the failure to read from the terminal.
     Terminal(io::Result<Event>),
 }
@@ -39,41 +36,57 @@ pub(in crate::cli) async fn run(client: Client, interval: Duration) -> Result<()
         let text = "--watch draws a live display and needs a terminal; omit it to print once";
         return Err(Failure::new(text));
     }
-    let fail = |error: io::Error| Failure::new(format!("cannot use the terminal: {error}"));
-    let mut terminal = ratatui::try_init().map_err(|error| {
-        ratatui::restore();
-        fail(error)
-    })?;
-    let begun = Instant::now();
+
+    let mut terminal = match ratatui::try_init() {
+        Ok(terminal) => terminal,
+        Err(error) => {
+            // An earlier step of the initialization may already have enabled raw mode.
+            ratatui::restore();
+            return Err(terminal_failure(error));
+        }
+    };
+
+    let started_at = Instant::now();
     let (sender, inputs) = channel(QUEUE_LENGTH);
-    let keys = sender.clone();
-    thread::spawn(move || send_keys(&keys));
+    let key_sender = sender.clone();
+    thread::spawn(move || send_keys(&key_sender));
+
     let outcome = tokio::select! {
-        outcome = show(&mut terminal, inputs, begun) => outcome.map_err(fail),
+        outcome = show(&mut terminal, inputs, started_at) => outcome.map_err(terminal_failure),
         outcome = send_samples(client, interval, sender) => outcome.map_err(Failure::from),
         // Catch signals, so that the terminal is restored.
-        signal = supervisor::shutdown_signal() => signal.map(drop).map_err(fail),
+        signal = supervisor::shutdown_signal() => signal.map(drop).map_err(terminal_failure),
     };
+
     ratatui::restore();
     outcome
 }
 
+fn terminal_failure(error: io::Error) -> Failure {
+    Failure::new(format!("cannot use the terminal: {error}"))
+}
+
+/// Draws the screen and applies the next input, until the user quits.
 async fn show(
     terminal: &mut ratatui::DefaultTerminal,
     mut inputs: Receiver<Input>,
-    begun: Instant,
+    started_at: Instant,
 ) -> io::Result<()> {
     let mut model = Model::default();
+
     loop {
-        terminal.draw(|frame| view::draw(frame, &model, begun.elapsed()))?;
+        terminal.draw(|frame| view::draw(frame, &model, started_at.elapsed()))?;
+
         match inputs.recv().await {
-            Some(Input::Sample(answer)) => model.record(begun.elapsed(), answer),
-            // Only presses and repeats trigger an action. Every event causes a redraw.
+            Some(Input::Poll(result)) => model.record(started_at.elapsed(), result),
+            // Only presses and repeats trigger an action.
             Some(Input::Terminal(Ok(Event::Key(key)))) if key.kind != KeyEventKind::Release => {
-                if on_key(&mut model, key).is_break() {
+                let flow = on_key(&mut model, key);
+                if flow.is_break() {
                     return Ok(());
                 }
             }
+            // Other events, such as a resize, only need the redraw.
             Some(Input::Terminal(Ok(_))) => {}
             Some(Input::Terminal(Err(error))) => return Err(error),
             None => return Ok(()),
@@ -86,6 +99,7 @@ async fn show(
 fn on_key(model: &mut Model, key: KeyEvent) -> ControlFlow<()> {
     match key.code {
         KeyCode::Char('q') | KeyCode::Esc => return Break(()),
+        // In raw mode, Ctrl-C arrives as a key and not as a signal.
         KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Break(()),
         KeyCode::Down | KeyCode::Right | KeyCode::Tab | KeyCode::Char('j') => {
             model.select(Direction::Down);
@@ -97,6 +111,7 @@ fn on_key(model: &mut Model, key: KeyEvent) -> ControlFlow<()> {
         KeyCode::Char('p' | ' ') => model.is_paused = !model.is_paused,
         _ => {}
     }
+
     Continue(())
 }
 
@@ -105,8 +120,11 @@ fn on_key(model: &mut Model, key: KeyEvent) -> ControlFlow<()> {
 fn send_keys(to: &Sender<Input>) {
     loop {
         let event = event::read();
-        let is_over = event.is_err();
-        if to.blocking_send(Input::Terminal(event)).is_err() || is_over {
+        let has_failed = event.is_err();
+
+        // An error is forwarded too, so that the event loop reports it.
+        let sent = to.blocking_send(Input::Terminal(event));
+        if sent.is_err() || has_failed {
             return;
         }
     }
@@ -115,12 +133,15 @@ fn send_keys(to: &Sender<Input>) {
 /// Polls the cluster until the receiver is dropped, or a member denies the access.
 async fn send_samples(client: Client, interval: Duration, to: Sender<Input>) -> Result<(), Error> {
     let mut poller = Poller::new(client.endpoints().map(Endpoint::url).collect());
+
+    // A slow poll must not be followed by a burst of further ones.
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
-        let sample = poller.poll(&client).await?;
-        if to.send(Input::Sample(sample)).await.is_err() {
+        let result = poller.poll(&client).await?;
+        if to.send(Input::Poll(result)).await.is_err() {
             return Ok(());
         }
     }
@@ -141,26 +162,42 @@ impl Poller {
         Self { configured, discovered: Vec::new(), current }
     }
 
-    async fn poll(&mut self, client: &Client) -> Result<Sample, Error> {
+    /// Tries each URL until one responds. The outer error is a denied access, which ends the
+    /// display. All other errors are only shown, and are part of the [`PollResult`].
+    async fn poll(&mut self, client: &Client) -> Result<PollResult, Error> {
         let mut causes = Vec::new();
+
         for url in self.order() {
-            match fetch_cluster(client, &url).await {
-                Ok(Ok((address, cluster))) => {
-                    let urls = cluster.members.iter().flat_map(|member| &member.client_urls);
-                    self.discovered =
-                        urls.map(|url| url.trim_end_matches('/').to_owned()).collect();
-                    self.current.clone_from(&url);
-                    return Ok(Ok((address, cluster)));
+            match fetch_sample(client, &url).await {
+                Ok(sample) => {
+                    self.on_response(url, &sample.cluster);
+                    return Ok(Ok(sample));
                 }
-                Ok(Err(cause)) => causes.push(cause),
                 // Further polls would repeat a wrong password.
-                Err(error @ Error::Rejected { .. }) if error.is_access_denied() => {
+                Err(FetchError::Request(error @ Error::Rejected { .. }))
+                    if error.is_access_denied() =>
+                {
                     return Err(error);
                 }
-                Err(error) => causes.push(cause(&error)),
+                Err(FetchError::Request(error)) => causes.push(cause(&error)),
+                Err(FetchError::Body(error)) => {
+                    causes.push(format!("{url} did not return a valid cluster status: {error}"));
+                }
             }
         }
+
         Ok(Err(causes.join("; ")))
+    }
+
+    /// Remembers the URL that has responded, and the members' URLs for a later failover.
+    fn on_response(&mut self, url: String, cluster: &Cluster) {
+        self.current = url;
+        self.discovered = cluster
+            .members
+            .iter()
+            .flat_map(|member| &member.client_urls)
+            .map(|url| url.trim_end_matches('/').to_owned())
+            .collect();
     }
 
     /// Returns the URLs to try, without duplicates.
@@ -171,15 +208,26 @@ impl Poller {
                 order.push(url.clone());
             }
         }
+
         order
     }
 }
 
-async fn fetch_cluster(client: &Client, url: &str) -> Result<Sample, Error> {
-    let endpoint = url.parse()?;
-    Ok(serde_json::from_slice(&client.fetch(&endpoint, "/cluster").await?)
-        .map(|cluster| (endpoint.to_string(), cluster))
-        .map_err(|error| format!("{url} did not return a valid cluster status: {error}")))
+/// The reason why one URL has not provided a sample.
+enum FetchError {
+    /// The URL is invalid, or the request has failed.
+    Request(Error),
+    /// The response is not the JSON of a cluster.
+    Body(serde_json::Error),
+}
+
+/// Requests `GET /cluster` at one URL.
+async fn fetch_sample(client: &Client, url: &str) -> Result<Sample, FetchError> {
+    let endpoint = url.parse::<Endpoint>().map_err(Error::from).map_err(FetchError::Request)?;
+    let body = client.fetch(&endpoint, "/cluster").await.map_err(FetchError::Request)?;
+    let cluster = serde_json::from_slice(&body).map_err(FetchError::Body)?;
+
+    Ok(Sample { endpoint: endpoint.to_string(), cluster })
 }
 
 #[cfg(test)]
@@ -204,16 +252,20 @@ mod tests {
             assert_eq!(press(&mut model, key), Continue(()));
             assert_eq!(name(&model), expected, "{key:?}");
         }
+
         assert_eq!(press(&mut model, KeyCode::Enter), Continue(()));
         assert_eq!(press(&mut model, KeyCode::Char('p')), Continue(()));
         assert!(model.is_zoomed && model.is_paused);
+
         assert_eq!(press(&mut model, KeyCode::Enter), Continue(()));
         assert_eq!(press(&mut model, KeyCode::Char('p')), Continue(()));
         assert!(!model.is_zoomed && !model.is_paused);
+
         assert_eq!(press(&mut model, KeyCode::Char('c')), Continue(()));
         for key in [KeyCode::Char('q'), KeyCode::Esc] {
             assert_eq!(press(&mut model, key), Break(()), "{key:?}");
         }
+
         let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
         assert_eq!(on_key(&mut model, interrupt), Break(()));
     }
@@ -224,6 +276,7 @@ mod tests {
         let mut poller = Poller::new(vec![url(1), url(2)]);
         poller.discovered = vec![url(2), url(3)];
         assert_eq!(poller.order(), [url(1), url(2), url(3)]);
+
         poller.current = url(3);
         assert_eq!(poller.order(), [url(3), url(1), url(2)]);
     }

@@ -3,6 +3,17 @@
 
 use serde::Deserialize;
 
+/// The result of a poll: a sample, or the causes why no member sent one.
+pub(super) type PollResult = Result<Sample, String>;
+
+/// The response to one poll.
+#[derive(Debug)]
+pub(super) struct Sample {
+    /// The endpoint that has responded.
+    pub(super) endpoint: String,
+    pub(super) cluster: Cluster,
+}
+
 /// The cluster, as one member sees it.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Cluster {
@@ -83,12 +94,22 @@ pub(super) struct Entry {
     pub(super) entry: String,
 }
 
+/// A responding member that reports itself as the leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Leader<'a> {
+    pub(super) member: &'a Member,
+    pub(super) status: &'a Status,
+}
+
 impl Cluster {
-    /// Returns the responding leader with the highest term.
-    pub(super) fn leader(&self) -> Option<(&Member, &Status)> {
-        let answering = self.members.iter().filter_map(|member| Some((member, member.status()?)));
-        let leaders = answering.filter(|(_, status)| status.role == Role::Leader);
-        leaders.max_by_key(|(_, status)| status.term)
+    /// Returns the responding leader with the highest term. A deposed one may still claim the role.
+    pub(super) fn leader(&self) -> Option<Leader<'_>> {
+        self.members.iter().filter_map(Member::as_leader).max_by_key(|leader| leader.status.term)
+    }
+
+    /// Returns the status of each responding member.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = &Status> {
+        self.members.iter().filter_map(Member::status)
     }
 
     pub(super) fn member(&self, id: &str) -> Option<&Member> {
@@ -104,6 +125,11 @@ impl Cluster {
 impl Member {
     pub(super) fn status(&self) -> Option<&Status> {
         self.status.as_ref()
+    }
+
+    fn as_leader(&self) -> Option<Leader<'_>> {
+        let status = self.status().filter(|status| status.role == Role::Leader)?;
+        Some(Leader { member: self, status })
     }
 
     /// Returns the name, or the id if the member has not published a name yet.

@@ -15,9 +15,11 @@ pub(in crate::cli) enum Change {
 }
 
 impl Change {
+    /// Returns the change that causes this event.
     pub(in crate::cli) fn of(event: Event) -> Self {
         let kind = event.r#type();
         let kv = event.kv.unwrap_or_default();
+
         match kind {
             EventType::Put => Self::Put { key: kv.key, value: kv.value, lease: kv.lease },
             EventType::Delete => Self::Delete(kv.key),
@@ -33,6 +35,7 @@ impl Change {
         matches!(self, Self::Put { .. })
     }
 
+    /// Returns the lease to which this change attaches its key, if there is one.
     pub(in crate::cli) fn lease(&self) -> Option<i64> {
         match self {
             Self::Put { lease: 0, .. } | Self::Delete(_) => None,
@@ -40,6 +43,7 @@ impl Change {
         }
     }
 
+    /// Returns the combined size of the key and the value.
     pub(in crate::cli) fn bytes(&self) -> usize {
         match self {
             Self::Put { key, value, .. } => key.len() + value.len(),
@@ -59,5 +63,6 @@ impl Change {
 
 /// Returns true if a smaller request could succeed.
 pub(in crate::cli) fn exceeds_limit(error: &Error) -> bool {
-    error.message().is_some_and(|message| LIMIT_ERRORS.iter().any(|part| message.contains(part)))
+    let Some(message) = error.message() else { return false };
+    LIMIT_ERRORS.iter().any(|part| message.contains(part))
 }

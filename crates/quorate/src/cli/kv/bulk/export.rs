@@ -17,9 +17,8 @@ use super::pairs::Pairs;
 use super::write::{self, Write};
 use super::{keys, progress};
 use crate::cli::failure::Failure;
-use crate::cli::output::is_control;
 use crate::cli::output::json::Object;
-use crate::cli::output::{self, Outcome, Style, cell};
+use crate::cli::output::{self, Outcome, Style, cell, is_control};
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -70,41 +69,61 @@ pub(crate) struct Export {
 impl Export {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let prefix = kv::bytes(self.prefix.unwrap_or_default());
-        let stripped = if self.strip_prefix { prefix.len() } else { 0 };
+        let stripped_bytes = if self.strip_prefix { prefix.len() } else { 0 };
         let mut pairs = Pairs::of_prefix(&session.client, &prefix, self.rev);
-        let (bar, mut out, mut leased) = (progress("exported"), b"[".to_vec(), 0_u64);
+
+        let bar = progress("exported");
+        let mut buffer = b"[".to_vec();
+        let mut omitted = 0_u64;
         while let Some(kv) = pairs.next().await? {
+            // The file has no leases, so an import would make such a key permanent.
             if kv.lease != 0 && !self.with_leased {
-                leased += 1;
+                omitted += 1;
                 continue;
             }
-            out.extend_from_slice(if bar.position() == 0 { b"\n" } else { b",\n" });
-            let key = kv.key.get(stripped..).unwrap_or_default();
-            let pair = Object::new().bytes("key", key).bytes("value", &kv.value);
-            let json = serde_json::to_string(&pair).expect("all keys in the output are strings");
-            // JSON must escape only the control characters of ASCII, but a terminal obeys more.
-            for part in json.split_inclusive(is_control) {
-                out.extend_from_slice(part.trim_end_matches(is_control).as_bytes());
-                if let Some(last) = part.chars().next_back().filter(|it| is_control(*it)) {
-                    out.extend_from_slice(format!("\\u{:04x}", u32::from(last)).as_bytes());
+
+            let is_first = bar.position() == 0;
+            buffer.extend_from_slice(if is_first { b"\n" } else { b",\n" });
+            let key = kv.key.get(stripped_bytes..).unwrap_or_default();
+            append_pair(&mut buffer, key, &kv.value);
+            bar.inc(1);
+
+            if buffer.len() >= BUFFER_BYTES {
+                let full_buffer = std::mem::take(&mut buffer);
+                let is_pipe_open = bar.suspend(|| output::write(full_buffer))?;
+                if !is_pipe_open {
+                    return Ok(());
                 }
             }
-            bar.inc(1);
-            if BUFFER_BYTES <= out.len()
-                && !bar.suspend(|| output::write(std::mem::take(&mut out)))?
-            {
-                return Ok(());
-            }
         }
-        let count = bar.position();
+
+        let exported = bar.position();
         bar.finish_and_clear();
-        out.extend_from_slice(b"\n]\n");
-        output::write(out)?;
-        note(&format!("Exported {} at revision {}", keys(count), pairs.revision));
-        if 0 < leased {
-            note(&format!("Omitted {} with a lease; --with-leased includes them", keys(leased)));
+        buffer.extend_from_slice(b"\n]\n");
+        output::write(buffer)?;
+
+        note(&format!("Exported {} at revision {}", keys(exported), pairs.revision));
+        if omitted > 0 {
+            note(&format!("Omitted {} with a lease; --with-leased includes them", keys(omitted)));
         }
         Ok(())
+    }
+}
+
+/// Appends a key and its value as one JSON object.
+fn append_pair(buffer: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    let pair = Object::new().bytes("key", key).bytes("value", value);
+    let json = serde_json::to_string(&pair).expect("all keys in the output are strings");
+
+    // JSON must escape only the control characters of ASCII, but a terminal obeys more.
+    for part in json.split_inclusive(is_control) {
+        let printable = part.trim_end_matches(is_control);
+        buffer.extend_from_slice(printable.as_bytes());
+
+        if let Some(control) = part[printable.len()..].chars().next() {
+            let escape = format!("\\u{:04x}", u32::from(control));
+            buffer.extend_from_slice(escape.as_bytes());
+        }
     }
 }
 
@@ -137,52 +156,84 @@ struct Pair {
 impl Import {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let name = self.file.display();
-        let text = match self.file.as_os_str() == "-" {
-            true => kv::put::stdin("the JSON")?,
-            false => fs::read(&self.file).map_err(|error| {
+        let text = if self.file.as_os_str() == "-" {
+            kv::put::stdin("the JSON")?
+        } else {
+            fs::read(&self.file).map_err(|error| {
                 Failure::new(format!("cannot read {name}: {error}; check the path"))
-            })?,
+            })?
         };
+
+        // The whole file is checked before the first write, so an invalid file changes nothing.
         let writes = self.parse(&text).map_err(|cause| {
             Failure::new(format!(
                 "{name}: {cause}; nothing was imported. See 'quorate export --help'"
             ))
         })?;
         let skipped = write::apply(&session.client, &writes).await?;
+
         let imported = writes.len() - skipped.count();
-        let outcome = Outcome::new(None, [format!("Imported {}", keys(imported))]);
-        session.print(&outcome.field("imported", imported).field("skipped", skipped.count()))?;
+        let outcome = Outcome::new(None, [format!("Imported {}", keys(imported))])
+            .field("imported", imported)
+            .field("skipped", skipped.count());
+        session.print(&outcome)?;
+
         skipped.check("with another value in the store; to replace it, add --overwrite")
     }
 
+    /// Returns the writes for a file in key order, or describes the file's first problem.
     fn parse(&self, text: &[u8]) -> Result<Vec<Write>, String> {
         let prefix = kv::bytes(self.prefix.clone().unwrap_or_default());
         let pairs: Vec<Pair> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+
+        // Revision 0 requires that the key is missing.
+        let expected = if self.overwrite { None } else { Some(0) };
         let mut writes = Vec::with_capacity(pairs.len());
         for (number, pair) in (1_u64..).zip(pairs) {
-            let field = |name, text: Option<String>, encoded: Option<String>| match (text, encoded)
-            {
-                (Some(text), None) => Ok(Bytes::from(text)),
-                (None, Some(encoded)) => (BASE64_STANDARD.decode(encoded).map(Bytes::from))
-                    .map_err(|error| {
-                        format!("pair {number} has an invalid {name}_base64 ({error})")
-                    }),
-                _ => Err(format!("pair {number} needs either {name} or {name}_base64")),
-            };
-            let key = [prefix.clone(), field("key", pair.key, pair.key_base64)?].concat();
-            if key.is_empty() {
-                return Err(format!("pair {number} has an empty key, which needs --prefix"));
-            }
-            let value = field("value", pair.value, pair.value_base64)?;
-            let change = Change::Put { key: key.into(), value, lease: 0 };
-            writes.push(Write { change, expected: (!self.overwrite).then_some(0) });
+            let change =
+                pair.into_put(&prefix).map_err(|cause| format!("pair {number} {cause}"))?;
+            writes.push(Write { change, expected });
         }
+
+        // In key order, any duplicates are adjacent.
         writes.sort_by(|first, second| first.key().cmp(second.key()));
-        match writes.windows(2).find(|two| two[0].key() == two[1].key()) {
-            Some(two) => {
-                Err(format!("the key '{}' appears twice", cell(two[0].key(), Style::Plain)))
+        for adjacent in writes.windows(2) {
+            let key = adjacent[0].key();
+            if key == adjacent[1].key() {
+                return Err(format!("the key '{}' appears twice", cell(key, Style::Plain)));
             }
-            None => Ok(writes),
         }
+
+        Ok(writes)
+    }
+}
+
+impl Pair {
+    /// Returns the put of this pair below `prefix`. An error is a sentence without its subject.
+    fn into_put(self, prefix: &[u8]) -> Result<Change, String> {
+        let suffix = decode_field("key", self.key, self.key_base64)?;
+        let key = [prefix, &suffix[..]].concat();
+        if key.is_empty() {
+            return Err("has an empty key, which needs --prefix".to_owned());
+        }
+
+        let value = decode_field("value", self.value, self.value_base64)?;
+        Ok(Change::Put { key: key.into(), value, lease: 0 })
+    }
+}
+
+/// Returns the bytes of the field `name`, which must be present either as text or as base64.
+fn decode_field(
+    name: &str,
+    text: Option<String>,
+    encoded: Option<String>,
+) -> Result<Bytes, String> {
+    match (text, encoded) {
+        (Some(text), None) => Ok(Bytes::from(text)),
+        (None, Some(encoded)) => match BASE64_STANDARD.decode(encoded) {
+            Ok(bytes) => Ok(Bytes::from(bytes)),
+            Err(error) => Err(format!("has an invalid {name}_base64 ({error})")),
+        },
+        (None, None) | (Some(_), Some(_)) => Err(format!("needs either {name} or {name}_base64")),
     }
 }

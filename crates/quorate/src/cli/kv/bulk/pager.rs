@@ -11,14 +11,25 @@ use quorate_client::{Error, RangeOptions, prefix_end};
 
 /// The intended size of a page. The API limits only the number of keys, so that number adapts.
 const PAGE_BYTES: usize = 4 << 20;
+
+/// The number of keys up to which a page grows.
 const PAGE_KEYS_MAX: i64 = 1024;
+
+/// The number of keys in the first page. It is low, because their size is not yet known.
 const PAGE_KEYS_FIRST: i64 = 16;
 
 /// The requests of one pass over a prefix.
 pub(super) struct Pager {
     /// The range of the next page, if there is one.
     next: Option<Cursor>,
+    /// The maximum number of keys in the next page.
     limit: i64,
+}
+
+/// The arguments of the read of one page.
+pub(super) struct PageRequest {
+    pub(super) start: Bytes,
+    pub(super) options: RangeOptions,
 }
 
 impl Pager {
@@ -26,28 +37,32 @@ impl Pager {
         Self { next: Some(Cursor::new(prefix)), limit: PAGE_KEYS_FIRST }
     }
 
-    /// Returns the first key and the options of the next request, unless the pass is complete.
-    pub(super) fn request(&self) -> Option<(Bytes, RangeOptions)> {
+    /// Returns the next request, unless the pass is complete.
+    pub(super) fn request(&self) -> Option<PageRequest> {
         let cursor = self.next.as_ref()?;
-        Some((cursor.start.clone(), RangeOptions::new().until(cursor.end()).limit(self.limit)))
+        let options = RangeOptions::new().until(cursor.end()).limit(self.limit);
+        Some(PageRequest { start: cursor.start.clone(), options })
     }
 
-    pub(super) fn on_page(&mut self, RangeResponse { kvs, more, .. }: &RangeResponse) {
-        let bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        if PAGE_BYTES <= bytes {
+    /// Adapts the limit to the size of this page, and moves past its keys.
+    pub(super) fn on_page(&mut self, page: &RangeResponse) {
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        if bytes >= PAGE_BYTES {
             self.limit = (self.limit / 2).max(1);
-        } else if *more {
+        } else if page.more {
             self.limit = (self.limit * 2).min(PAGE_KEYS_MAX);
         }
-        let last = kvs.last().filter(|_| *more).map(|kv| &kv.key[..]);
-        self.next = self.next.take().and_then(|cursor| cursor.advance(last));
+
+        let last_key = if page.more { page.kvs.last().map(|kv| &kv.key[..]) } else { None };
+        self.next = self.next.take().and_then(|cursor| cursor.advance(last_key));
     }
 
     /// Returns whether a member has rejected a page that can become smaller.
     pub(super) fn is_too_large(&self, error: &Error) -> bool {
-        1 < self.limit && error.message().is_some_and(|text| text.contains("read in pages"))
+        self.limit > 1 && error.message().is_some_and(|text| text.contains("read in pages"))
     }
 
+    /// Reduces the next page to one key. Later pages grow again.
     pub(super) fn shrink(&mut self) {
         self.limit = 1;
     }
@@ -71,6 +86,7 @@ struct Cursor {
 
 impl Cursor {
     fn new(prefix: &[u8]) -> Self {
+        // A request must not have an empty key.
         let start = if prefix.is_empty() { key_after(b"") } else { prefix.to_vec().into() };
         Self { start, prefix: prefix.to_vec(), prefix_bytes_min: prefix.len(), step: 1 }
     }
@@ -79,18 +95,36 @@ impl Cursor {
         prefix_end(&self.prefix)
     }
 
-    /// Returns the next range. If this range has more keys, `last` is the last key of its page.
-    fn advance(mut self, last: Option<&[u8]>) -> Option<Self> {
-        if let Some(last) = last {
-            let common = last.iter().zip(&self.start).take_while(|(a, b)| a == b).count();
-            let prefix = last[..common].to_vec();
-            return Some(Self { start: key_after(last), prefix, step: 1, ..self });
+    /// Returns the next range, unless the pass is complete. If this range has more keys,
+    /// `last_key` is the last key of its page.
+    fn advance(self, last_key: Option<&[u8]>) -> Option<Self> {
+        match last_key {
+            Some(last_key) => Some(self.narrow(last_key)),
+            None => self.widen(),
         }
+    }
+
+    /// Returns the range from after `last_key` to the end of the page's common prefix.
+    fn narrow(self, last_key: &[u8]) -> Self {
+        let byte_pairs = last_key.iter().zip(&self.start);
+        let common_bytes = byte_pairs.take_while(|(last, first)| last == first).count();
+        let prefix = last_key[..common_bytes].to_vec();
+
+        Self { start: key_after(last_key), prefix, step: 1, ..self }
+    }
+
+    /// Returns the range that follows this exhausted one, unless the pass is complete.
+    fn widen(mut self) -> Option<Self> {
         let start = self.end();
-        let is_complete = start == prefix_end(self.prefix.get(..self.prefix_bytes_min)?);
-        self.prefix
-            .truncate(self.prefix.len().saturating_sub(self.step).max(self.prefix_bytes_min));
-        (!is_complete).then_some(Self { start, step: self.step * 2, ..self })
+        let pass_prefix = self.prefix.get(..self.prefix_bytes_min)?;
+        if start == prefix_end(pass_prefix) {
+            return None;
+        }
+
+        // The step doubles, so that a long prefix does not need one request for each byte.
+        let prefix_bytes = self.prefix.len().saturating_sub(self.step).max(self.prefix_bytes_min);
+        self.prefix.truncate(prefix_bytes);
+        Some(Self { start, step: self.step * 2, ..self })
     }
 }
 
@@ -100,16 +134,23 @@ mod tests {
 
     /// Asserts that a pass reads exactly the prefix. Returns the number of keys in each range.
     fn read(keys: &[Vec<u8>], prefix: &[u8], limit: usize) -> Vec<usize> {
-        let (mut next, mut found, mut counts) = (Some(Cursor::new(prefix)), Vec::new(), Vec::new());
+        let mut next = Some(Cursor::new(prefix));
+        let mut found = Vec::new();
+        let mut counts = Vec::new();
         while let Some(cursor) = next {
             let position = |bound: &[u8]| keys.partition_point(|key| &key[..] < bound);
             let end = if cursor.end() == "\0" { keys.len() } else { position(&cursor.end()) };
             let range = &keys[position(&cursor.start)..end];
+
             found.extend(range.iter().take(limit));
             counts.push(range.len());
-            next = cursor.advance((limit < range.len()).then(|| &range[limit - 1][..]));
+
+            let last_key = if range.len() > limit { Some(&range[limit - 1][..]) } else { None };
+            next = cursor.advance(last_key);
         }
-        assert_eq!(found, Vec::from_iter(keys.iter().filter(|key| key.starts_with(prefix))));
+
+        let expected: Vec<_> = keys.iter().filter(|key| key.starts_with(prefix)).collect();
+        assert_eq!(found, expected);
         counts
     }
 
@@ -119,9 +160,11 @@ mod tests {
         for parent in 0..85 {
             all.extend([0, 1, 0xfe, 0xff].map(|byte| [&all[parent][..], &[byte]].concat()));
         }
+
         for stride in [1, 2, 3, 7, 50] {
             let mut keys: Vec<_> = all[1..].iter().step_by(stride).cloned().collect();
             keys.sort();
+
             for prefix in &all[..21] {
                 for limit in 1..8 {
                     read(&keys, prefix, limit);
@@ -132,8 +175,9 @@ mod tests {
 
     #[test]
     fn a_page_does_not_count_all_remaining_keys() {
-        let keys: Vec<_> = (0..100_000).map(|n| format!("/pods/{n:08}").into_bytes()).collect();
+        let keys: Vec<_> = (0..100_000).map(|pod| format!("/pods/{pod:08}").into_bytes()).collect();
         let counts = read(&keys, b"", 64);
+
         // Open ranges would count each key 780 times.
         let counted = counts.iter().sum::<usize>() / keys.len();
         assert!(counted < 100 && counts.len() < 2 * keys.len() / 64, "{counted} {}", counts.len());

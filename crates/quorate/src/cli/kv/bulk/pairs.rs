@@ -10,14 +10,16 @@ use quorate_client::message::KeyValue;
 use quorate_client::{Client, Error};
 
 use super::change::Change;
-use super::pager::Pager;
+use super::pager::{PageRequest, Pager};
 
 /// The keys of a prefix at one revision, in key order. Only one page is in memory.
 pub(in crate::cli) struct Pairs<'a> {
     client: &'a Client,
     /// The revision. If it is 0, the first page sets it to the current one.
     pub(super) revision: i64,
+    /// The requests for further pages. It is `None` if all pairs were loaded in advance.
     pager: Option<Pager>,
+    /// The pairs that have been read, but not yet returned.
     page: VecDeque<KeyValue>,
 }
 
@@ -36,16 +38,20 @@ impl<'a> Pairs<'a> {
         Ok(self.page.pop_front())
     }
 
+    /// Returns the next pair without removing it. If the page is used up, it reads another one.
     async fn peek(&mut self) -> Result<Option<&KeyValue>, Error> {
-        while self.page.is_empty()
-            && let Some(pager) = &mut self.pager
-            && let Some((start, options)) = pager.request()
-        {
+        // A range can be empty even though later ranges have keys.
+        while self.page.is_empty() {
+            let Some(pager) = &mut self.pager else { break };
+            let Some(PageRequest { start, options }) = pager.request() else { break };
+
             match self.client.get(start, options.revision(self.revision)).await {
                 Ok(response) => {
+                    // All later pages must show the same state as the first one.
                     if self.revision == 0 {
                         self.revision = response.header.unwrap_or_default().revision;
                     }
+
                     pager.on_page(&response);
                     self.page = response.kvs.into();
                 }
@@ -57,6 +63,7 @@ impl<'a> Pairs<'a> {
                 }
             }
         }
+
         Ok(self.page.front())
     }
 }
@@ -84,6 +91,7 @@ impl Comparison<'_> {
     pub(in crate::cli) async fn next(&mut self) -> Result<Option<Versions>, ReadError> {
         let source = self.source.peek().await.map_err(ReadError::Source)?;
         let target = self.target.peek().await.map_err(ReadError::Target)?;
+
         let order = match (source, target) {
             (None, None) => return Ok(None),
             (Some(_), None) => Ordering::Less,
@@ -91,6 +99,7 @@ impl Comparison<'_> {
             (Some(source), Some(target)) => source.key.cmp(&target.key),
         };
 
+        // Only the state with the smaller key advances. If the keys are equal, both do.
         Ok(Some(Versions {
             source: self.source.page.pop_front_if(|_| order.is_le()),
             target: self.target.page.pop_front_if(|_| order.is_ge()),
@@ -100,7 +109,8 @@ impl Comparison<'_> {
 
 impl Versions {
     pub(in crate::cli) fn key(&self) -> &[u8] {
-        self.source.as_ref().or(self.target.as_ref()).map_or(&[], |pair| &pair.key)
+        let pair = self.source.as_ref().or(self.target.as_ref());
+        pair.map_or(&[], |pair| &pair.key)
     }
 
     /// Returns true if both states have the key with the same value and lease.

@@ -111,83 +111,163 @@ struct Plan {
 impl Plan {
     /// Returns whether a member with this status may compact early because of the writes.
     fn may_cause_compaction(&self, status: &StatusResponse) -> bool {
-        let bytes: usize = self.writes.iter().map(|it| it.change.bytes() + VERSION_BYTES).sum();
-        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        let sizes = self.writes.iter().map(|write| write.change.bytes() + VERSION_BYTES);
+        let bytes = i64::try_from(sizes.sum::<usize>()).unwrap_or(i64::MAX);
         let quota = status.db_size_quota;
 
         // etcd never compacts early, and quorate not below three quarters of its quota. A small
         // revert is no greater risk than any other write.
         let is_quorate = !status.quorate_version.is_empty();
-        is_quorate && quota / 100 < bytes && quota / 4 * 3 < status.db_size.saturating_add(bytes)
+        let nears_quota = status.db_size.saturating_add(bytes) > quota / 4 * 3;
+        let is_large = bytes > quota / 100;
+
+        is_quorate && nears_quota && is_large
+    }
+
+    fn count(&self, action: Action) -> usize {
+        self.writes.iter().filter(|write| Action::of(write) == action).count()
+    }
+
+    /// Describes all writes in one phrase, such as `restore 2 keys, delete 1 key created later`.
+    fn summary(&self) -> String {
+        let mut parts = Vec::new();
+        for action in Action::ALL {
+            let count = self.count(action);
+            if count > 0 {
+                parts.push(action.describe(count));
+            }
+        }
+
+        parts.join(", ")
+    }
+
+    /// Returns an outcome with these lines, whose JSON has the number of keys for each action.
+    fn outcome(&self, lines: Vec<String>) -> Outcome {
+        let mut outcome = Outcome::new(None, lines);
+        for action in Action::ALL {
+            outcome = outcome.field(action.name(), self.count(action));
+        }
+
+        outcome.field("ignored", self.ignored.len())
+    }
+
+    /// Returns the result of `--dry-run`, which lists every write.
+    fn dry_run_outcome(&self) -> Outcome {
+        let mut lines = Vec::new();
+        let mut changes = Vec::new();
+        for write in &self.writes {
+            let action = Action::of(write).name();
+            lines.push(listing_line(action, write.key()));
+            changes.push(Object::new().field("action", action).bytes("key", write.key()));
+        }
+        lines.push(format!("Would {}", self.summary()));
+
+        self.outcome(lines).field("changes", changes)
+    }
+
+    /// Lists the first writes and the summary on stderr.
+    fn preview(&self) {
+        for write in self.writes.iter().take(LISTED_MAX) {
+            note(&listing_line(Action::of(write).name(), write.key()));
+        }
+        if self.writes.len() > LISTED_MAX {
+            note(&format!("and {} more, which --dry-run lists", self.writes.len() - LISTED_MAX));
+        }
+
+        note(&format!("This will {}.", self.summary()));
+    }
+}
+
+/// The effect of a write on its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Restore,
+    Overwrite,
+    Delete,
+}
+
+impl Action {
+    /// The actions in the order of the output.
+    const ALL: [Self; 3] = [Self::Restore, Self::Overwrite, Self::Delete];
+
+    fn of(write: &Write) -> Self {
+        match write.change {
+            Change::Put { .. } if write.expected == Some(0) => Self::Restore,
+            Change::Put { .. } => Self::Overwrite,
+            Change::Delete(_) => Self::Delete,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Restore => "restore",
+            Self::Overwrite => "overwrite",
+            Self::Delete => "delete",
+        }
+    }
+
+    /// Describes this action for `count` keys.
+    fn describe(self, count: usize) -> String {
+        match self {
+            Self::Restore => format!("restore {}", keys(count)),
+            Self::Overwrite => format!("overwrite {} that changed later", keys(count)),
+            Self::Delete => format!("delete {} created later", keys(count)),
+        }
     }
 }
 
 impl Revert {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let plan = self.plan(&session.client).await?;
-        let count = |name| plan.writes.iter().filter(|write| action(write) == name).count();
-        let [restored, overwritten, deleted] = ["restore", "overwrite", "delete"].map(count);
-        let line =
-            |write: &Write| format!("{:<10} {}", action(write), cell(write.key(), Style::Plain));
-        let parts = [
-            ("restore", restored, ""),
-            ("overwrite", overwritten, " that changed later"),
-            ("delete", deleted, " created later"),
-        ];
-        let parts = parts.into_iter().filter(|(_, count, _)| 0 < *count);
-        let parts = parts.map(|(verb, count, which)| format!("{verb} {}{which}", keys(count)));
-        let summary = Vec::from_iter(parts).join(", ");
         self.list_ignored(&plan.ignored);
-        let outcome = |lines: Vec<String>| {
-            Outcome::new(None, lines)
-                .field("restore", restored)
-                .field("overwrite", overwritten)
-                .field("delete", deleted)
-                .field("ignored", plan.ignored.len())
-        };
+
         if plan.writes.is_empty() {
-            if !self.prefix && plan.ignored.is_empty() {
-                note("Without --prefix, only this one key is compared.");
-            }
-            if self.to.is_none() {
-                note("That is the end of the backup. If it already has the mistake, add --to.");
-            }
-            return session.print(&outcome(vec!["Nothing to revert".to_owned()]));
+            self.explain_empty_plan(&plan);
+            return session.print(&plan.outcome(vec!["Nothing to revert".to_owned()]));
         }
         if self.dry_run {
-            let lines = plan.writes.iter().map(line).chain([format!("Would {summary}")]);
-            let change =
-                |it: &Write| Object::new().field("action", action(it)).bytes("key", it.key());
-            let changes = Vec::from_iter(plan.writes.iter().map(change));
-            return session.print(&outcome(lines.collect()).field("changes", changes));
+            return session.print(&plan.dry_run_outcome());
         }
 
-        plan.writes.iter().take(LISTED_MAX).for_each(|write| note(&line(write)));
-        if LISTED_MAX < plan.writes.len() {
-            note(&format!("and {} more, which --dry-run lists", plan.writes.len() - LISTED_MAX));
-        }
-        note(&format!("This will {summary}."));
-        let backup = self.backup_file(&session.client, &plan).await;
+        // The user sees the changes and any automatic backup before the question.
+        plan.preview();
+        let backup_file = self.backup_file(&session.client, &plan).await;
         if !self.yes {
             confirm("Continue?")?;
         }
 
-        if let Some(file) = backup {
+        if let Some(file) = backup_file {
             save_backup(session, &file).await?;
         }
         let skipped = write::apply(&session.client, &plan.writes).await?;
-        let done = format!("Reverted {}", keys(plan.writes.len() - skipped.count()));
-        session.print(&outcome(vec![done]).field("skipped", skipped.count()))?;
+
+        let line = format!("Reverted {}", keys(plan.writes.len() - skipped.count()));
+        session.print(&plan.outcome(vec![line]).field("skipped", skipped.count()))?;
         skipped.check("which changed during the command; repeat it to compare again")
+    }
+
+    /// Names the missing flags that may be the reason why there is nothing to revert.
+    fn explain_empty_plan(&self, plan: &Plan) {
+        if !self.prefix && plan.ignored.is_empty() {
+            note("Without --prefix, only this one key is compared.");
+        }
+        if self.to.is_none() {
+            note("That is the end of the backup. If it already has the mistake, add --to.");
+        }
     }
 
     /// Returns the file for a backup, if one is wanted or the history is at risk.
     async fn backup_file(&self, client: &Client, plan: &Plan) -> Option<PathBuf> {
-        // A revert from a backup does not need the history.
-        if self.backup.is_some() || self.no_backup || self.from.is_some() {
+        if self.backup.is_some() {
             return self.backup.clone();
         }
 
+        // A revert from a backup does not need the history.
+        if self.no_backup || self.from.is_some() {
+            return None;
+        }
+
+        // The first member that answers stands for the whole cluster.
         for endpoint in client.endpoints() {
             let Ok(status) = client.status(endpoint).await else { continue };
             if !plan.may_cause_compaction(&status) {
@@ -202,69 +282,121 @@ impl Revert {
             ));
             return Some(file.into());
         }
+
         None
     }
 
+    /// Lists the ignored keys on stderr, with the reason.
     fn list_ignored(&self, ignored: &[Bytes]) {
-        for key in ignored.iter().take(if self.dry_run { usize::MAX } else { LISTED_MAX }) {
-            note(&format!("{:<10} {}", "ignore", cell(key, Style::Plain)));
+        if ignored.is_empty() {
+            return;
         }
-        let reason = match self.with_leased {
-            true => "whose old lease has ended",
-            false => "with a lease; see --with-leased",
+
+        let listed_max = if self.dry_run { usize::MAX } else { LISTED_MAX };
+        for key in ignored.iter().take(listed_max) {
+            note(&listing_line("ignore", key));
+        }
+
+        let reason = if self.with_leased {
+            "whose old lease has ended"
+        } else {
+            "with a lease; see --with-leased"
         };
-        if !ignored.is_empty() {
-            note(&format!("Ignoring {} {reason}.", keys(ignored.len())));
-        }
+        note(&format!("Ignoring {} {reason}.", keys(ignored.len())));
     }
 
+    /// Compares the old state with the current one, and returns the writes that undo the changes.
     async fn plan(&self, client: &Client) -> Result<Plan, Failure> {
-        let key = kv::bytes(self.key.clone());
-        let revision = match self.to.filter(|_| self.from.is_none()) {
-            Some(moment) => moment.revision(client).await?,
-            None => 0,
-        };
-        if 0 < revision && matches!(self.to, Some(Moment::Time(_))) {
-            note(&format!("That time has revision {revision}."));
-        }
-        let source = match &self.from {
-            Some(from) => Pairs::loaded(client, self.read_backup(from, &key).await?),
-            None => self.read(client, &key, revision).await.map_err(|it| explain(it, revision))?,
-        };
-        let mut comparison = Comparison { source, target: self.read(client, &key, 0).await? };
-        let failure = |error| match error {
+        let revision = self.history_revision(client).await?;
+        let mut comparison = self.start_comparison(client, revision).await?;
+        let to_failure = |error| match error {
             ReadError::Source(error) => explain(error, revision),
             ReadError::Target(error) => error.into(),
         };
 
         let bar = progress("compared");
         let mut plan = Plan::default();
-        let mut leases = BTreeMap::new();
-        while let Some(versions) = comparison.next().await.map_err(failure)? {
+        let mut known_leases = BTreeMap::new();
+        while let Some(versions) = comparison.next().await.map_err(to_failure)? {
             bar.inc(1);
-            let Versions { source: old, target: now } = &versions;
-            if versions.are_equal() || (self.only_deleted && now.is_some()) {
+
+            let current = versions.target.as_ref();
+            let is_kept = self.only_deleted && current.is_some();
+            if is_kept || versions.are_equal() {
                 continue;
             }
 
             let change = versions.repair();
-            let is_ignored = match change.lease() {
-                _ if !self.with_leased => old.iter().chain(now).any(|pair| pair.lease != 0),
-                // Without its lease, a lock or a registration would never end.
-                Some(lease) => !is_alive(client, lease, &mut leases).await?,
-                None => false,
-            };
-            if is_ignored {
+            if self.is_ignored(client, &versions, &mut known_leases).await? {
                 plan.ignored.push(change.key().clone());
             } else {
-                let expected = Some(now.as_ref().map_or(0, |pair| pair.mod_revision));
+                // If the key changes after this comparison, its write is skipped.
+                let expected = Some(current.map_or(0, |pair| pair.mod_revision));
                 plan.writes.push(Write { change, expected });
             }
         }
         bar.finish_and_clear();
+
         Ok(plan)
     }
 
+    /// Returns the cluster's revision that has the old state, or 0 if a backup has that state.
+    async fn history_revision(&self, client: &Client) -> Result<i64, Failure> {
+        if self.from.is_some() {
+            return Ok(0);
+        }
+        let Some(moment) = self.to else { return Ok(0) };
+
+        let revision = moment.revision(client).await?;
+        if revision > 0 && matches!(moment, Moment::Time(_)) {
+            note(&format!("That time has revision {revision}."));
+        }
+
+        Ok(revision)
+    }
+
+    /// Returns a comparison whose source is the old state, and whose target is the current one.
+    async fn start_comparison<'a>(
+        &self,
+        client: &'a Client,
+        revision: i64,
+    ) -> Result<Comparison<'a>, Failure> {
+        let key = kv::bytes(self.key.clone());
+
+        let source = if let Some(from) = &self.from {
+            Pairs::loaded(client, self.read_backup(from, &key).await?)
+        } else {
+            self.read(client, &key, revision).await.map_err(|error| explain(error, revision))?
+        };
+        let target = self.read(client, &key, 0).await?;
+
+        Ok(Comparison { source, target })
+    }
+
+    /// Returns whether a key that differs must stay unchanged because of a lease.
+    async fn is_ignored(
+        &self,
+        client: &Client,
+        versions: &Versions,
+        known_leases: &mut BTreeMap<i64, bool>,
+    ) -> Result<bool, Failure> {
+        let old_lease = versions.source.as_ref().map_or(0, |pair| pair.lease);
+        let current_lease = versions.target.as_ref().map_or(0, |pair| pair.lease);
+
+        // A key with a lease may be a lock.
+        if !self.with_leased {
+            return Ok(old_lease != 0 || current_lease != 0);
+        }
+        if old_lease == 0 {
+            return Ok(false);
+        }
+
+        // Without its lease, a lock or a registration would never end.
+        let can_attach = is_alive(client, old_lease, known_leases).await?;
+        Ok(!can_attach)
+    }
+
+    /// Reads the selected keys from the cluster. Revision 0 means the current state.
     async fn read<'a>(
         &self,
         client: &'a Client,
@@ -274,43 +406,78 @@ impl Revert {
         if self.prefix {
             return Ok(Pairs::of_prefix(client, key, revision));
         }
+
         let response = client.get(key.clone(), RangeOptions::new().revision(revision)).await?;
         Ok(Pairs::loaded(client, response.kvs))
     }
 
+    /// Reads the selected keys from an archive, or from a backup file.
     async fn read_backup(&self, from: &str, key: &Bytes) -> Result<Vec<KeyValue>, Failure> {
-        let load = || Backup::load(Path::new(from), HashCheck::Verify).map_err(Failure::new);
-        let (backup, revision) = match self.to {
-            _ if from.contains("://") || Path::new(from).is_dir() => {
-                let Restored { backup, point } = self.key_file.restore(from, self.to).await?;
-                backup.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}.")));
-                if point.revision <= 1 && !matches!(self.to, Some(Moment::Revision(_))) {
-                    return Err(Failure::new(format!(
-                        "{point} in the archive precedes the first write, so the revert would \
-                         delete every key; use a later time, or another archive"
-                    )));
-                }
-                note(&format!("Comparing with {point} in the archive."));
-                (backup, 0)
-            }
-            None => (load()?, 0),
-            Some(Moment::Revision(revision)) => (load()?, revision),
+        let is_archive = from.contains("://") || Path::new(from).is_dir();
+        if is_archive {
+            // The restore ends at the requested moment, so its latest revision has the old state.
+            let backup = self.restore_archive(from).await?;
+            return read_range(&backup, from, &self.range_request(key, 0));
+        }
+
+        let revision = match self.to {
+            None => 0,
+            Some(Moment::Revision(revision)) => revision,
             Some(Moment::Time(_)) => {
                 return Err(Failure::new(
                     "a backup file has no times; use a revision, or omit --to",
                 ));
             }
         };
-        let range_end = if self.prefix { prefix_end(key) } else { Bytes::new() };
-        let key = if self.prefix && key.is_empty() { "\0".into() } else { key.clone() };
-        let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
-        let response = backup.store.reader().range(&request).map_err(|error| {
-            let status = backup.store.status();
-            let (first, last) = (status.compacted.max(1), status.revision);
-            Failure::new(format!("{from}: {error}; it has the revisions {first} to {last}"))
-        });
-        Ok(response?.kvs)
+
+        let backup = Backup::load(Path::new(from), HashCheck::Verify).map_err(Failure::new)?;
+        read_range(&backup, from, &self.range_request(key, revision))
     }
+
+    /// Restores an archive in memory, up to the moment of `--to`.
+    async fn restore_archive(&self, url: &str) -> Result<Backup, Failure> {
+        let Restored { backup, point } = self.key_file.restore(url, self.to).await?;
+        for warning in &backup.warnings {
+            note(&format!("Warning: {warning}."));
+        }
+
+        // Revision 1 is the empty store, which the user must request by its number.
+        let is_explicit = matches!(self.to, Some(Moment::Revision(_)));
+        if point.revision <= 1 && !is_explicit {
+            return Err(Failure::new(format!(
+                "{point} in the archive precedes the first write, so the revert would delete \
+                 every key; use a later time, or another archive"
+            )));
+        }
+
+        note(&format!("Comparing with {point} in the archive."));
+        Ok(backup)
+    }
+
+    /// Returns the request for the selected keys of a backup.
+    fn range_request(&self, key: &Bytes, revision: i64) -> RangeRequest {
+        let range_end = if self.prefix { prefix_end(key) } else { Bytes::new() };
+
+        // A request must not have an empty key, so the empty prefix starts at the smallest key.
+        let key = if self.prefix && key.is_empty() { "\0".into() } else { key.clone() };
+        RangeRequest { key, range_end, revision, ..RangeRequest::default() }
+    }
+}
+
+/// Reads keys from the backup called `name`. An error states which revisions the backup has.
+fn read_range(
+    backup: &Backup,
+    name: &str,
+    request: &RangeRequest,
+) -> Result<Vec<KeyValue>, Failure> {
+    let response = backup.store.reader().range(request).map_err(|error| {
+        let status = backup.store.status();
+        let first = status.compacted.max(1);
+        let last = status.revision;
+        Failure::new(format!("{name}: {error}; it has the revisions {first} to {last}"))
+    })?;
+
+    Ok(response.kvs)
 }
 
 /// Returns whether a lease exists. `known` has the earlier answers.
@@ -322,7 +489,9 @@ async fn is_alive(
     if let Some(is_alive) = known.get(&lease) {
         return Ok(*is_alive);
     }
-    let is_alive = 0 <= client.lease_time_to_live(lease, false).await?.ttl;
+
+    // The cluster reports a negative time to live for a lease that has ended.
+    let is_alive = client.lease_time_to_live(lease, false).await?.ttl >= 0;
     known.insert(lease, is_alive);
     Ok(is_alive)
 }
@@ -331,12 +500,12 @@ async fn is_alive(
 /// file with the same revision.
 fn unused_name(revision: i64) -> String {
     let mut name = format!("before-revert-{revision}.snap");
-    for number in 2.. {
-        if !Path::new(&name).exists() {
-            break;
-        }
+    let mut number = 1;
+    while Path::new(&name).exists() {
+        number += 1;
         name = format!("before-revert-{revision}-{number}.snap");
     }
+
     name
 }
 
@@ -347,6 +516,7 @@ async fn save_backup(session: &Session, file: &Path) -> Result<(), Failure> {
              --backup, or continue without one with --no-backup"
         ))
     })?;
+
     note(&format!(
         "Saved the backup. If a later revert finds its revision compacted, add --from {}",
         file.display()
@@ -354,12 +524,9 @@ async fn save_backup(session: &Session, file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn action(write: &Write) -> &'static str {
-    match (&write.change, write.expected) {
-        (Change::Delete(_), _) => "delete",
-        (Change::Put { .. }, Some(0)) => "restore",
-        (Change::Put { .. }, _) => "overwrite",
-    }
+/// Returns the line that lists a key with the action that applies to it.
+fn listing_line(action: &str, key: &[u8]) -> String {
+    format!("{action:<10} {}", cell(key, Style::Plain))
 }
 
 /// Converts an error from a read of the history.
@@ -370,5 +537,6 @@ fn explain(error: quorate_client::Error, revision: i64) -> Failure {
              a backup with --from"
         ));
     }
+
     error.into()
 }

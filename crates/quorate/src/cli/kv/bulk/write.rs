@@ -17,8 +17,10 @@ use crate::cli::failure::Failure;
 use crate::cli::output::{Style, cell};
 use crate::output::note;
 
-/// The size of a batch. With its nested transactions, it fits the default limits of etcd.
+/// The number of keys in a batch. With its nested transactions, it fits the default limits of etcd.
 const BATCH_KEYS_MAX: usize = 100;
+
+/// The size of a batch, which is below etcd's default limit on a request.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of keys that a command lists on stderr.
@@ -39,11 +41,13 @@ impl Write {
         self.change.key()
     }
 
+    /// Returns the bytes of the keys and the value in [`Self::operation`].
     fn bytes(&self) -> usize {
         // The condition and the second branch also name the key.
         self.change.bytes() + 2 * self.key().len()
     }
 
+    /// Returns the operation that writes the key if its condition holds, and otherwise reads it.
     fn operation(&self) -> Operation {
         let write = self.change.operation();
         let Some(revision) = self.expected else { return write };
@@ -55,12 +59,19 @@ impl Write {
 
     /// Returns whether the key has this write's value after the operation.
     fn is_done(&self, response: &ResponseOp) -> bool {
+        // Only a write with a condition has a nested transaction.
         let Some(Response::ResponseTxn(txn)) = &response.response else { return true };
+        if txn.succeeded {
+            return true;
+        }
+
+        // An interrupted earlier run may have written the same value, which is no conflict.
         let read = txn.responses.first().and_then(|read| read.response.as_ref());
-        txn.succeeded
-            || matches!(read, Some(Response::ResponseRange(it)) if self.is_needless(it.kvs.first()))
+        let Some(Response::ResponseRange(range)) = read else { return false };
+        self.is_needless(range.kvs.first())
     }
 
+    /// Returns whether the key, as it was `found`, already has the result of this write.
     fn is_needless(&self, found: Option<&KeyValue>) -> bool {
         match &self.change {
             Change::Put { value, .. } => found.is_some_and(|found| found.value == value),
@@ -75,7 +86,13 @@ pub(super) struct Skipped {
     /// The keys that were not in the expected state, or whose lease has ended.
     conflicts: Vec<Bytes>,
     /// The keys that the cluster refused, such as for a missing permission.
-    refusals: Vec<(Bytes, Failure)>,
+    refusals: Vec<Refusal>,
+}
+
+/// A key that the cluster refused to write.
+struct Refusal {
+    key: Bytes,
+    cause: Failure,
 }
 
 impl Skipped {
@@ -88,17 +105,20 @@ impl Skipped {
         for key in self.conflicts.iter().take(LISTED_MAX) {
             note(&format!("skipped  {}", cell(key, Style::Plain)));
         }
-        for (key, _) in self.refusals.iter().take(LISTED_MAX) {
-            note(&format!("refused  {}", cell(key, Style::Plain)));
+        for refusal in self.refusals.iter().take(LISTED_MAX) {
+            note(&format!("refused  {}", cell(&refusal.key, Style::Plain)));
+        }
+
+        if self.count() == 0 {
+            return Ok(());
         }
 
         let conflicts = format!("skipped {}, {reason}", keys(self.conflicts.len()));
-        let Some((key, cause)) = self.refusals.first() else {
-            return match self.conflicts.len() {
-                0 => Ok(()),
-                _ => Err(Failure::new(conflicts).with_code(EXIT_CONFLICT)),
-            };
+        let Some(Refusal { key, cause }) = self.refusals.first() else {
+            return Err(Failure::new(conflicts).with_code(EXIT_CONFLICT));
         };
+
+        // A refusal is an error, so it determines the exit status. Conflicts are only mentioned.
         if !self.conflicts.is_empty() {
             note(&format!("Also {conflicts}."));
         }
@@ -114,63 +134,87 @@ impl Skipped {
 pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Skipped, Failure> {
     let bar = progress("wrote");
     let mut skipped = Skipped::default();
-    let mut rest = writes;
+    let mut remaining = writes;
     let mut keys_max = BATCH_KEYS_MAX;
 
-    while let Some(first) = rest.first() {
-        let (batch, later) = rest.split_at(batch_length(rest, keys_max));
+    while let Some(first) = remaining.first() {
+        let (batch, later) = remaining.split_at(batch_length(remaining, keys_max));
         match send(client, batch).await {
             Ok(conflicts) => {
                 skipped.conflicts.extend(conflicts);
+                // A member's limit may have caused a reduction, so the batches regrow slowly.
                 keys_max = BATCH_KEYS_MAX.min(keys_max + 1);
             }
             Err(error) if !may_concern_one_key(&error) => {
                 bar.finish_and_clear();
-                return Err(Failure::new(format!(
-                    "stopped at the key '{}', after {} of {}: {}. Once that is fixed, repeat the \
-                     command",
-                    cell(first.key(), Style::Plain),
-                    writes.len() - rest.len(),
-                    keys(writes.len()),
-                    Failure::from(error)
-                )));
+                let done = writes.len() - remaining.len();
+                return Err(stopped_at(first.key(), done, writes.len(), error));
             }
-            Err(_) if 1 < batch.len() => {
+            // Halve the batch until it succeeds, or has only the key that causes the error.
+            Err(_) if batch.len() > 1 => {
                 keys_max = batch.len() / 2;
                 continue;
             }
             Err(error) if has_lease_ended(&error) => skipped.conflicts.push(first.key().clone()),
-            Err(error) => skipped.refusals.push((first.key().clone(), error.into())),
+            Err(error) => {
+                skipped.refusals.push(Refusal { key: first.key().clone(), cause: error.into() });
+            }
         }
 
-        rest = later;
+        remaining = later;
         bar.inc(batch.len().try_into().unwrap_or(0));
     }
+
     bar.finish_and_clear();
     Ok(skipped)
 }
 
+/// Returns the failure for an error that ends the command after `done` of `total` keys.
+fn stopped_at(key: &[u8], done: usize, total: usize, error: Error) -> Failure {
+    Failure::new(format!(
+        "stopped at the key '{}', after {done} of {}: {}. Once that is fixed, repeat the command",
+        cell(key, Style::Plain),
+        keys(total),
+        Failure::from(error)
+    ))
+}
+
 /// Returns the number of leading writes that fit into one request, and at least 1.
 fn batch_length(writes: &[Write], keys_max: usize) -> usize {
+    let mut length = 0;
     let mut bytes = 0;
-    let fits = |write: &&Write| {
+    for write in writes.iter().take(keys_max) {
         bytes += write.bytes();
-        bytes <= BATCH_BYTES_MAX
-    };
-    writes.iter().take(keys_max).take_while(fits).count().max(1)
+        if bytes > BATCH_BYTES_MAX {
+            break;
+        }
+        length += 1;
+    }
+
+    length.max(1)
 }
 
 /// Sends one batch, and returns the keys that have a conflict.
 async fn send(client: &Client, batch: &[Write]) -> Result<Vec<Bytes>, Error> {
-    let result = client.txn(Txn::new().and_then(batch.iter().map(Write::operation))).await;
-    let txn = match (result, batch) {
-        (Err(error), [write]) if exceeds_limit(&error) => return send_bare(client, write).await,
-        (result, _) => result?,
-    };
+    let txn = Txn::new().and_then(batch.iter().map(Write::operation));
+    let result = client.txn(txn).await;
 
-    let results = batch.iter().zip(&txn.responses);
-    let conflicts = results.filter(|(write, response)| !write.is_done(response));
-    Ok(conflicts.map(|(write, _)| write.key().clone()).collect())
+    // A value at the size limit leaves no space for the transaction around it.
+    if let [write] = batch
+        && result.as_ref().is_err_and(exceeds_limit)
+    {
+        return send_bare(client, write).await;
+    }
+
+    let responses = result?.responses;
+    let mut conflicts = Vec::new();
+    for (write, response) in batch.iter().zip(&responses) {
+        if !write.is_done(response) {
+            conflicts.push(write.key().clone());
+        }
+    }
+
+    Ok(conflicts)
 }
 
 /// Like [`send`], but without a transaction. The request is then as small as the original one.
@@ -180,7 +224,9 @@ async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> 
         if write.is_needless(found.as_ref()) {
             return Ok(Vec::new());
         }
-        if found.map_or(0, |found| found.mod_revision) != expected {
+
+        let revision = found.map_or(0, |found| found.mod_revision);
+        if revision != expected {
             return Ok(vec![write.key().clone()]);
         }
     }
@@ -193,6 +239,7 @@ async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> 
             client.delete(key, DeleteOptions::new()).await?;
         }
     }
+
     Ok(Vec::new())
 }
 

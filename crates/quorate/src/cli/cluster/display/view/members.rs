@@ -6,7 +6,7 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Cell, Row, Table};
 
-use super::{bar, pane, quiet, role_style};
+use super::{Badge, bar, pane, quiet};
 use crate::cli::cluster::display::model::Model;
 use crate::cli::cluster::display::sample::{Cluster, Member, Role};
 
@@ -20,6 +20,7 @@ const WIDTHS: [Constraint; 8] = [
     Constraint::Length(7),
     Constraint::Fill(1),
 ];
+
 /// The total width of the fixed columns, the gaps and the border.
 const WIDTHS_SUM: u16 = 11 + 6 + 7 + 10 + 10 + 7 + 7 + 2;
 
@@ -28,8 +29,10 @@ pub(super) fn height(members: u16) -> u16 {
     members.saturating_add(3)
 }
 
+/// Draws one row for each member, above a summary of the watchers and the leases.
 pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
-    let Some((cluster, _)) = model.cluster() else { return };
+    let Some(cluster) = model.cluster() else { return };
+
     let heading = Row::new([
         Text::from("  MEMBER"),
         Text::from("ROLE"),
@@ -41,9 +44,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
         Text::from("TIMER"),
     ])
     .style(quiet());
+
     // The name and timer columns each get half of the remaining width.
     let bar_columns = area.width.saturating_sub(WIDTHS_SUM) / 2;
     let rows = cluster.members.iter().map(|member| row(model, cluster, member, bar_columns));
+
     let block = pane("Members").title_bottom(watchers_and_leases(cluster).not_dim());
     let table = Table::new(rows, WIDTHS).header(heading).block(block);
     frame.render_widget(table, area);
@@ -51,15 +56,19 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
 
 /// Summarizes the responding members. Each has its own watchers, but all store the same leases.
 fn watchers_and_leases(cluster: &Cluster) -> String {
-    let statuses = || cluster.members.iter().filter_map(Member::status);
-    let watchers = statuses().map(|status| status.watchers).fold(0, u64::saturating_add);
-    let behind = statuses().map(|status| status.watch_revisions_behind).max().unwrap_or(0);
-    let newest = statuses().max_by_key(|status| status.applied_index);
-    let leases = newest.and_then(|status| status.leases);
-    let leases = leases.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
+    let watchers = cluster.statuses().map(|status| status.watchers).fold(0, u64::saturating_add);
+    let behind = cluster.statuses().map(|status| status.watch_revisions_behind).max().unwrap_or(0);
+
+    let newest = cluster.statuses().max_by_key(|status| status.applied_index);
+    let leases = match newest.and_then(|status| status.leases) {
+        Some(count) => count.to_string(),
+        None => "unknown".to_owned(),
+    };
+
     format!(" watchers {watchers}, slowest {behind} behind; leases {leases} ")
 }
 
+/// Returns the row of a member. If it does not respond, the row has its last status, dimmed.
 fn row<'a>(
     model: &'a Model,
     cluster: &'a Cluster,
@@ -68,30 +77,57 @@ fn row<'a>(
 ) -> Row<'a> {
     let is_selected = model.selected().is_some_and(|selected| selected.id == member.id);
     let marker = if is_selected { "▸ " } else { "  " };
+
     let role = model.role(&member.id);
-    let status = model.known(&member.id).map(|(known, _)| &known.status);
-    let number = |value: Option<u64>| right(value.map_or("–".to_owned(), |v| v.to_string()));
-    let (sign, label, style) = role_style(role);
-    let what = if member.is_learner && role == Some(Role::Follower) { "Learner" } else { label };
+    let status = model.last_status(&member.id).map(|last| &last.status);
     let vote = status.and_then(|status| status.voted_for.as_deref());
-    let timer = status.and_then(|status| status.election_timer).filter(|_| role.is_some());
+
+    // The timer of an old status would appear to stand still, so only a current one is shown.
+    let timer = match model.current_status(&member.id).and_then(|status| status.election_timer) {
+        Some(timer) => bar(timer.elapsed_ms, timer.limit_ms, bar_columns),
+        None => String::new(),
+    };
+
     let row = Row::new([
         Cell::from(format!("{marker}{}", member.name())),
-        Cell::from(format!("{sign} {what}")).style(style),
-        Cell::from(number(status.map(|status| status.term))),
+        role_cell(member, role),
+        number_cell(status.map(|status| status.term)),
         Cell::from(vote.map_or("–", |id| cluster.name(id))),
-        Cell::from(number(status.map(|status| status.commit_index))),
-        Cell::from(number(status.map(|status| status.applied_index))),
-        Cell::from(number(model.lag(&member.id))),
-        Cell::from(timer.map_or(String::new(), |t| bar(t.elapsed_ms, t.limit_ms, bar_columns))),
+        number_cell(status.map(|status| status.commit_index)),
+        number_cell(status.map(|status| status.applied_index)),
+        number_cell(model.lag(&member.id)),
+        Cell::from(timer),
     ]);
-    match (is_selected, role) {
-        (true, _) => row.bold(),
-        (false, Some(_)) => row,
-        (false, None) => row.dim(),
+
+    if is_selected {
+        row.bold()
+    } else if role.is_none() {
+        row.dim()
+    } else {
+        row
     }
 }
 
+/// Returns the cell with a member's role. `None` stands for an unresponsive member.
+fn role_cell(member: &Member, role: Option<Role>) -> Cell<'static> {
+    let Badge { sign, label, style } = Badge::of(role);
+
+    // A learner reports the role of a follower.
+    let is_learner = member.is_learner && role == Some(Role::Follower);
+    let label = if is_learner { "Learner" } else { label };
+    Cell::from(format!("{sign} {label}")).style(style)
+}
+
+/// Returns a cell with a number, or with a dash if the number is unknown.
+fn number_cell(number: Option<u64>) -> Cell<'static> {
+    let text = match number {
+        Some(number) => number.to_string(),
+        None => "–".to_owned(),
+    };
+    Cell::from(right(text))
+}
+
+/// Aligns a text to the right.
 fn right(text: String) -> Text<'static> {
     Text::from(Line::from(text).right_aligned())
 }

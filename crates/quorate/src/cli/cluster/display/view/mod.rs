@@ -12,20 +12,30 @@ use ratatui::style::{Color, Modifier, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph};
 
-use super::model::{Health, Model};
+use super::model::{Banner, Health, Model};
 use super::sample::Role;
 
 /// The smallest terminal size at which the display is readable.
 const WIDTH_MIN: u16 = 60;
 const HEIGHT_MIN: u16 = 16;
+
 /// The minimum width at which the events are shown beside the log.
 const WIDTH_WIDE: u16 = 100;
+
+/// The share of the width that the throughput takes beside the details, in percent.
+const THROUGHPUT_PERCENT: u16 = 42;
+
+/// The height of the log if the events are below it, including its border.
+const STACKED_LOG_HEIGHT: u16 = 12;
 
 /// The maximum number of problems that the header lists.
 const PROBLEMS_MAX: usize = 4;
 
-/// The footer lists the keys.
-const LINES_BELOW: u16 = 1;
+/// The columns at the end of the title for the label "paused" and its margins.
+const PAUSED_WIDTH: usize = 9;
+
+/// The height of the footer, which lists the keys.
+const FOOTER_HEIGHT: u16 = 1;
 
 /// Draws the whole screen.
 pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, now: Duration) {
@@ -35,91 +45,140 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, now: Duration) {
         frame.render_widget(Paragraph::new(text), area);
         return;
     }
-    let head = head(model, now, area.width);
-    let lines_above = u16::try_from(head.len()).unwrap_or(u16::MAX);
+
+    let header = header_lines(model, now, area.width);
+    let header_height = u16::try_from(header.len()).unwrap_or(u16::MAX);
     let rows =
-        [Constraint::Length(lines_above), Constraint::Fill(1), Constraint::Length(LINES_BELOW)];
-    let [above, middle, below] = Layout::vertical(rows).areas(area);
-    frame.render_widget(Paragraph::new(head), above);
-    body(frame, middle, model, now);
-    frame.render_widget(Paragraph::new(keys(model)), below);
+        [Constraint::Length(header_height), Constraint::Fill(1), Constraint::Length(FOOTER_HEIGHT)];
+    let [header_area, body_area, footer_area] = Layout::vertical(rows).areas(area);
+
+    frame.render_widget(Paragraph::new(header), header_area);
+    draw_body(frame, body_area, model, now);
+    frame.render_widget(Paragraph::new(footer_line(model)), footer_area);
 }
 
-fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
-    let Some((cluster, _)) = model.cluster() else { return };
-    let count = u16::try_from(cluster.members.len()).unwrap_or(u16::MAX);
-    let table = if model.is_zoomed { 0 } else { members::height(count) };
-    let rows =
-        [Constraint::Length(table), Constraint::Length(panes::height(count)), Constraint::Fill(1)];
-    let [table, middle, bottom] = Layout::vertical(rows).areas(area);
+/// Draws three rows: the members, the throughput with the details, and the log with the events.
+fn draw_body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
+    let Some(cluster) = model.cluster() else { return };
+    let member_count = u16::try_from(cluster.members.len()).unwrap_or(u16::MAX);
+
+    let table_height = if model.is_zoomed { 0 } else { members::height(member_count) };
+    let rows = [
+        Constraint::Length(table_height),
+        Constraint::Length(panes::height(member_count)),
+        Constraint::Fill(1),
+    ];
+    let [top, middle, bottom] = Layout::vertical(rows).areas(area);
+
     if !model.is_zoomed {
-        members::draw(frame, table, model);
+        members::draw(frame, top, model);
     }
-    let halves = [Constraint::Percentage(42), Constraint::Fill(1)];
-    let [left, right] = Layout::horizontal(halves).areas(middle);
+
+    let columns = [Constraint::Percentage(THROUGHPUT_PERCENT), Constraint::Fill(1)];
+    let [left, right] = Layout::horizontal(columns).areas(middle);
     panes::throughput(frame, left, model);
     panes::details(frame, right, model, now);
-    let layout = match (area.width < WIDTH_WIDE, model.is_zoomed) {
-        (true, false) => return panes::log(frame, bottom, model),
-        (true, true) => Layout::vertical([Constraint::Length(12), Constraint::Fill(1)]),
-        (false, _) => Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]),
+
+    // A narrow terminal has space for the events only while the member table is hidden.
+    let layout = if area.width >= WIDTH_WIDE {
+        Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)])
+    } else if model.is_zoomed {
+        Layout::vertical([Constraint::Length(STACKED_LOG_HEIGHT), Constraint::Fill(1)])
+    } else {
+        panes::log(frame, bottom, model);
+        return;
     };
+
     let [log, events] = layout.areas(bottom);
     panes::log(frame, log, model);
     panes::events(frame, events, model, now);
 }
 
 /// Returns the header lines: the title, the health, the problems, an upgrade and the latest event.
-fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
-    let name = Span::from(" quorate ").bold().reversed();
-    let facts = match model.cluster() {
-        Some((cluster, endpoint)) => {
-            let (id, polled) = (&cluster.id, cluster.name(&cluster.polled));
-            format!("  cluster {id}, seen by {polled} ({endpoint})")
-        }
-        None => "  connecting…".to_owned(),
-    };
-    let mut title = Line::from(vec![name, facts.into()]);
-    if model.is_paused {
-        let used = u16::try_from(title.width()).unwrap_or(u16::MAX);
-        let gap = usize::from(width.saturating_sub(used).saturating_sub(9));
-        title.push_span(" ".repeat(gap));
-        title.push_span(" paused ".bold().reversed());
-    }
-    let (health, text) = model.health();
+fn header_lines(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
+    let mut lines = vec![title_line(model, width)];
+
+    let Banner { health, text } = model.banner();
     let (sign, colour) = match health {
         Health::Healthy => ("●", Color::Green),
         Health::Degraded => ("▲", Color::Yellow),
         Health::Lost => ("✕", Color::Red),
     };
-    let health = Line::from(vec![format!(" {sign} ").fg(colour).bold(), text.bold()]);
-    let change = model.events().next().map_or(Line::default(), |(at, text)| {
-        let age = age(now.saturating_sub(at));
-        Line::from(format!("   {age} ago: {text}")).style(quiet())
-    });
-    let mut problems: Vec<_> = model.problems().iter().map(|it| format!("   {it}")).collect();
-    if problems.len() > PROBLEMS_MAX {
-        let hidden = problems.drain(PROBLEMS_MAX - 1..).count();
-        problems.push(format!("   {hidden} more problems; see 'quorate status --cluster'."));
+    lines.push(Line::from(vec![format!(" {sign} ").fg(colour).bold(), text.bold()]));
+
+    for problem in problem_texts(model) {
+        lines.push(Line::from(problem).fg(colour));
     }
-    let problems = problems.into_iter().map(|problem| Line::from(problem).fg(colour));
-    let upgrade = model.cluster().and_then(|(cluster, _)| cluster.leader()?.1.upgrade.as_ref());
-    let upgrade = upgrade.map(|text| Line::from(format!("   {text}")));
-    [title, health].into_iter().chain(problems).chain(upgrade).chain([change]).collect()
+
+    // Only the leader knows which members delay an upgrade.
+    if let Some(cluster) = model.cluster()
+        && let Some(leader) = cluster.leader()
+        && let Some(upgrade) = &leader.status.upgrade
+    {
+        lines.push(Line::from(format!("   {upgrade}")));
+    }
+
+    lines.push(latest_event_line(model, now));
+    lines
 }
 
-fn keys(model: &Model) -> Line<'static> {
-    let pairs = [
+/// Returns the first line, which names the cluster and the polled member, and shows a pause.
+fn title_line(model: &Model, width: u16) -> Line<'static> {
+    let source = match model.cluster() {
+        Some(cluster) => {
+            let polled = cluster.name(&cluster.polled);
+            format!("  cluster {}, seen by {polled} ({})", cluster.id, model.endpoint())
+        }
+        None => "  connecting…".to_owned(),
+    };
+    let mut title = Line::from(vec![Span::from(" quorate ").bold().reversed(), source.into()]);
+
+    if model.is_paused {
+        let gap = usize::from(width).saturating_sub(title.width() + PAUSED_WIDTH);
+        title.push_span(" ".repeat(gap));
+        title.push_span(" paused ".bold().reversed());
+    }
+
+    title
+}
+
+/// Returns at most [`PROBLEMS_MAX`] lines. If there are more problems, the last line counts them.
+fn problem_texts(model: &Model) -> Vec<String> {
+    let problems = model.problems();
+    let mut texts: Vec<String> = problems.iter().map(|problem| format!("   {problem}")).collect();
+
+    if texts.len() > PROBLEMS_MAX {
+        texts.truncate(PROBLEMS_MAX - 1);
+        let hidden = problems.len() - texts.len();
+        texts.push(format!("   {hidden} more problems; see 'quorate status --cluster'."));
+    }
+
+    texts
+}
+
+/// Returns a line with the latest event, or an empty line if there is none.
+fn latest_event_line(model: &Model, now: Duration) -> Line<'static> {
+    let Some(event) = model.events().next() else { return Line::default() };
+
+    let age = age(now.saturating_sub(event.at));
+    Line::from(format!("   {age} ago: {}", event.text)).style(quiet())
+}
+
+/// Returns the list of the keys and their current actions.
+fn footer_line(model: &Model) -> Line<'static> {
+    let bindings = [
         ("q", "quit"),
         ("↑ ↓", "member"),
         ("Enter", if model.is_zoomed { "whole cluster" } else { "only this member" }),
         ("p", if model.is_paused { "resume" } else { "pause" }),
     ];
+
     let mut line = Line::default();
-    for (key, what) in pairs {
+    for (key, action) in bindings {
         line.push_span(Span::from(format!(" {key} ")).reversed());
-        line.push_span(format!(" {what}  "));
+        line.push_span(format!(" {action}  "));
     }
+
     line
 }
 
@@ -128,25 +187,48 @@ fn pane(title: &str) -> Block<'static> {
     Block::bordered().border_style(quiet()).title(format!(" {title} ").bold())
 }
 
+/// Returns the style of borders and secondary text.
 fn quiet() -> Style {
     Style::new().add_modifier(Modifier::DIM)
 }
 
-/// Returns the symbol, label and style of a role. `None` stands for an unresponsive member.
-fn role_style(role: Option<Role>) -> (&'static str, &'static str, Style) {
-    match role {
-        Some(Role::Leader) => ("◆", "Leader", Style::new().fg(Color::Magenta).bold()),
-        Some(Role::Follower) => ("●", "Follower", Style::new().fg(Color::Green)),
-        Some(Role::Candidate) => ("▲", "Candidate", Style::new().fg(Color::Yellow).bold()),
-        None => ("✕", "Down", Style::new().fg(Color::Red).bold()),
+/// The appearance of a role.
+struct Badge {
+    sign: &'static str,
+    label: &'static str,
+    style: Style,
+}
+
+impl Badge {
+    /// Returns the badge of a role. `None` stands for an unresponsive member.
+    fn of(role: Option<Role>) -> Self {
+        let plain = Style::new();
+        let bold = Style::new().bold();
+
+        match role {
+            Some(Role::Leader) => {
+                Self { sign: "◆", label: "Leader", style: bold.fg(Color::Magenta) }
+            }
+            Some(Role::Follower) => {
+                Self { sign: "●", label: "Follower", style: plain.fg(Color::Green) }
+            }
+            Some(Role::Candidate) => {
+                Self { sign: "▲", label: "Candidate", style: bold.fg(Color::Yellow) }
+            }
+            None => Self { sign: "✕", label: "Down", style: bold.fg(Color::Red) },
+        }
     }
 }
 
 /// Returns a bar of width `columns`, filled to the fraction `part / whole`.
 fn bar(part: u64, whole: u64, columns: u16) -> String {
-    let full = part.min(whole).saturating_mul(columns.into()).checked_div(whole).unwrap_or(0);
-    let full = usize::try_from(full).unwrap_or(0).min(columns.into());
-    "█".repeat(full) + &"░".repeat(usize::from(columns) - full)
+    // If `whole` is zero, the bar stays empty.
+    let scaled = part.min(whole).saturating_mul(columns.into());
+    let filled = scaled.checked_div(whole).unwrap_or(0);
+
+    let columns = usize::from(columns);
+    let filled = usize::try_from(filled).unwrap_or(0).min(columns);
+    "█".repeat(filled) + &"░".repeat(columns - filled)
 }
 
 /// Formats a duration in whole seconds, minutes or hours.

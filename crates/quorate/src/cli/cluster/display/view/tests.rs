@@ -11,6 +11,7 @@ use crate::cli::cluster::display::model::tests::{
 fn screen(model: &Model, columns: u16, rows: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
     terminal.draw(|frame| draw(frame, model, Duration::from_secs(5))).unwrap();
+
     let buffer = terminal.backend().buffer();
     let lines = buffer.content().chunks(columns.into());
     let text = |cells: &[ratatui::buffer::Cell]| {
@@ -148,6 +149,7 @@ fn the_leader_describes_a_pending_upgrade() {
         member.status.as_mut().unwrap().upgrade =
             Some(format!("It waits, says {}.", member.name()));
     }
+
     let screen = screen(&model(&[sample]), 80, 24);
     assert!(screen.contains("\n   It waits, says n2.\n   5 s ago"), "{screen}");
 }
@@ -158,9 +160,11 @@ fn problems_replace_the_word_healthy() {
     for status in sample.members.iter_mut().filter_map(|member| member.status.as_mut()) {
         status.problems.push("An alarm.".to_owned());
     }
+
     let head = |sample: &_| screen(&model(std::slice::from_ref(sample)), 80, 24);
     let expected = "▲ Degraded: n2 leads in term 7.\n   An alarm.\n   5 s ago";
     assert!(head(&sample).contains(expected), "{}", head(&sample));
+
     let problems = &mut sample.members[2].status.as_mut().unwrap().problems;
     problems.extend(["B.", "C.", "D.", "E."].map(str::to_owned));
     assert!(head(&sample).contains("   C.\n   2 more problems"), "{}", head(&sample));
@@ -170,6 +174,7 @@ fn problems_replace_the_word_healthy() {
 fn before_the_first_answer_and_without_any() {
     let mut model = Model::default();
     assert!(screen(&model, 80, 24).contains("connecting…"));
+
     model.record(Duration::from_secs(1), Err("127.0.0.1:2379: Connection refused".to_owned()));
     let screen = screen(&model, 80, 24);
     assert!(screen.contains("No member answers: 127.0.0.1:2379: Connection refused"), "{screen}");
