@@ -7,6 +7,7 @@
 //! it. That took up to 50 ms on the driver thread. A dedicated thread does the cleanup instead.
 #![expect(unsafe_code, reason = "mimalloc has no safe interface for its options and its cleanup")]
 
+use std::ffi::c_long;
 use std::time::Duration;
 use std::{io, thread};
 
@@ -22,6 +23,12 @@ const PURGE_DELAY: mi_option_t = 15;
 /// The number of pages of one size that a thread adopts by freeing memory in them.
 const PAGE_MAX_RECLAIM: mi_option_t = 41;
 
+/// The value of [`PURGE_DELAY`]. It is long, so that the cleanup thread comes first.
+const PURGE_DELAY_MILLIS: c_long = 60_000;
+
+/// The value of [`PAGE_MAX_RECLAIM`], which has no limit by default.
+const RECLAIMED_PAGES_MAX: c_long = 8;
+
 /// The interval of the cleanup thread, which is far below the purge delay.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,23 +36,28 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn configure() {
     // SAFETY: The calls only store two integers, and no other thread exists to read them.
     unsafe {
-        mi_option_set_default(PURGE_DELAY, 60_000);
-        mi_option_set_default(PAGE_MAX_RECLAIM, 8);
+        mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MILLIS);
+        mi_option_set_default(PAGE_MAX_RECLAIM, RECLAIMED_PAGES_MAX);
     }
 }
 
 /// Starts the thread that returns free memory to the system.
 pub(crate) fn start_purging() -> io::Result<()> {
-    let purge = || {
-        // mimalloc ignores the calls of a thread that has never allocated.
-        std::hint::black_box(Box::new(0));
-        loop {
-            thread::sleep(PURGE_INTERVAL);
-            // SAFETY: The call is thread-safe, and affects only memory that was already freed.
-            unsafe { mi_collect(true) };
-        }
-    };
-    thread::Builder::new().name("quorate-purge".into()).spawn(purge).map(drop)
+    thread::Builder::new().name("quorate-purge".into()).spawn(purge_periodically)?;
+    Ok(())
+}
+
+/// Returns free memory to the system after each [`PURGE_INTERVAL`], until the process ends.
+fn purge_periodically() {
+    // mimalloc ignores the calls of a thread that has never allocated.
+    std::hint::black_box(Box::new(0));
+
+    loop {
+        thread::sleep(PURGE_INTERVAL);
+
+        // SAFETY: The call is thread-safe, and affects only memory that was already freed.
+        unsafe { mi_collect(true) };
+    }
 }
 
 #[cfg(test)]

@@ -10,64 +10,95 @@ use clap::{Arg, Args, Command};
 
 use crate::cli::ClientOptions;
 
-const GROUPS: [(&str, &[&str]); 9] = [
-    ("Run members", &["dev", "serve", "config"]),
-    (
-        "Keys",
-        &["put", "get", "del", "txn", "watch", "history", "revert", "export", "import", "repl"],
-    ),
-    ("Coordination", &["lease", "lock", "locks", "elect"]),
-    ("Topics", &["topic", "send", "take", "ack", "peek"]),
-    ("Inspection", &["status", "doctor", "du", "top", "probe"]),
-    ("Cluster", &["alarm", "member", "move-leader", "upgrade", "compact"]),
-    ("Backup and migration", &["snapshot", "migrate", "mirror"]),
-    ("Security", &["certs", "user", "role", "auth"]),
-    ("Help", &["options", "completion", "man"]),
+/// A heading of the program's help, and the commands below it.
+struct Group {
+    heading: &'static str,
+    commands: &'static [&'static str],
+}
+
+const GROUPS: [Group; 9] = [
+    Group { heading: "Run members", commands: &["dev", "serve", "config"] },
+    Group {
+        heading: "Keys",
+        commands: &[
+            "put", "get", "del", "txn", "watch", "history", "revert", "export", "import", "repl",
+        ],
+    },
+    Group { heading: "Coordination", commands: &["lease", "lock", "locks", "elect"] },
+    Group { heading: "Topics", commands: &["topic", "send", "take", "ack", "peek"] },
+    Group { heading: "Inspection", commands: &["status", "doctor", "du", "top", "probe"] },
+    Group {
+        heading: "Cluster",
+        commands: &["alarm", "member", "move-leader", "upgrade", "compact"],
+    },
+    Group { heading: "Backup and migration", commands: &["snapshot", "migrate", "mirror"] },
+    Group { heading: "Security", commands: &["certs", "user", "role", "auth"] },
+    Group { heading: "Help", commands: &["options", "completion", "man"] },
 ];
 
-/// The commands of etcdctl that have no namesake, with the advice for each.
-const EQUIVALENTS: [(&str, &str); 5] = [
-    ("version", "use 'quorate --version', or 'quorate status' for the members' versions"),
-    ("endpoint", "use 'quorate status', or 'quorate doctor' for the members' health"),
-    ("defrag", "members return unused memory by themselves; see also 'quorate compact'"),
-    ("check", "use 'quorate doctor'"),
-    ("make-mirror", "use 'quorate mirror'"),
-];
-
+/// The sentence that replaces the shared options in a command's help.
 const POINTER: &str = "'quorate options' lists the options that all client commands share.";
+
+/// The highest number of typing errors in a variable that still resembles a known one.
+const TYPOS_MAX: usize = 2;
+
+/// The characters that a name needs for each typing error. Short names resemble others by chance.
+const CHARACTERS_PER_TYPO: usize = 4;
 
 /// Groups the commands, and hides the shared options.
 pub(crate) fn lay_out(program: Command) -> Command {
+    let template = grouped_template(&program);
+
+    let shared = options();
+    let headings: Vec<_> = shared.get_arguments().filter_map(Arg::get_help_heading).collect();
+    hide(program.help_template(template), &headings, false)
+}
+
+/// Returns a template for the program's help that lists the commands in [`GROUPS`].
+fn grouped_template(program: &Command) -> String {
+    // A style prints its escape sequence, and with `#` the sequence that resets it.
     let styles = program.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
+
+    // Writing to a string does not fail.
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
-    for (group, names) in GROUPS {
-        // Writing to a string does not fail.
-        writeln!(template, "\n{header}{group}:{header:#}").ok();
-        for name in names {
+    for Group { heading, commands } in GROUPS {
+        writeln!(template, "\n{header}{heading}:{header:#}").ok();
+
+        for name in commands {
             let about = program.find_subcommand(name).and_then(Command::get_about);
             let about = about.map(StyledStr::to_string).unwrap_or_default();
             writeln!(template, "  {literal}{name:<12}{literal:#} {about}").ok();
         }
     }
+
     write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}").ok();
-    let shared = options();
-    let headings = Vec::from_iter(shared.get_arguments().filter_map(Arg::get_help_heading));
-    hide(program.help_template(template), &headings, false)
+    template
 }
 
 /// Hides the options below these headings, in a command and in its subcommands.
-fn hide(command: Command, headings: &[&str], is_inherited: bool) -> Command {
+///
+/// `is_inherited` is true if a parent has such options as global ones. clap copies those to the
+/// subcommands only later, so `command` does not list them yet.
+fn hide(mut command: Command, headings: &[&str], is_inherited: bool) -> Command {
     let is_shared =
-        |option: &Arg| option.get_help_heading().is_some_and(|it| headings.contains(&it));
-    let shared = || command.get_arguments().filter(|option| is_shared(option));
-    let passes_them_on = is_inherited || shared().any(Arg::is_global_set);
-    let examples = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
-    let has_them = is_inherited || shared().next().is_some();
-    let command = if has_them { command.after_help(examples + POINTER) } else { command };
-    let command =
-        command.mut_args(|option| if is_shared(&option) { option.hide(true) } else { option });
-    command.mut_subcommands(|command| hide(command, headings, passes_them_on))
+        |option: &Arg| option.get_help_heading().is_some_and(|heading| headings.contains(&heading));
+    let has_shared = command.get_arguments().any(is_shared);
+    let has_global =
+        command.get_arguments().any(|option| is_shared(option) && option.is_global_set());
+
+    if is_inherited || has_shared {
+        let after_help = match command.get_after_help() {
+            Some(examples) => format!("{examples}\n\n{POINTER}"),
+            None => POINTER.to_owned(),
+        };
+        command = command.after_help(after_help);
+    }
+
+    command
+        .mut_args(|option| if is_shared(&option) { option.hide(true) } else { option })
+        .mut_subcommands(|subcommand| hide(subcommand, headings, is_inherited || has_global))
 }
 
 /// Returns a command whose help lists the shared options.
@@ -78,31 +109,57 @@ pub(crate) fn options() -> Command {
 
 /// Adds the equivalent of a command of etcdctl to the error for an unknown command.
 pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
-    let unknown = error.get(ContextKind::InvalidSubcommand).map(ContextValue::to_string);
-    if let Some((_, advice)) =
-        EQUIVALENTS.iter().find(|(name, _)| Some(*name) == unknown.as_deref())
-    {
-        error.remove(ContextKind::SuggestedSubcommand);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*advice).into()]));
-    }
+    let Some(unknown) = error.get(ContextKind::InvalidSubcommand) else { return error };
+    let Some(advice) = etcdctl_advice(&unknown.to_string()) else { return error };
+
+    // The advice replaces clap's guess, which is based only on the spelling.
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
     error
+}
+
+/// Returns the advice for a command of etcdctl that has no namesake.
+fn etcdctl_advice(command: &str) -> Option<&'static str> {
+    match command {
+        "version" => Some("use 'quorate --version', or 'quorate status' for the members' versions"),
+        "endpoint" => Some("use 'quorate status', or 'quorate doctor' for the members' health"),
+        "defrag" => Some("members return unused memory by themselves; see also 'quorate compact'"),
+        "check" => Some("use 'quorate doctor'"),
+        "make-mirror" => Some("use 'quorate mirror'"),
+        _ => None,
+    }
 }
 
 /// Warns of each `QUORATE_…` variable that resembles a known one. Others are no mistake, because
 /// Kubernetes sets several for a service named quorate.
 pub(crate) fn warn_of_misspelled_variables(program: &Command) {
-    let commands = || program.get_subcommands().chain([program]);
-    let known = commands().flat_map(Command::get_arguments).filter_map(|it| it.get_env()?.to_str());
-    let known = Vec::from_iter(known);
-    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-        let Some(setting) = name.strip_prefix("QUORATE_") else { continue };
-        let nearest = known.iter().map(|it| (strsim::damerau_levenshtein(it, &name), it)).min();
-        if let Some((distance @ 1..=2, meant)) = nearest
-            && distance <= setting.len() / 4
+    let commands = program.get_subcommands().chain([program]);
+    let known: Vec<_> = commands
+        .flat_map(Command::get_arguments)
+        .filter_map(|argument| argument.get_env()?.to_str())
+        .collect();
+
+    for (name, _) in std::env::vars_os() {
+        if let Some(name) = name.to_str()
+            && let Some(meant) = intended_variable(name, &known)
         {
             tracing::warn!("{name} is ignored, because it is no setting; did you mean {meant}?");
         }
     }
+}
+
+/// Returns the known variable of which `name` is a misspelling, if any.
+fn intended_variable<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
+    let setting = name.strip_prefix("QUORATE_")?;
+    let typos_max = TYPOS_MAX.min(setting.len() / CHARACTERS_PER_TYPO);
+
+    let (typos, nearest) = known
+        .iter()
+        .map(|&variable| (strsim::damerau_levenshtein(variable, name), variable))
+        .min()?;
+
+    // Without a typing error, the name is itself a known variable.
+    (1..=typos_max).contains(&typos).then_some(nearest)
 }
 
 #[cfg(test)]
@@ -114,11 +171,13 @@ mod tests {
     #[test]
     fn each_command_is_in_one_group() {
         let program = crate::Arguments::command();
-        let mut names = Vec::from_iter(program.get_subcommands().map(Command::get_name));
-        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        let mut names: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
         names.sort_unstable();
+
+        let mut grouped = GROUPS.map(|group| group.commands).concat();
         grouped.sort_unstable();
         assert_eq!(names, grouped);
+
         lay_out(program).debug_assert();
     }
 }

@@ -17,8 +17,8 @@ use std::thread::{self, available_parallelism};
 use std::{env, fs};
 
 use anyhow::{Context, Result};
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use quorate::settings::etcd::{self, Invocation};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use quorate::settings::etcd::{self, Compatibility, Invocation};
 use quorate::settings::{Logging, json_log, log_output, serve_flags};
 use quorate_server::{ServerError, diagnostics};
 use tokio::runtime::Builder;
@@ -72,41 +72,78 @@ enum Command {
     },
 }
 
+/// The severity of the error that ends a member.
+///
+/// Scripts answer the level `fatal` in the log by deleting the data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Severity {
+    /// An invalid setting, as in etcd, or a refused import or restore.
+    Error,
+    /// Any other failure.
+    Fatal,
+}
+
+impl Severity {
+    /// Returns the severity of a failure that occurred although the settings were valid.
+    fn of_failure(error: &anyhow::Error) -> Self {
+        let is_refusal = matches!(
+            error.downcast_ref(),
+            Some(ServerError::Import(_) | ServerError::FirstStart(_))
+        );
+        if is_refusal { Self::Error } else { Self::Fatal }
+    }
+}
+
 fn main() -> ExitCode {
     if let Some(code) = cli::launch_if_requested() {
         return code;
     }
+
     allocator::configure();
     let result = run();
     log_output::flush();
-    result.unwrap_or_else(|error| {
-        if let Some(usage) = error.downcast_ref::<clap::Error>() {
-            usage.exit();
+
+    match result {
+        Ok(code) => code,
+        Err(error) => {
+            // clap prints its own errors, which include the help, and chooses their exit status.
+            if let Some(usage) = error.downcast_ref::<clap::Error>() {
+                usage.exit();
+            }
+
+            print_error(&error);
+            ExitCode::FAILURE
         }
-        let (text, program) = (format!("{error:#}"), env::args_os().next().unwrap_or_default());
-        let is_etcd = Path::new(&program).ends_with("etcd");
-        output::note(&if is_etcd { json_log::error_line(&text) } else { format!("Error: {text}") });
-        ExitCode::FAILURE
-    })
+    }
 }
 
+/// Prints an error to standard error. Under the name `etcd`, it has the format of etcd's log.
+fn print_error(error: &anyhow::Error) {
+    let text = format!("{error:#}");
+    let program = env::args_os().next().unwrap_or_default();
+
+    if Path::new(&program).ends_with("etcd") {
+        output::note(&json_log::error_line(&text));
+    } else {
+        output::note(&format!("Error: {text}"));
+    }
+}
+
+/// Parses the command line, and runs its command.
 fn run() -> Result<ExitCode> {
-    let (line, environment) = (env::args_os().collect(), env::vars_os().collect());
+    // The flags and variables of etcd become a command line of `quorate serve`.
+    let line = env::args_os().collect();
+    let environment = env::vars_os().collect();
     let (line, compatibility) = match etcd::translate(line, environment, &serve_flags())? {
         Invocation::Command(line, compatibility) => (line, compatibility),
-        Invocation::Version => {
-            let (api, own) = (quorate_server::API_VERSION, env!("CARGO_PKG_VERSION"));
-            let commit = env!("COMMIT");
-            output::print(format!(
-                "etcd Version: {api}\nquorate Version: {own}\nGit SHA: {commit}\n"
-            ))?;
-            return Ok(ExitCode::SUCCESS);
-        }
+        Invocation::Version => return print_etcd_version(),
     };
+
     let program = help::lay_out(without_empty_variables(Arguments::command()));
     let matches = program.try_get_matches_from(line).map_err(help::suggest)?;
     let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut Arguments::command()))?;
+
     match command {
         Command::Dev(dev) => {
             anyhow::ensure!(!client.has_certs(), "--certs is ignored here; write it after 'dev'");
@@ -114,25 +151,8 @@ fn run() -> Result<ExitCode> {
             serve(dev.run())
         }
         Command::Serve(member) => {
-            let outputs = member.sources.log_outputs.clone();
-            logging.start("info", &outputs)?;
-            help::warn_of_misspelled_variables(&Arguments::command());
             let flags = matches.subcommand_matches("serve").expect("the command is serve");
-            let (error, is_fatal) = match member.plan(flags, compatibility) {
-                Ok(planned) => match serve(planned.run()) {
-                    Ok(code) => return Ok(code),
-                    Err(error) => {
-                        let is_refusal = matches!(
-                            error.downcast_ref(),
-                            Some(ServerError::Import(_) | ServerError::FirstStart(_))
-                        );
-                        (error, !is_refusal)
-                    }
-                },
-                Err(error) => (error, false),
-            };
-            report_failure(&error, is_fatal, &logging, &outputs);
-            Ok(ExitCode::FAILURE)
+            run_member(*member, flags, compatibility, &logging)
         }
         Command::Client(command) => {
             logging.start_for_client()?;
@@ -140,40 +160,103 @@ fn run() -> Result<ExitCode> {
             Ok(runtime.block_on(cli::run(client, command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
-        Command::Options => {
-            output::print(help::options().render_long_help().to_string())?;
-            Ok(ExitCode::SUCCESS)
+        Command::Options => print_options(),
+        Command::Completion { shell } => print_completion(shell),
+        Command::Man { directory } => write_man_pages(&directory),
+    }
+}
+
+/// Prints the version in the format of `etcd --version`.
+fn print_etcd_version() -> Result<ExitCode> {
+    output::print(format!(
+        "etcd Version: {}\nquorate Version: {}\nGit SHA: {}\n",
+        quorate_server::API_VERSION,
+        env!("CARGO_PKG_VERSION"),
+        env!("COMMIT"),
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_options() -> Result<ExitCode> {
+    output::print(help::options().render_long_help().to_string())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_completion(shell: clap_complete::Shell) -> Result<ExitCode> {
+    // The generator panics if a write fails, so it must not write to a pipe that may be closed.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), "quorate", &mut script);
+
+    output::print(script)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn write_man_pages(directory: &Path) -> Result<ExitCode> {
+    fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory))
+        .with_context(|| format!("cannot write the pages to {}", directory.display()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `quorate serve`, whose matches are `flags`. Returns an error only if the log cannot start.
+/// Later failures go to the log, and result in a failing exit status.
+fn run_member(
+    member: serve::Serve,
+    flags: &ArgMatches,
+    compatibility: Compatibility,
+    logging: &Logging,
+) -> Result<ExitCode> {
+    let outputs = member.sources.log_outputs.clone();
+    logging.start("info", &outputs)?;
+    help::warn_of_misspelled_variables(&Arguments::command());
+
+    let planned = match member.plan(flags, compatibility) {
+        Ok(planned) => planned,
+        Err(error) => {
+            report_failure(&error, Severity::Error, logging, &outputs);
+            return Ok(ExitCode::FAILURE);
         }
-        Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Arguments::command(), "quorate", &mut script);
-            output::print(script)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Man { directory } => {
-            fs::create_dir_all(&directory)
-                .and_then(|()| clap_mangen::generate_to(Arguments::command(), &directory))
-                .with_context(|| format!("cannot write the pages to {}", directory.display()))?;
-            Ok(ExitCode::SUCCESS)
+    };
+
+    match serve(planned.run()) {
+        Ok(code) => Ok(code),
+        Err(error) => {
+            report_failure(&error, Severity::of_failure(&error), logging, &outputs);
+            Ok(ExitCode::FAILURE)
         }
     }
 }
 
-/// Reports why a member exits. As in etcd, an invalid setting is not `fatal`, because scripts
-/// answer that level by deleting the data directory. Nor is a refused import or restore.
-fn report_failure(error: &anyhow::Error, is_fatal: bool, logging: &Logging, outputs: &[String]) {
+/// Reports why a member exits, so that the reason appears once on the console.
+fn report_failure(
+    error: &anyhow::Error,
+    severity: Severity,
+    logging: &Logging,
+    outputs: &[String],
+) {
     let text = format!("{error:#}");
-    match (logging.is_json(), is_fatal) {
-        (true, true) => tracing::error!(target: json_log::FATAL, "{text}"),
-        (true, false) => tracing::error!("{text}"),
-        (false, _) => {}
+
+    if logging.is_json() {
+        match severity {
+            Severity::Fatal => tracing::error!(target: json_log::FATAL, "{text}"),
+            Severity::Error => tracing::error!("{text}"),
+        }
+
+        // The log level can hide an error, but not a fatal one.
+        let is_logged = severity == Severity::Fatal || tracing::enabled!(tracing::Level::ERROR);
+        if is_logged && has_console(outputs) {
+            return;
+        }
     }
-    let is_console = |output: &String| ["stderr", "stdout", "default"].contains(&&**output);
-    let is_shown = (outputs.is_empty() || outputs.iter().any(is_console))
-        && (is_fatal || tracing::enabled!(tracing::Level::ERROR));
-    if !logging.is_json() || !is_shown {
-        log_output::note(&format!("Error: {text}"));
-    }
+
+    log_output::note(&format!("Error: {text}"));
+}
+
+/// Returns whether a log with these `--log-outputs` reaches standard error or standard output.
+fn has_console(outputs: &[String]) -> bool {
+    const CONSOLES: [&str; 3] = ["stderr", "stdout", "default"];
+
+    outputs.is_empty() || outputs.iter().any(|output| CONSOLES.contains(&output.as_str()))
 }
 
 /// Makes a command and its subcommands treat empty environment variables as unset, as etcd does.
@@ -184,6 +267,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         let is_empty = value.is_some_and(|value| value.is_empty());
         if is_empty { argument.env(None::<&str>) } else { argument }
     });
+
     command.mut_subcommands(without_empty_variables)
 }
 
@@ -192,17 +276,21 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 /// lowers performance.
 fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     abort_on_panic();
+
     // Each connection needs a file descriptor, and the soft limit is usually far below the hard
     // one.
     if let Err(error) = quorate_os::raise_open_files_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
+
     allocator::start_purging()?;
+
     let threads = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
     let runtime = match threads {
         1 => Builder::new_current_thread().enable_all().build()?,
         _ => Builder::new_multi_thread().worker_threads(threads).enable_all().build()?,
     };
+
     runtime.block_on(async {
         supervisor::ignore_harmless_signals()?;
         command.await
@@ -218,10 +306,11 @@ fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         if diagnostics::is_contained() {
-            return tracing::error!(panic = %info, "a background task failed; the member continues");
+            tracing::error!(panic = %info, "a background task failed; the member continues");
+            return;
         }
 
-        // The report waits for standard error, which may be blocked.
+        // The report waits for standard error, which may be blocked. The abort must still happen.
         let abort_later = || {
             thread::sleep(2 * log_output::FLUSH_TIMEOUT);
             process::abort()
@@ -249,14 +338,18 @@ mod tests {
         if env::var_os(VICTIM).is_some() {
             super::abort_on_panic();
             assert_eq!(super::diagnostics::contain(|| panic!("a metric is lost")), None::<()>);
+
             // Without the hook, this panic would be ignored.
             drop(thread::spawn(|| panic!("the thread is lost")).join());
             return;
         }
+
         let mut command = Command::new(env::current_exe().expect("the test binary has a path"));
         command.args(["--exact", "tests::a_panic_of_any_thread_ends_a_server", "--nocapture"]);
-        let outcome = command.env(VICTIM, "1").output().expect("it can be run");
+        command.env(VICTIM, "1");
+        let outcome = command.output().expect("it can be run");
         let stderr = String::from_utf8_lossy(&outcome.stderr);
+
         // A process that was killed by a signal has no exit code.
         assert_eq!(outcome.status.code(), None, "{}: {stderr}", outcome.status);
         assert!(stderr.contains("the thread is lost"), "{stderr}");

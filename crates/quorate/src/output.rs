@@ -2,12 +2,16 @@
 
 use std::io::{self, Write};
 
-/// Prints to standard output. A closed pipe, as with `| head`, is not an error. It returns false.
+/// Prints to standard output. Returns false if the pipe is closed, as with `| head`, which is not
+/// an error.
 pub(crate) fn print(bytes: impl AsRef<[u8]>) -> io::Result<bool> {
-    let mut out = io::stdout().lock();
-    match out.write_all(bytes.as_ref()).and_then(|()| out.flush()) {
+    let mut stdout = io::stdout().lock();
+    let written = stdout.write_all(bytes.as_ref()).and_then(|()| stdout.flush());
+
+    match written {
+        Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        written => written.map(|()| true),
+        Err(error) => Err(error),
     }
 }
 

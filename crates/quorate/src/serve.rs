@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 use std::fs;
+use std::future::pending;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use clap::{ArgMatches, Args};
@@ -64,11 +66,13 @@ impl Serve {
         for warning in warnings {
             tracing::warn!("{warning}");
         }
+
         let settings = self.sources.read(flags)?;
         let plan = Settings { has_etcd_defaults, etcd_wal_dir: wal_dir, ..settings }.plan()?;
         for warning in plan.warnings() {
             tracing::warn!("{warning}");
         }
+
         Ok(Planned { plan, has_etcd_defaults })
     }
 }
@@ -85,81 +89,119 @@ impl Planned {
         let Self { mut plan, has_etcd_defaults } = self;
         plan.bind()?;
         let config = plan.load()?;
-        if config.force_new_cluster {
-            tracing::warn!(
-                "started with --force-new-cluster: remove this flag before the next start"
-            );
-        }
-        warn_of_unspecified(&config.advertise_client_urls);
-        let name = config.name.clone();
-        let urls = config.advertise_client_urls.join(",");
+        warn_of_risky_settings(&config);
+
         let files = data_dir::files(&config.data_dir);
-        let listeners = listeners(&config);
-        let manner = if config.client_tls.is_some() { "securely" } else { "insecurely" };
+        let summary = Summary::new(&config, has_etcd_defaults);
         let server = Server::start(config, Host::detect(1)?).await?;
-        // A forced new cluster makes the data valid again.
+
+        // A forced new cluster makes the data of a removed member valid again.
         fs::remove_file(files.join(REMOVED_FILE)).ok();
-        for (serves, address) in listeners {
-            tracing::info!(serves, %address, "listening");
-        }
-        let (id, cluster) = (format!("{:x}", server.id()), format!("{:x}", server.cluster()));
-        tracing::info!(name, id, cluster, version = env!("CARGO_PKG_VERSION"), "member started");
+        summary.log_started(&server);
+
+        // This future never completes, so only a halt or a signal ends the `select!`.
         let was_ready = Cell::new(false);
-        let ready = async {
+        let announce_readiness = async {
             if server.ready().await {
                 was_ready.set(true);
-                if has_etcd_defaults {
-                    tracing::info!("{CAPABILITIES} {API_VERSION}");
-                    tracing::info!("{TRAFFIC} {manner}");
-                }
-                tracing::info!(urls, status = SERVING, "{READY}");
+                summary.log_ready();
                 supervisor::notify("READY=1");
             }
-            std::future::pending::<()>().await;
+            pending::<()>().await;
         };
+
         tokio::select! {
-            () = ready => {}
-            halted = server.stopped() => {
-                if halted == Halted::MustRejoin || has_lost_entries(&files) {
-                    tracing::warn!("restarting to rejoin the cluster");
-                    let error = supervisor::restart();
-                    tracing::error!(%error, "cannot restart; start this member again");
-                }
-                if halted == Halted::Removed {
-                    // If this fails, the next start finds the removal again.
-                    fs::write(files.join(REMOVED_FILE), "").ok();
-                }
-                return ended(&halted, was_ready.get());
-            }
+            () = announce_readiness => {}
+            halted = server.stopped() => return on_halted(&halted, &files, was_ready.get()),
             signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
         }
-        supervisor::notify("STOPPING=1");
-        server.prepare_stop().await;
-        if let failed @ Halted::Failed(_) = server.stop().await {
-            bail!("unclean shutdown: {failed}");
-        }
-        tracing::info!("stopped");
-        Ok(())
+
+        stop(server).await
     }
 }
 
-/// Returns the purpose and the address of each TCP listener, with the port chosen for port 0.
-fn listeners(config: &ServerConfig) -> Vec<(&'static str, SocketAddr)> {
-    let clients = config.client_listeners.iter().map(|listener| {
-        (if listener.scope == Scope::Probes { "metrics" } else { "clients" }, &listener.socket)
-    });
-    let peers = config.peer_listeners.iter().chain(&config.peer_tls_listeners);
-    let all = clients.chain(peers.map(|socket| ("peers", socket)));
-    all.filter_map(|(serves, socket)| Some((serves, socket.tcp_address()?))).collect()
+/// The facts that a member logs while it starts. They outlive the configuration, which
+/// [`Server::start`] consumes.
+struct Summary {
+    name: String,
+    /// The advertised client URLs, separated by commas.
+    client_urls: String,
+    listeners: Vec<ListenAddress>,
+    has_client_tls: bool,
+    has_etcd_defaults: bool,
 }
 
-/// Warns if an advertised URL has a wildcard address, which clients on other hosts cannot use.
-fn warn_of_unspecified(urls: &[String]) {
-    let is_unspecified = |url: &&String| {
-        let host = address_of(url).rsplit_once(':').map_or("", |(host, _)| host);
-        ["0.0.0.0", "[::]"].contains(&host)
-    };
-    if let Some(url) = urls.iter().find(is_unspecified) {
+impl Summary {
+    fn new(config: &ServerConfig, has_etcd_defaults: bool) -> Self {
+        Self {
+            name: config.name.clone(),
+            client_urls: config.advertise_client_urls.join(","),
+            listeners: listen_addresses(config),
+            has_client_tls: config.client_tls.is_some(),
+            has_etcd_defaults,
+        }
+    }
+
+    /// Logs the addresses and the ids of a member that has started.
+    fn log_started(&self, server: &Server) {
+        for &ListenAddress { serves, address } in &self.listeners {
+            tracing::info!(serves, %address, "listening");
+        }
+
+        let name = self.name.as_str();
+        let id = format!("{:x}", server.id());
+        let cluster = format!("{:x}", server.cluster());
+        tracing::info!(name, id, cluster, version = env!("CARGO_PKG_VERSION"), "member started");
+    }
+
+    /// Logs that the member serves clients, with the texts that scripts wait for in etcd's log.
+    fn log_ready(&self) {
+        if self.has_etcd_defaults {
+            let manner = if self.has_client_tls { "securely" } else { "insecurely" };
+            tracing::info!("{CAPABILITIES} {API_VERSION}");
+            tracing::info!("{TRAFFIC} {manner}");
+        }
+
+        let urls = self.client_urls.as_str();
+        tracing::info!(urls, status = SERVING, "{READY}");
+    }
+}
+
+/// The purpose and the address of a TCP listener.
+struct ListenAddress {
+    /// The purpose: `clients`, `metrics` or `peers`.
+    serves: &'static str,
+    /// The address, with the port that the system chose for port 0.
+    address: SocketAddr,
+}
+
+/// Returns the addresses of all listeners, except for Unix sockets.
+fn listen_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
+    let mut addresses = Vec::new();
+
+    for listener in &config.client_listeners {
+        let serves = if listener.scope == Scope::Probes { "metrics" } else { "clients" };
+        if let Some(address) = listener.socket.tcp_address() {
+            addresses.push(ListenAddress { serves, address });
+        }
+    }
+
+    for socket in config.peer_listeners.iter().chain(&config.peer_tls_listeners) {
+        if let Some(address) = socket.tcp_address() {
+            addresses.push(ListenAddress { serves: "peers", address });
+        }
+    }
+
+    addresses
+}
+
+/// Warns of settings that work now, but can cause harm later or on other hosts.
+fn warn_of_risky_settings(config: &ServerConfig) {
+    if config.force_new_cluster {
+        tracing::warn!("started with --force-new-cluster: remove this flag before the next start");
+    }
+
+    if let Some(url) = config.advertise_client_urls.iter().find(|url| has_wildcard_host(url)) {
         tracing::warn!(
             "the advertised client URL {url} works only on this host; set --advertise-client-urls \
              to an address that clients can reach"
@@ -167,11 +209,42 @@ fn warn_of_unspecified(urls: &[String]) {
     }
 }
 
-/// Returns the command's result for a member that stopped without a signal. If the member was
-/// removed from the cluster while serving, the command succeeds, so that a supervisor does not
-/// restart it. If the member was removed before it became ready, the command fails.
-fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
-    ensure!(*halted == Halted::Removed && was_ready, "the member stopped: {halted}");
+/// Returns whether a URL has a wildcard address, which clients on other hosts cannot use.
+fn has_wildcard_host(url: &str) -> bool {
+    matches!(address_of(url).rsplit_once(':'), Some(("0.0.0.0" | "[::]", _)))
+}
+
+/// Stops the member after a shutdown signal.
+async fn stop(server: Server) -> Result<()> {
+    supervisor::notify("STOPPING=1");
+
+    server.prepare_stop().await;
+    if let failed @ Halted::Failed(_) = server.stop().await {
+        bail!("unclean shutdown: {failed}");
+    }
+
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Returns the command's result for a member that stopped without a signal. If the member can
+/// rejoin the cluster at its next start, this restarts the program instead.
+fn on_halted(halted: &Halted, files: &Path, was_ready: bool) -> Result<()> {
+    if *halted == Halted::MustRejoin || has_lost_entries(files) {
+        tracing::warn!("restarting to rejoin the cluster");
+        let error = supervisor::restart();
+        tracing::error!(%error, "cannot restart; start this member again");
+    }
+
+    let is_removed = *halted == Halted::Removed;
+    if is_removed {
+        // If this fails, the next start finds the removal again.
+        fs::write(files.join(REMOVED_FILE), "").ok();
+    }
+
+    // A removal while serving is a success, so that a supervisor does not restart the member.
+    // A member that was removed before it became ready has failed to start.
+    ensure!(is_removed && was_ready, "the member stopped: {halted}");
     tracing::warn!("{halted}");
     Ok(())
 }

@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The variable in which a supervisor passes the path of its socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The longest wait for room in the supervisor's socket.
+/// The longest wait for space in the supervisor's socket.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a state, such as `READY=1`, to the supervisor if there is one.
@@ -25,12 +25,15 @@ pub(crate) fn notify(state: &str) {
     }
 }
 
+/// Sends a state as one datagram. `socket` is a path, or an abstract name that begins with `@`.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = quorate_os::socket_address(socket)?;
-    let socket = UnixDatagram::unbound()?;
+    let sender = UnixDatagram::unbound()?;
+
     // A supervisor that does not read must not block the member's clients for long.
-    socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
-    socket.send_to_addr(state.as_bytes(), &address).map(drop)
+    sender.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
+    sender.send_to_addr(state.as_bytes(), &address)?;
+    Ok(())
 }
 
 /// Runs this program again with the same arguments. The process keeps its id, so a supervisor sees
@@ -38,9 +41,10 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
 pub(crate) fn restart() -> io::Error {
     quorate::settings::log_output::flush();
 
+    // The new program must get the same name, because the name selects etcd's defaults.
     let mut arguments = env::args_os();
-    // The program's name selects etcd's defaults.
     let name = arguments.next().unwrap_or_default();
+
     match env::current_exe() {
         Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
         Err(error) => error,
@@ -61,14 +65,21 @@ pub(crate) fn ignore_harmless_signals() -> io::Result<()> {
 pub(crate) async fn shutdown_signal() -> io::Result<&'static str> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+
     // `nohup` relies on the signal staying ignored.
-    let is_ignored = quorate_os::is_ignored(Signal::HUP);
-    let mut hangup = (!is_ignored).then(|| signal(SignalKind::hangup())).transpose()?;
-    Ok(tokio::select! {
+    let mut hangup = if quorate_os::is_ignored(Signal::HUP) {
+        None
+    } else {
+        Some(signal(SignalKind::hangup())?)
+    };
+
+    // If SIGHUP is ignored, the first branch yields `None`, which disables that branch.
+    let name = tokio::select! {
         Some(()) = async { hangup.as_mut()?.recv().await } => "hangup",
         _ = interrupt.recv() => "interrupt",
         _ = terminate.recv() => "terminate",
-    })
+    };
+    Ok(name)
 }
 
 #[cfg(test)]

@@ -25,34 +25,67 @@ pub(super) enum State {
     Stopped,
 }
 
+/// A member's name, with its current or requested state.
+pub(super) struct MemberState {
+    pub(super) name: String,
+    pub(super) state: State,
+}
+
 /// A request for the states of all members, after an optional change of one.
 pub(super) struct Request {
-    pub(super) change: Option<(String, State)>,
-    pub(super) reply: oneshot::Sender<Result<Vec<(String, State)>>>,
+    pub(super) change: Option<MemberState>,
+    pub(super) reply: oneshot::Sender<Result<Vec<MemberState>>>,
 }
 
-/// Serves `GET URL` and `POST URL/NAME/STATE`. Returns the URL, and the requests.
-pub(super) async fn listen() -> Result<(String, mpsc::Receiver<Request>)> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-    let listener = listener.context("cannot listen for the dashboard's controls")?;
+/// The open port of the controls.
+pub(super) struct Controls {
+    /// The URL, which includes the secret.
+    pub(super) url: String,
+    pub(super) requests: mpsc::Receiver<Request>,
+}
+
+/// Serves `GET URL` and `POST URL/NAME/STATE` on a free port.
+pub(super) async fn listen() -> Result<Controls> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+        .await
+        .context("cannot listen for the dashboard's controls")?;
+
     let secret = getrandom::u64().map_err(std::io::Error::other)?;
-    let (path, (sender, requests)) = (format!("/{secret:016x}"), mpsc::channel(1));
+    let path = format!("/{secret:016x}");
     let url = format!("http://{}{path}", listener.local_addr()?);
-    let other = sender.clone();
-    let change = move |Path(change)| respond(other, Some(change));
+
+    let (sender, requests) = mpsc::channel(1);
+    let list = {
+        let sender = sender.clone();
+        move || respond(sender, None)
+    };
+    let change = move |Path((name, state)): Path<(String, State)>| {
+        respond(sender, Some(MemberState { name, state }))
+    };
+
     let router = Router::new()
-        .route(&path, get(move || respond(sender, None)))
+        .route(&path, get(list))
         .route(&format!("{path}/{{name}}/{{state}}"), post(change));
     tokio::spawn(axum::serve(listener, router).into_future());
-    Ok((url, requests))
+
+    Ok(Controls { url, requests })
 }
 
-async fn respond(requests: mpsc::Sender<Request>, change: Option<(String, State)>) -> Response {
+/// Passes a request to the cluster, and responds with a JSON array of `[name, state]` pairs.
+async fn respond(requests: mpsc::Sender<Request>, change: Option<MemberState>) -> Response {
+    // A failed send drops `reply`, so the wait for the states reports that failure too.
     let (reply, states) = oneshot::channel();
     requests.send(Request { change, reply }).await.ok();
+
     let body = match states.await.context("the cluster is stopping").flatten() {
-        Ok(states) => Ok(Json(states)),
+        Ok(states) => {
+            let pairs: Vec<_> =
+                states.into_iter().map(|member| (member.name, member.state)).collect();
+            Ok(Json(pairs))
+        }
         Err(error) => Err((StatusCode::CONFLICT, format!("{error:#}"))),
     };
+
+    // The dashboard comes from a member's port, which is another origin.
     ([(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")], body).into_response()
 }

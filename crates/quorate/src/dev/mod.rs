@@ -6,7 +6,7 @@ use std::future::pending;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
@@ -18,11 +18,17 @@ use quorate_server::{Cluster, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
-use self::controls::{Request, State};
+use self::controls::{MemberState, Request, State};
 use crate::{output, supervisor};
 
 /// The token of the cluster, from which its ids are derived.
 const TOKEN: &str = "quorate-dev";
+
+/// The default client port of the first member, which is also etcd's.
+const CLIENT_PORT_FIRST: u16 = 2379;
+
+/// The factor of a member's number in its default client port: `dev2` gets 22379.
+const CLIENT_PORT_FACTOR: u16 = 10_000;
 
 /// The line of the banner in a build without optimisation.
 const UNOPTIMISED: &str =
@@ -112,7 +118,7 @@ pub(crate) struct Dev {
     begun: Instant,
 }
 
-/// The name and addresses of one member.
+/// The name, the addresses and the state of one member.
 #[derive(Clone)]
 struct Member {
     name: String,
@@ -123,109 +129,194 @@ struct Member {
     state: State,
 }
 
+/// The members that still belong to the cluster, and the servers of those that run.
+struct LocalCluster {
+    servers: Vec<Server>,
+    /// The members with a server, in the order of `servers`, and then the stopped members.
+    members: Vec<Member>,
+    host: Host,
+}
+
+impl LocalCluster {
+    /// Returns the states of all members, sorted by name.
+    fn states(&self) -> Vec<MemberState> {
+        let mut states: Vec<_> = self
+            .members
+            .iter()
+            .map(|member| MemberState { name: member.name.clone(), state: member.state })
+            .collect();
+
+        states.sort_by(|one, other| one.name.cmp(&other.name));
+        states
+    }
+
+    /// Returns whether the member at `position` has a server.
+    fn has_server(&self, position: usize) -> bool {
+        position < self.servers.len()
+    }
+
+    /// Stops the member at `position`, unless it is already stopped.
+    async fn stop_member(&mut self, position: usize) -> Result<()> {
+        self.members[position].state = State::Stopped;
+        if !self.has_server(position) {
+            return Ok(());
+        }
+
+        // The member moves to the end, so that the others keep the positions of their servers.
+        self.members[position..].rotate_left(1);
+        let server = self.servers.remove(position);
+        stop(vec![server]).await
+    }
+}
+
+/// A server that has stopped by itself.
+struct StoppedServer {
+    /// The position in [`LocalCluster::servers`].
+    position: usize,
+    halted: Halted,
+}
+
 impl Dev {
     /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(mut self) -> Result<()> {
-        let all = self.members()?;
-        let mut members = all.clone();
+        // Removed members do not start. They stay in `--initial-cluster`, which determines the ids.
+        let founders = self.founders()?;
+        let mut members = founders.clone();
         members.retain(|member| !self.removed_dir(member).exists());
         self.ensure_any(&members)?;
-        self.check_peer_urls(&members[0], &all)?;
-        let (url, requests) = controls::listen().await?;
-        self.controls_url = Some(url);
-        let host = Host::detect(all.len())?;
-        let mut servers = self.start(&host, &members, &all).await?;
+        self.check_peer_urls(&members[0], &founders)?;
+
+        // The members report this URL in their status, so it must be known before they start.
+        let controls = controls::listen().await?;
+        self.controls_url = Some(controls.url);
+
+        let host = Host::detect(founders.len())?;
+        let servers = self.start(&host, &members, &founders).await?;
         output::print(self.banner(&members, &servers))?;
-        let signal = self.serve(&host, &mut members, &mut servers, requests).await?;
+
+        let mut cluster = LocalCluster { servers, members, host };
+        let signal = self.serve(&mut cluster, controls.requests).await?;
+
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
-        stop(servers).await?;
+        stop(cluster.servers).await?;
+
         // The leading newline ends the line on which the terminal echoed `^C`.
         output::print(format!("\nstopped; data kept in {}\n", self.data_dir.display()))?;
         Ok(())
     }
 
-    async fn start(&self, host: &Host, members: &[Member], all: &[Member]) -> Result<Vec<Server>> {
+    /// Starts a server for each of `members`, and returns the servers in the same order.
+    async fn start(
+        &self,
+        host: &Host,
+        members: &[Member],
+        founders: &[Member],
+    ) -> Result<Vec<Server>> {
         let mut servers = Vec::new();
-        for config in self.configs(members, all)? {
+        for config in self.configs(members, founders)? {
             let directory = config.data_dir.display().to_string();
-            let server = Server::start(config, host.clone()).await;
-            servers
-                .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
+            let server = Server::start(config, host.clone())
+                .await
+                .with_context(|| format!("cannot start the member in {directory}"))?;
+            servers.push(server);
         }
+
         Ok(servers)
     }
 
-    /// Serves until a signal arrives, and returns the name of the signal. The members with a server
-    /// come first, in the order of `servers`.
+    /// Serves until a signal arrives, and returns the name of the signal.
     async fn serve(
         &self,
-        host: &Host,
-        members: &mut Vec<Member>,
-        servers: &mut Vec<Server>,
+        cluster: &mut LocalCluster,
         mut requests: Receiver<Request>,
     ) -> Result<&'static str> {
-        let (mut signal, mut is_ready) = (pin!(supervisor::shutdown_signal()), false);
+        // This future outlives the iterations, so that no signal is lost between them.
+        let mut signal = pin!(supervisor::shutdown_signal());
+        let mut is_ready = false;
+
         loop {
             tokio::select! {
-                () = all_ready(servers), if !is_ready => {
+                () = all_ready(&cluster.servers), if !is_ready => {
                     is_ready = true;
                     supervisor::notify("READY=1");
-                    let certs = self.certs.as_deref();
-                    output::print(advice(members, servers, self.begun.elapsed(), certs))?;
+                    output::print(self.advice(cluster))?;
                 }
-                (position, halted) = first_to_stop(servers) => {
-                    let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
-                    ensure!(is_removed, "a member stopped: {halted}");
-                    servers.remove(position).stop().await;
-                    self.on_removed(&members.remove(position), members)?;
+                stopped = first_to_stop(&cluster.servers) => {
+                    self.on_stopped(cluster, stopped).await?;
                 }
                 Some(Request { change, reply }) = requests.recv(), if is_ready => {
-                    reply.send(self.control(host, members, servers, change).await).ok();
+                    let states = self.control(cluster, change).await;
+                    // The browser may have closed the connection.
+                    reply.send(states).ok();
                 }
                 signal = &mut signal => return Ok(signal?),
             }
         }
     }
 
-    /// Changes the state of a member for the dashboard, and returns the states of all members.
+    /// Applies the dashboard's change, if any, and returns the states of all members.
     async fn control(
         &self,
-        host: &Host,
-        members: &mut [Member],
-        servers: &mut Vec<Server>,
-        change: Option<(String, State)>,
-    ) -> Result<Vec<(String, State)>> {
-        if let Some((name, state)) = change {
-            let position = members.iter().position(|member| member.name == name);
-            let mut position = position.with_context(|| format!("there is no member {name}"))?;
-            if state != State::Stopped && servers.len() <= position {
-                let started =
-                    self.start(host, &members[position..=position], &self.members()?).await?;
-                members.swap(position, servers.len());
-                position = servers.len();
-                servers.extend(started);
-            }
-            members[position].state = state;
-            if state != State::Stopped {
-                servers[position].set_isolated(state == State::Isolated);
-            } else if position < servers.len() {
-                members[position..].rotate_left(1);
-                stop(vec![servers.remove(position)]).await?;
+        cluster: &mut LocalCluster,
+        change: Option<MemberState>,
+    ) -> Result<Vec<MemberState>> {
+        let Some(MemberState { name, state }) = change else { return Ok(cluster.states()) };
+        let mut position = cluster
+            .members
+            .iter()
+            .position(|member| member.name == name)
+            .with_context(|| format!("there is no member {name}"))?;
+
+        match state {
+            State::Stopped => cluster.stop_member(position).await?,
+            State::Running | State::Isolated => {
+                if !cluster.has_server(position) {
+                    position = self.restart(cluster, position).await?;
+                }
+
+                cluster.members[position].state = state;
+                cluster.servers[position].set_isolated(state == State::Isolated);
             }
         }
-        let mut states = Vec::from_iter(members.iter().map(|it| (it.name.clone(), it.state)));
-        states.sort_by(|one, other| one.0.cmp(&other.0));
-        Ok(states)
+
+        Ok(cluster.states())
+    }
+
+    /// Starts the stopped member at `position`, and returns its new position.
+    async fn restart(&self, cluster: &mut LocalCluster, position: usize) -> Result<usize> {
+        let founders = self.founders()?;
+        let member = &cluster.members[position..=position];
+        let started = self.start(&cluster.host, member, &founders).await?;
+
+        // The new server comes last, and its member must have the same position.
+        let new_position = cluster.servers.len();
+        cluster.members.swap(position, new_position);
+        cluster.servers.extend(started);
+        Ok(new_position)
+    }
+
+    /// Continues without a member that was removed. Fails if it stopped for any other reason.
+    async fn on_stopped(&self, cluster: &mut LocalCluster, stopped: StoppedServer) -> Result<()> {
+        let StoppedServer { position, halted } = stopped;
+        let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
+        ensure!(is_removed, "a member stopped: {halted}");
+
+        cluster.servers.remove(position).stop().await;
+        let member = cluster.members.remove(position);
+        self.on_removed(&member, &cluster.members)
     }
 
     /// Renames the directory of a removed member, so that later runs omit that member. If the
     /// process ends first, the member learns of its removal again in the next run.
     fn on_removed(&self, member: &Member, others: &[Member]) -> Result<()> {
-        let (from, to) = (self.data_dir.join(&member.name), self.removed_dir(member));
+        let from = self.data_dir.join(&member.name);
+        let to = self.removed_dir(member);
         std::fs::rename(&from, &to)
             .with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
+
         self.ensure_any(others)?;
+
         let urls: Vec<_> = others.iter().map(|other| other.client_url.as_str()).collect();
         output::print(format!(
             "\n{} was removed from the cluster, and has stopped. Its data is now in {}.\n\
@@ -237,10 +328,12 @@ impl Dev {
         Ok(())
     }
 
+    /// Returns the directory that has a member's data after its removal.
     fn removed_dir(&self, member: &Member) -> PathBuf {
         self.data_dir.join(format!("{}.removed", member.name))
     }
 
+    /// Fails if no member is left.
     fn ensure_any(&self, members: &[Member]) -> Result<()> {
         ensure!(
             !members.is_empty(),
@@ -250,97 +343,119 @@ impl Dev {
         Ok(())
     }
 
-    /// Returns the URL scheme of the members, and the other scheme.
-    fn schemes(&self) -> [&'static str; 2] {
-        if self.certs.is_some() { ["https", "http"] } else { ["http", "https"] }
+    /// Returns the scheme of the members' URLs.
+    fn scheme(&self) -> &'static str {
+        if self.certs.is_some() { "https" } else { "http" }
     }
 
     /// Rejects the data of `member` if its stored peer URLs have the other scheme. Other ports
     /// cause only a warning, because `member update` may have changed the membership to match.
-    fn check_peer_urls(&self, member: &Member, all: &[Member]) -> Result<()> {
-        let [own, other] =
-            self.schemes().map(|it| Cluster::parse(&initial_cluster(all, it), TOKEN));
-        let (own, other) = (own?.id, other?.id);
+    fn check_peer_urls(&self, member: &Member, founders: &[Member]) -> Result<()> {
+        // A cluster's id is derived from its first peer URLs, so the stored id reveals the scheme.
+        let other_scheme = if self.certs.is_some() { "http" } else { "https" };
+        let own_id = cluster_id(founders, self.scheme())?;
+        let other_scheme_id = cluster_id(founders, other_scheme)?;
+
+        // A new member has no identity yet. The member's start reports an unreadable one.
         let files = quorate_server::data_dir::files(&self.data_dir.join(&member.name));
-        let stored = StoredIdentity::load(&files, Some(own));
-        let Ok(Some(stored)) = stored else { return Ok(()) };
+        let Ok(Some(stored)) = StoredIdentity::load(&files, Some(own_id)) else { return Ok(()) };
+
         ensure!(
-            stored.cluster != other,
+            stored.cluster != other_scheme_id,
             "the cluster in {} was created {} --certs; start it that way, or change --data-dir",
             self.data_dir.display(),
             if self.certs.is_some() { "without" } else { "with" },
         );
-        if stored.cluster != own && 1 < all.len() {
+
+        // A single member elects itself, whatever its peer URL is.
+        if stored.cluster != own_id && founders.len() > 1 {
             tracing::warn!(
                 "the cluster in {} was created with other ports or members, and may elect no \
                  leader; start it as before, or change --data-dir",
                 self.data_dir.display(),
             );
         }
+
         Ok(())
     }
 
-    fn members(&self) -> Result<Vec<Member>> {
+    /// Returns the initial members of the cluster, including those that were removed since.
+    fn founders(&self) -> Result<Vec<Member>> {
+        let scheme = self.scheme();
+
+        let mut founders = Vec::new();
+        for (position, port) in self.ports()?.into_iter().enumerate() {
+            let peer_port = port.checked_add(1).context("a client port must be below 65535")?;
+            founders.push(Member {
+                name: format!("dev{}", position + 1),
+                port,
+                client_url: format!("{scheme}://127.0.0.1:{port}"),
+                peer_url: format!("{scheme}://127.0.0.1:{peer_port}"),
+                state: State::Running,
+            });
+        }
+
+        Ok(founders)
+    }
+
+    /// Returns the client port of each founder. Fails if two members would share any port.
+    fn ports(&self) -> Result<Vec<u16>> {
         let ports: Vec<u16> = if self.client_ports.is_empty() {
-            let port = |i| if i == 0 { 2379 } else { (i + 1) * 10_000 + 2379 };
-            (0..self.members).map(port).collect()
+            (1..=self.members).map(default_client_port).collect()
         } else {
             self.client_ports.clone()
         };
+
         ensure!(
             ports.len() == usize::from(self.members),
             "--client-ports lists {} ports for {} members; specify one per member",
             ports.len(),
             self.members,
         );
+
         for port in &ports {
-            let peer = port.saturating_add(1);
+            let peer_port = port.saturating_add(1);
+            let is_unique = ports.iter().filter(|other| *other == port).count() == 1;
             ensure!(
-                !ports.contains(&peer) && ports.iter().filter(|other| *other == port).count() == 1,
-                "--client-ports: {port} and {peer} are the client and peer ports of one member; \
-                 choose client ports that are at least 2 apart",
+                is_unique && !ports.contains(&peer_port),
+                "--client-ports: {port} and {peer_port} are the client and peer ports of one \
+                 member; choose client ports that are at least 2 apart",
             );
         }
-        let [scheme, _] = self.schemes();
-        let member = |(i, port): (usize, u16)| {
-            let peer = port.checked_add(1).context("a client port must be below 65535")?;
-            Ok(Member {
-                name: format!("dev{}", i + 1),
-                port,
-                client_url: format!("{scheme}://127.0.0.1:{port}"),
-                peer_url: format!("{scheme}://127.0.0.1:{peer}"),
-                state: State::Running,
-            })
-        };
-        ports.into_iter().enumerate().map(member).collect()
+
+        Ok(ports)
     }
 
-    /// Returns the configurations of the `members` that have not been removed from `all`.
-    fn configs(&self, members: &[Member], all: &[Member]) -> Result<Vec<ServerConfig>> {
+    /// Binds the ports of `members`, and returns their configurations.
+    fn configs(&self, members: &[Member], founders: &[Member]) -> Result<Vec<ServerConfig>> {
         // Bind all ports first, so that nothing is written if one is in use.
         let mut plans = Vec::new();
         for member in members {
-            let mut plan = self.settings(member, all).plan()?;
+            let mut plan = self.settings(member, founders).plan()?;
             plan.config.controls_url.clone_from(&self.controls_url);
-            plan.bind().map_err(|error| explain(&error, all))?;
+            plan.bind().map_err(|error| explain_bind_error(&error, founders))?;
             plans.push(plan);
         }
+
         if let Some(certs) = &self.certs {
             prepare_certs(certs, members)?;
         }
+
         plans.into_iter().map(Plan::load).collect()
     }
 
     /// Returns the settings with which `quorate serve` would run a member.
-    fn settings(&self, member: &Member, all: &[Member]) -> Settings {
+    fn settings(&self, member: &Member, founders: &[Member]) -> Settings {
         // Without a leader, a restarted member has not yet learned the origins of the dashboards.
-        let origins = all.iter().map(|it| it.client_url.as_str()).chain(self.cors.as_deref());
+        let dashboards = founders.iter().map(|founder| founder.client_url.as_str());
+        let origins: Vec<_> = dashboards.chain(self.cors.as_deref()).collect();
+
         Settings {
             name: Some(member.name.clone()),
             data_dir: Some(self.data_dir.join(&member.name)),
             listen_client_urls: Some(member.client_url.clone()),
             listen_peer_urls: Some(member.peer_url.clone()),
-            initial_cluster: Some(initial_cluster(all, self.schemes()[0])),
+            initial_cluster: Some(initial_cluster(founders, self.scheme())),
             initial_cluster_token: Some(TOKEN.to_owned()),
             heartbeat_interval: self.heartbeat_interval,
             election_timeout: self.election_timeout,
@@ -350,83 +465,123 @@ impl Dev {
             watch_progress_notify_interval: self.watch_progress_notify_interval,
             backup_url: self.backup_url.clone(),
             host_whitelist: self.host_whitelist.clone(),
-            cors: Some(Vec::from_iter(origins).join(",")),
+            cors: Some(origins.join(",")),
             certs: self.certs.as_ref().map(|certs| certs.join(&member.name)),
             ..Settings::default()
         }
     }
 
+    /// Returns the text that lists the members after their start.
     fn banner(&self, members: &[Member], servers: &[Server]) -> String {
-        let (count, data_dir) = (members.len(), self.data_dir.display());
+        let count = members.len();
         let noun = if count == 1 { "member" } else { "members" };
+        let data_dir = self.data_dir.display();
         let mut text = format!("quorate dev: {count} {noun} in this process, data in {data_dir}\n");
         if cfg!(debug_assertions) {
             text += UNOPTIMISED;
         }
+
         text += &format!("\n  {:<8} {:<24} {:<24} id\n", "member", "clients", "peers");
         for (member, server) in members.iter().zip(servers) {
             let Member { name, client_url, peer_url, .. } = member;
             let id = server.id();
             text += &format!("  {name:<8} {client_url:<24} {peer_url:<24} {id:x}\n");
         }
+
         text
+    }
+
+    /// Returns the text that suggests the first commands, once the cluster is ready.
+    fn advice(&self, cluster: &LocalCluster) -> String {
+        let LocalCluster { members, servers, .. } = cluster;
+        let seconds = self.begun.elapsed().as_secs_f64();
+        let leader = match servers.iter().position(Server::is_leader) {
+            Some(position) => members[position].name.as_str(),
+            None => "a member",
+        };
+
+        let mut program = std::env::args().next().unwrap_or_else(|| "quorate".into());
+        if let Some(certs) = &self.certs {
+            program += &format!(" --certs {}", certs.join(ROOT).display());
+        }
+
+        // A browser has neither the CA nor a client certificate.
+        let browser = if self.certs.is_some() {
+            String::new()
+        } else {
+            format!("open {}/ in a browser, or ", members[0].client_url)
+        };
+
+        let endpoints: Vec<_> =
+            members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
+        let first = endpoints[0];
+        let last = endpoints[endpoints.len() - 1];
+        let all = endpoints.join(",");
+
+        format!(
+            "\nready after {seconds:.2} s; {leader} is the leader. In another terminal:\n\n  \
+             {program} put greeting hello --endpoints {first}\n  \
+             {program} get greeting --endpoints {last}\n  \
+             {program} status --endpoints {all}\n\n\
+             To monitor the cluster, {browser}run\n  \
+             {program} status --watch --endpoints {first}\n\n\
+             Press Ctrl-C to stop the cluster. Its data is kept.\n"
+        )
     }
 }
 
+/// Returns the default client port of a member. The first member has the number 1.
+fn default_client_port(number: u16) -> u16 {
+    if number == 1 { CLIENT_PORT_FIRST } else { number * CLIENT_PORT_FACTOR + CLIENT_PORT_FIRST }
+}
+
+/// Returns the id that the cluster gets if the peer URLs of its founders have this scheme.
+fn cluster_id(founders: &[Member], scheme: &str) -> Result<u64> {
+    let cluster = Cluster::parse(&initial_cluster(founders, scheme), TOKEN)?;
+    Ok(cluster.id)
+}
+
 /// Returns the value of `--initial-cluster`.
-fn initial_cluster(members: &[Member], scheme: &str) -> String {
-    let pair = |it: &Member| format!("{}={scheme}://{}", it.name, address_of(&it.peer_url));
-    Vec::from_iter(members.iter().map(pair)).join(",")
+fn initial_cluster(founders: &[Member], scheme: &str) -> String {
+    let entries: Vec<_> = founders
+        .iter()
+        .map(|founder| format!("{}={scheme}://{}", founder.name, address_of(&founder.peer_url)))
+        .collect();
+    entries.join(",")
 }
 
 /// Creates `certs` if it does not exist, and checks that it has a folder for each member.
 fn prepare_certs(certs: &Path, members: &[Member]) -> Result<()> {
     if !certs.exists() {
-        let hosts = members.iter().map(|it| (it.name.clone(), vec!["127.0.0.1".to_owned()]));
-        Directory::create(certs, &Vec::from_iter(hosts), LIFETIME)?;
+        let hosts: Vec<_> = members
+            .iter()
+            .map(|member| (member.name.clone(), vec!["127.0.0.1".to_owned()]))
+            .collect();
+        Directory::create(certs, &hosts, LIFETIME)?;
     }
-    for folder in members.iter().map(|member| certs.join(&member.name)) {
+
+    for member in members {
+        let folder = certs.join(&member.name);
         ensure!(
             folder.is_dir(),
             "{} does not exist; add that member with 'quorate certs', or name a new directory",
             folder.display()
         );
     }
+
     Ok(())
 }
 
-fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<&Path>) -> String {
-    let leader = members.iter().zip(servers).find(|(_, server)| server.is_leader());
-    let leader = leader.map_or("a member", |(member, _)| &member.name);
-    let program = std::env::args().next().unwrap_or_else(|| "quorate".into());
-    let (program, browser) = match certs {
-        // A browser has neither the CA nor a client certificate.
-        Some(certs) => (format!("{program} --certs {}", certs.join(ROOT).display()), String::new()),
-        None => (program, format!("open {}/ in a browser, or ", members[0].client_url)),
-    };
-    let all: Vec<_> =
-        members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
-    let (first, last) = (all[0], all[all.len() - 1]);
-    format!(
-        "\nready after {:.2} s; {leader} is the leader. In another terminal:\n\n  \
-         {program} put greeting hello --endpoints {first}\n  \
-         {program} get greeting --endpoints {last}\n  \
-         {program} status --endpoints {}\n\n\
-         To monitor the cluster, {browser}run\n  \
-         {program} status --watch --endpoints {first}\n\n\
-         Press Ctrl-C to stop the cluster. Its data is kept.\n",
-        took.as_secs_f64(),
-        all.join(","),
-    )
-}
-
-/// Waits until any member stops, and returns its position and the reason.
-async fn first_to_stop(servers: &[Server]) -> (usize, Halted) {
+/// Waits until any server stops. Never returns if there is no server.
+async fn first_to_stop(servers: &[Server]) -> StoppedServer {
+    // The dashboard can stop all members, and `select_all` panics without a future.
     if servers.is_empty() {
         return pending().await;
     }
-    let (halted, position, _) = select_all(servers.iter().map(|it| Box::pin(it.stopped()))).await;
-    (position, halted)
+
+    let stops = servers.iter().map(|server| Box::pin(server.stopped()));
+    let (halted, position, _) = select_all(stops).await;
+    StoppedServer { position, halted }
 }
 
 /// Waits until all members are ready. Never returns if one has stopped.
@@ -444,29 +599,36 @@ async fn stop(mut servers: Vec<Server>) -> Result<()> {
     if let Some(leader) = servers.last() {
         leader.flush_backup().await;
     }
+
     for server in servers {
         if let failed @ Halted::Failed(_) = server.stop().await {
             bail!("unclean shutdown: {failed}");
         }
     }
+
     Ok(())
 }
 
 /// Describes a failure to bind a port. If the port is in use, the error suggests other ports.
-fn explain(BindError { url, cause, .. }: &BindError, all: &[Member]) -> anyhow::Error {
+fn explain_bind_error(error: &BindError, founders: &[Member]) -> anyhow::Error {
+    let BindError { url, cause, .. } = error;
     let port = url.rsplit(':').next().unwrap_or_default();
     if cause.kind() != ErrorKind::AddrInUse {
         return anyhow!("cannot listen on port {port}: {cause}; see --client-ports");
     }
-    let others = Vec::from_iter(all.iter().map(|it| another(it.port).to_string())).join(",");
+
+    let alternatives: Vec<_> =
+        founders.iter().map(|founder| alternative_port(founder.port).to_string()).collect();
     anyhow!(
         "port {port} is already in use; stop the process that uses it (another 'quorate dev'?), or \
-         choose other ports: quorate dev --client-ports {others}"
+         choose other ports: quorate dev --client-ports {}",
+        alternatives.join(","),
     )
 }
 
 /// Returns an alternative to suggest for `port`.
-fn another(port: u16) -> u16 {
+fn alternative_port(port: u16) -> u16 {
     const DISTANCE: u16 = 1000;
+
     if port < u16::MAX - DISTANCE { port + DISTANCE } else { port - DISTANCE }
 }
