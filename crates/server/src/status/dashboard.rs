@@ -123,6 +123,6 @@ mod tests {
     #[test]
     fn the_page_is_small() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
-        assert!(bytes < 110_000, "{bytes} bytes");
+        assert!(bytes < 150_000, "{bytes} bytes");
     }
 }

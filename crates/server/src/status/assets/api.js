@@ -2,13 +2,22 @@
 
 /** The number of rows on a page. */
 export const PAGE = 50;
-/** The numbers of key names in one request of a scan, and in the whole scan. */
-const SCAN_STEP = 5_000;
+
+/** The number of key names in a whole scan. */
 export const SCAN_MAX = 100_000;
+
+/** The number of key names in one request of a scan. */
+const SCAN_STEP = 5_000;
+
+/** The timeout of a request in milliseconds. */
 const TIMEOUT = 30_000;
-/** The minimum age of a result before it is loaded again, in milliseconds and in loading times. */
+
+/** The minimum age of a result before it is loaded again, in milliseconds. */
 const AGE_MIN = 800;
+
+/** The minimum age of a result before it is loaded again, as a multiple of its loading time. */
 const AGE_FACTOR = 10;
+
 /** The end of an open range. It sorts after every byte string. */
 const END = "\u0100";
 
@@ -17,11 +26,23 @@ export const page = { login: null, model: null, isPaused: false, draw: null };
 
 // Bytes
 
-// Unlike `TextDecoder`, these conversions work on strings, and keep a byte order mark.
-export const encode = (text) => unescape(encodeURIComponent(text));
+/** A byte other than printable ASCII, or a backslash that would look like an escape. */
+const UNPRINTABLE_BYTE = /[^ -~]|\\(?=x[\da-fA-F]{2})/g;
+
+/** An invisible character, or a backslash that would look like an escape. */
+const UNPRINTABLE_CHARACTER = /[\p{C}\p{Zl}\p{Zp}]|\\(?=x[\da-fA-F]{2})/gu;
+
+/** An escape such as `\xff`. The group has its digits. */
+const ESCAPE = /\\x([\da-fA-F]{2})/g;
+
+/** Returns the UTF-8 bytes of a text. */
+export function encode(text) {
+  return unescape(encodeURIComponent(text));
+}
 
 /** Returns the text of UTF-8 bytes, or `null` for other bytes. */
 export function decode(bytes) {
+  // Unlike `TextDecoder`, this conversion works on strings, and keeps a byte order mark.
   try {
     return decodeURIComponent(escape(bytes));
   } catch {
@@ -29,10 +50,24 @@ export function decode(bytes) {
   }
 }
 
-const hexOf = (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`;
-export const escapeBytes = (bytes) => bytes.replace(/[^ -~]|\\(?=x[\da-fA-F]{2})/g, hexOf);
-export const escapeText = (text) => text.replace(/[\p{C}\p{Zl}\p{Zp}]|\\(?=x[\da-fA-F]{2})/gu,
-  (character) => encode(character.toWellFormed()).replace(/./gs, hexOf));
+function escapeByte(byte) {
+  const digits = byte.charCodeAt(0).toString(16).padStart(2, "0");
+  return `\\x${digits}`;
+}
+
+/** Replaces all bytes other than printable ASCII by the form `\xff`. */
+export function escapeBytes(bytes) {
+  return bytes.replace(UNPRINTABLE_BYTE, escapeByte);
+}
+
+/** Replaces each invisible character by its bytes, in the form `\xff`. */
+export function escapeText(text) {
+  return text.replace(UNPRINTABLE_CHARACTER, (character) => {
+    // A clipped text can end in half of a surrogate pair, which `encode` rejects.
+    const bytes = encode(character.toWellFormed());
+    return bytes.replace(/./gs, escapeByte);
+  });
+}
 
 /** Returns a text in which invisible characters and invalid bytes have the form `\xff`. */
 export function printable(bytes) {
@@ -41,11 +76,13 @@ export function printable(bytes) {
 }
 
 /** Reverses `printable`. */
-export const bytesOf = (text) => encode(text)
-  .replace(/\\x([\da-fA-F]{2})/g, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
+export function bytesOf(text) {
+  return encode(text).replace(ESCAPE, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
+}
 
 // Requests
 
+/** The messages that replace the member's most common errors. */
 const ADVICE = {
   "permission denied": "Your roles do not allow this. Ask an administrator for the permission.",
   "requested lease not found": "The lease of this version has ended. Create the key again instead.",
@@ -53,74 +90,131 @@ const ADVICE = {
   "server stopped": "This member has stopped. Start it, or open the page of another member.",
 };
 
-/** Calls the member that served the page, because other members reject requests from its origin. */
+/**
+ * Calls the member that served the page, because other members reject requests from its origin.
+ * Throws an error with a message for the visitor. Its `cause` is the member's own text, if any.
+ */
 async function send(path, body) {
   const headers = page.login.headers();
-  const options = { method: body ? "POST" : "GET", headers, body, cache: "no-store" };
+  const method = body ? "POST" : "GET";
   const signal = AbortSignal.timeout(TIMEOUT);
-  const response = await fetch(path, { ...options, signal }).catch(() => {
+
+  let response;
+  try {
+    response = await fetch(path, { method, headers, body, cache: "no-store", signal });
+  } catch {
     throw new Error("This member does not answer. Wait, or open the page of another member.");
-  });
+  }
   if (response.ok) return response;
-  const { error = `HTTP status ${response.status}` } = await response.json().catch(() => ({}));
-  const cause = error.replace("etcdserver: ", "");
-  const isEnded = response.status === 401 || cause === "revision of auth store is old";
-  const isCurrent = headers.authorization === page.login.headers().authorization;
-  if (isEnded && isCurrent) page.login.require();
+
+  // The rejection of an earlier token must not end a newer login.
+  const cause = await causeOf(response);
+  const isTokenRejected = response.status === 401 || cause === "revision of auth store is old";
+  const isTokenCurrent = headers.authorization === page.login.headers().authorization;
+  if (isTokenRejected && isTokenCurrent) page.login.require();
+
   throw new Error(ADVICE[cause] ?? `The request failed: ${cause}.`, { cause });
 }
 
-/** Calls the JSON gateway. */
-export const call = async (path, body = {}) =>
-  (await send(`v3/${path}`, JSON.stringify(body))).json();
+/** Returns the error text of a failed response, or its status if the body has no such text. */
+async function causeOf(response) {
+  const body = await response.json().catch(() => ({}));
+  const { error = `HTTP status ${response.status}` } = body;
+  return error.replace("etcdserver: ", "");
+}
+
+/** Calls the JSON gateway, and returns its decoded response. */
+export async function call(path, body = {}) {
+  const response = await send(`v3/${path}`, JSON.stringify(body));
+  return response.json();
+}
 
 /** Yields the responses of a watch. The last one is the response to a progress request. */
 export async function* replay(watcher) {
+  // The progress response follows all past events, so it marks the end of the history.
   const requests = [{ create_request: watcher }, { progress_request: {} }];
-  const response = await send("v3/watch", requests.map((one) => JSON.stringify(one)).join("\n"));
+  const body = requests.map((request) => JSON.stringify(request)).join("\n");
+  const response = await send("v3/watch", body);
+
+  for await (const { result } of messagesOf(response)) {
+    if (!result || result.canceled) throw new Error("The history was interrupted. Try again.");
+    yield result;
+
+    const isProgress = !result.created && !result.events;
+    if (isProgress) return;
+  }
+}
+
+/** The line that stands for the end of a stream, because a watch never ends without a failure. */
+const END_OF_STREAM = '{"error":{}}\n';
+
+/** Yields the JSON lines of a streamed response. Closes the stream once the caller stops. */
+async function* messagesOf(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let incompleteLine = "";
+
   try {
-    for (let rest = ""; ;) {
-      const { value = '{"error":{}}\n' } = await reader.read();
-      const lines = (rest + value).split("\n");
-      rest = lines.pop();
-      for (const { result } of lines.map((line) => JSON.parse(line))) {
-        if (!result || result.canceled) throw new Error("The history was interrupted. Try again.");
-        yield result;
-        if (!result.created && !result.events) return;
-      }
+    for (;;) {
+      const { value: chunk = END_OF_STREAM } = await reader.read();
+      const lines = (incompleteLine + chunk).split("\n");
+      incompleteLine = lines.pop();
+      yield* lines.map((line) => JSON.parse(line));
     }
   } finally {
     reader.cancel().catch(() => {});
   }
 }
 
-const versionOf = (kv) =>
-  kv && { value: atob(kv.value ?? ""), revision: Number(kv.mod_revision), lease: kv.lease };
+/** Converts the gateway's key-value pair, if there is one, to `{ value, revision, lease }`. */
+function versionOf(kv) {
+  if (!kv) return undefined;
+  return { value: atob(kv.value ?? ""), revision: Number(kv.mod_revision), lease: kv.lease };
+}
 
 /** Returns a key's `{ value, revision, lease }` at a revision, or nothing if it does not exist. */
-export const read = async (key, revision = 0) =>
-  versionOf((await call("kv/range", { key: btoa(key), revision })).kvs?.[0]);
+export async function read(key, revision = 0) {
+  const { kvs } = await call("kv/range", { key: btoa(key), revision });
+  return versionOf(kvs?.[0]);
+}
 
 /**
  * Writes a key if its version is still `base`, or deletes it if `value` is null. An existing key
  * keeps its lease. This is the check of `If-Match`, but a URL cannot name every key.
+ *
+ * Returns `{ succeeded, current }`. After a conflict, `current` is the key's version, if any.
  */
 export async function write(name, base, value, lease) {
   const key = btoa(name);
-  const put = { key, value: btoa(value ?? ""), ...(base ? { ignore_lease: true } : { lease }) };
+
+  let change;
+  if (value === null) {
+    change = { request_delete_range: { key } };
+  } else if (base) {
+    change = { request_put: { key, value: btoa(value), ignore_lease: true } };
+  } else {
+    change = { request_put: { key, value: btoa(value), lease } };
+  }
+
+  // A key that does not exist has the revision 0.
   const { succeeded, responses } = await call("kv/txn", {
     compare: [{ key, target: "MOD", result: "EQUAL", mod_revision: base?.revision ?? 0 }],
-    success: [value === null ? { request_delete_range: { key } } : { request_put: put }],
+    success: [change],
     failure: [{ request_range: { key } }],
   });
+
+  // This write, or the one that it conflicts with, has outdated the loaded results.
   results.clear();
-  return { succeeded, current: versionOf(responses[0].response_range?.kvs?.[0]) };
+
+  const current = versionOf(responses[0].response_range?.kvs?.[0]);
+  return { succeeded, current };
 }
 
 // Live results
 
-/** The results that the current view uses, by name. */
+/**
+ * The results that the current view uses, by name. An entry has the promise `result`, the `stamp`
+ * of its load, the time `usedAt` of its last use, and the earliest time `dueAt` of the next load.
+ */
 export const results = new Map();
 
 /** Returns the status of the polled member. */
@@ -134,82 +228,162 @@ export function status() {
  * Slow requests are repeated less often, which bounds the load from an open page.
  */
 export function live(name, load, stamp = status()?.applied_index) {
+  const now = performance.now();
   const id = JSON.stringify(name);
   const entry = results.get(id) ?? {};
+  entry.usedAt = now;
   results.set(id, entry);
-  const now = entry.usedAt = performance.now();
+
   const isIdle = page.isPaused || document.hidden;
-  if (entry.result && (isIdle || entry.stamp === stamp || now < entry.dueAt)) return entry.result;
+  const isFresh = entry.stamp === stamp || now < entry.dueAt;
+  if (entry.result && (isIdle || isFresh)) return entry.result;
+
+  // The old result stays in use until the new one is complete. No other load starts until then.
   const result = load();
-  Object.assign(entry, { result: entry.result ?? result, stamp, dueAt: Infinity });
-  const after = (factor) => performance.now() + (performance.now() - now) * factor;
-  result.then(() => after(AGE_FACTOR), () => {
-    entry.stamp = NaN;
-    return after(0);
-  }).then((dueAt) => {
-    Object.assign(entry, { result, dueAt: Math.max(dueAt, now + AGE_MIN) });
-    page.draw();
-  });
+  entry.result ??= result;
+  entry.stamp = stamp;
+  entry.dueAt = Infinity;
+  publishOnceLoaded(entry, result, now);
+
   return entry.result;
 }
 
-export const liveCall = (path, body, stamp) => live([path, body], () => call(path, body), stamp);
+/** Waits for a load that began at `begunAt`, stores its result or failure, and draws the page. */
+async function publishOnceLoaded(entry, result, begunAt) {
+  let delay = 0;
+  try {
+    await result;
+    delay = (performance.now() - begunAt) * AGE_FACTOR;
+  } catch {
+    // No stamp equals NaN, so the load is retried even if nothing changes.
+    entry.stamp = NaN;
+  }
+
+  entry.result = result;
+  entry.dueAt = Math.max(performance.now() + delay, begunAt + AGE_MIN);
+  page.draw();
+}
+
+/** Returns the last result of a call to the gateway, like `live`. */
+export function liveCall(path, body, stamp) {
+  return live([path, body], () => call(path, body), stamp);
+}
 
 // Permissions
 
 /** Returns the end of the range of keys that have a prefix. */
 export function endOf(prefix) {
+  // The end is the prefix with its last byte incremented, but 0xff has no successor.
   const stem = prefix.replace(/\xff+$/, "");
-  return stem ? stem.slice(0, -1) + String.fromCharCode(stem.at(-1).charCodeAt(0) + 1) : END;
+  if (!stem) return END;
+
+  const lastByte = stem.charCodeAt(stem.length - 1);
+  return stem.slice(0, -1) + String.fromCharCode(lastByte + 1);
 }
 
-export const rolesOf = async (name) => (await call("auth/user/get", { name })).roles ?? [];
+/** Returns the first key that sorts after `key`. */
+function successorOf(key) {
+  return `${key}\0`;
+}
 
-/** Returns the permissions of a role: `[{ from, to, type }]`. */
+/** Returns the names of a user's roles. */
+export async function rolesOf(name) {
+  const { roles } = await call("auth/user/get", { name });
+  return roles ?? [];
+}
+
+/** Returns the permissions of a role: `[{ from, to, type }]`. The ranges are half-open. */
 export async function rangesOf(role) {
   if (role === "root") return [{ from: "", to: END, type: "READWRITE" }];
-  const { perm = [] } = await call("auth/role/get", { role });
-  return perm.map(({ key = "", range_end: end, permType: type = "READ" }) => {
-    const to = end ? atob(end) : `${atob(key)}\0`;
-    return { from: atob(key), to: to === "\0" ? END : to, type };
+
+  const { perm: permissions = [] } = await call("auth/role/get", { role });
+  return permissions.map(({ key = "", range_end: rangeEnd, permType: type = "READ" }) => {
+    // In etcd's API, a missing end selects one key, and a zero byte selects all later keys.
+    const from = atob(key);
+    const to = rangeEnd ? atob(rangeEnd) : successorOf(from);
+    return { from, to: to === "\0" ? END : to, type };
   });
 }
 
 /** Describes the keys of a permission. */
 export function describe({ from, to }) {
   if (to === END) return from <= "\0" ? "all keys" : `from ${printable(from)}`;
-  if (to === `${from}\0`) return printable(from);
-  return printable(from) + (to === endOf(from) ? "…" : ` up to ${printable(to)}`);
+  if (to === successorOf(from)) return printable(from);
+  if (to === endOf(from)) return `${printable(from)}…`;
+  return `${printable(from)} up to ${printable(to)}`;
 }
 
-/** Returns the visitor's name and permissions. They only hide controls; the member decides. */
-export const visitor = () => live("visitor", async () => {
-  const { user, is_admin: isAdmin } = await (await send("login")).json();
-  const roles = isAdmin ? ["root"] : await rolesOf(user);
-  const ranges = (await Promise.all(roles.map(rangesOf))).flat();
-  const [readable, writable] = ["READ", "WRITE"].map((access) =>
-    ranges.filter(({ type }) => type.includes(access)).sort((a, b) => (a.from < b.from ? -1 : 1)));
-  return { user, isAdmin, roles, readable, writable };
-}, status()?.auth_revision ?? 0);
+/**
+ * Returns the visitor's name and permissions: `{ user, isAdmin, roles, readable, writable }`.
+ * They only hide controls; the member decides.
+ */
+export function visitor() {
+  return live("visitor", loadVisitor, status()?.auth_revision ?? 0);
+}
 
-/** Returns a page of the readable keys that pass a test, and the last key if more may follow. */
+async function loadVisitor() {
+  const response = await send("login");
+  const { user, is_admin: isAdmin } = await response.json();
+
+  const roles = isAdmin ? ["root"] : await rolesOf(user);
+  const rangesByRole = await Promise.all(roles.map(rangesOf));
+  const ranges = rangesByRole.flat();
+
+  const readable = rangesWith("READ", ranges);
+  const writable = rangesWith("WRITE", ranges);
+  return { user, isAdmin, roles, readable, writable };
+}
+
+/** Returns the ranges that allow the access `READ` or `WRITE`, sorted by their first keys. */
+function rangesWith(access, ranges) {
+  const allowed = ranges.filter((range) => range.type.includes(access));
+  return allowed.sort((one, other) => (one.from < other.from ? -1 : 1));
+}
+
+/**
+ * Searches the readable keys that have a prefix and follow the key `after`. Returns a page of those
+ * that pass `test` as `found`. If more may follow, `last` is the key at which the search stopped.
+ */
 export async function scan(prefix, after, test) {
   const found = [];
-  let [cursor, count] = [after ? `${after}\0` : prefix || "\0", 0];
-  for (const range of (await visitor()).readable) {
-    const to = [range.to, endOf(prefix)].sort()[0];
-    if (cursor < range.from) cursor = range.from;
-    while (cursor < to) {
-      const keys = { key: btoa(cursor), range_end: btoa(to === END ? "\0" : to) };
-      const { kvs = [], more } =
-        await call("kv/range", { ...keys, keys_only: true, limit: SCAN_STEP });
-      for (const { key, lease } of kvs) {
-        const name = atob(key);
-        if (test(name, lease)) found.push({ name, lease });
-        if (found.length === PAGE || ++count === SCAN_MAX) return { found, last: name };
-      }
-      cursor = more ? `${atob(kvs.at(-1).key)}\0` : to;
+  let scannedCount = 0;
+
+  // The API rejects an empty key, so a scan of all keys begins at a zero byte.
+  const from = after ? successorOf(after) : prefix || "\0";
+  for await (const batch of readableBatches(from, endOf(prefix))) {
+    for (const { key, lease } of batch) {
+      const name = atob(key);
+      if (test(name, lease)) found.push({ name, lease });
+
+      scannedCount += 1;
+      if (found.length === PAGE || scannedCount === SCAN_MAX) return { found, last: name };
     }
   }
+
   return { found };
+}
+
+/** Yields the readable keys of a half-open range in batches, in order and without their values. */
+async function* readableBatches(from, to) {
+  const { readable } = await visitor();
+
+  // The member rejects a request that exceeds the permissions, so each range is read separately.
+  // The cursor never moves back, so a key in overlapping ranges appears only once.
+  let cursor = from;
+  for (const range of readable) {
+    const end = range.to < to ? range.to : to;
+    if (cursor < range.from) cursor = range.from;
+
+    while (cursor < end) {
+      const { kvs = [], more } = await call("kv/range", {
+        key: btoa(cursor),
+        range_end: btoa(end === END ? "\0" : end),
+        keys_only: true,
+        limit: SCAN_STEP,
+      });
+      yield kvs;
+
+      cursor = more ? successorOf(atob(kvs.at(-1).key)) : end;
+    }
+  }
 }

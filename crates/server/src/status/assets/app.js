@@ -10,127 +10,208 @@ import { $, element, number, patch } from "./view.js";
 /** The polling intervals in milliseconds, with and without a leader. */
 const POLL_INTERVAL = 500;
 const POLL_INTERVAL_FAST = 150;
-/** The timeout for a status request. */
+
+/** The timeout for a status request, in milliseconds. */
 const POLL_TIMEOUT = 3_000;
-/** The timeout for a latency probe. */
+
+/** The timeout for a latency probe, in milliseconds. */
 const READ_TIMEOUT = 15_000;
 
+/** The power of ten at which the gauge of a member's lag is full: 100,000 entries. */
+const LAG_EXPONENT_MAX = 5;
+
+/** The states that a member of `quorate dev` can have. */
+const MEMBER_STATES = ["running", "isolated", "stopped"];
+
+/** The fields of a member's status that are the columns of the table of watchers. */
+const WATCHER_FIELDS = ["watchers", "slow_watchers", "watch_revisions_behind", "leases"];
+
+/** The number of rows that each arrow key moves in the table of members. */
+const ROW_STEPS = { ArrowUp: -1, ArrowDown: 1 };
+
 const model = new Model();
+const login = new Login(urlOf, refresh, clearPrivateData);
 const charts = {
   throughput: new LineChart($("throughput"), "/s"),
   latency: new LineChart($("latency"), " ms"),
 };
-const rows = new Map();
-/** The member whose log is shown; null selects the polled member. */
-let selected = null;
+
+/** The rows of the table of members, by id. They are reused, which preserves the focus. */
+const memberRows = new Map();
+
+/** The id of the member whose log is shown; null selects the polled member. */
+let selectedId = null;
+
 /** The URL of the polled member; empty for the member that served the page. */
-let base = "";
+let polledUrl = "";
+
 /** The start time of the active latency probe. */
-let readBegan = null;
+let probeBegunAt = null;
+
 /** The URL that changes the members of `quorate dev`. It outlives them. */
 let controlsUrl = null;
+
 /** The last known client URLs of each member, by id. */
 let clientUrls = new Map();
 
-const sleep = (millis) => new Promise((wake) => setTimeout(wake, millis));
-const path = (name) => (base ? `${base}/${name}` : name);
-const login = new Login(path, () => poll().then(show), () => {
-  // The log and the console show keys and topics, which the next user must not see.
-  model.last.clear();
-  $("log-table").tBodies[0].replaceChildren();
-  clearConsole();
-});
-Object.assign(page, { login, model, draw: drawConsole });
+page.login = login;
+page.model = model;
+page.draw = drawConsole;
 
 // Polling
 
-/** Adds the names that a member lacks until it has applied its log. The last resort is the id. */
-function named(view) {
-  for (const member of view.members) {
-    member.name ||= member.status?.name || model.last.get(member.id)?.status.name || member.id;
-  }
-  clientUrls = new Map(view.members.map(({ id, client_urls: urls }) =>
-    [id, urls.length ? urls : clientUrls.get(id) ?? []]));
-  return view;
+function sleep(millis) {
+  return new Promise((wake) => setTimeout(wake, millis));
+}
+
+/** Returns the URL of a path at the polled member. */
+function urlOf(path) {
+  return polledUrl ? `${polledUrl}/${path}` : path;
+}
+
+function canPoll() {
+  return !page.isPaused && !login.isRequired;
+}
+
+/** Polls once, and renders the result. */
+async function refresh() {
+  await poll();
+  show();
 }
 
 /** Fetches the cluster status. On failure, selects the next member for the following poll. */
 async function poll() {
   try {
     const response = await login.send("cluster", POLL_TIMEOUT);
-    if (response.status === 401 || response.status === 403) return login.require();
+    if (response.status === 401 || response.status === 403) {
+      login.require();
+      return;
+    }
     if (!response.ok) throw new Error(`HTTP status ${response.status}`);
-    announce(model.record(named(await response.json()), performance.now()));
+
+    const view = await response.json();
+    completeNames(view.members);
+    rememberClientUrls(view.members);
+    announce(model.record(view, performance.now()));
+
     await login.accept(POLL_TIMEOUT);
   } catch {
-    // A page that was loaded with TLS never sends its token in clear text.
-    const all = ["", ...[...clientUrls.values()].flat().filter((url) => url.startsWith(location.protocol))];
-    const tried = all.indexOf(base) + 1;
-    base = all[tried % all.length].replace(/\/$/, "");
-    if (all.length <= tried) announce(model.recordFailure(performance.now()));
+    selectNextMember();
   }
 }
 
-async function watch() {
+/** Adds the names that a member lacks until it has applied its log. The last resort is the id. */
+function completeNames(members) {
+  for (const member of members) {
+    const lastName = model.last.get(member.id)?.status.name;
+    member.name ||= member.status?.name || lastName || member.id;
+  }
+}
+
+/** Updates `clientUrls`. A member that is listed without URLs keeps its previous ones. */
+function rememberClientUrls(members) {
+  const previous = clientUrls;
+  clientUrls = new Map();
+
+  for (const { id, client_urls: urls } of members) {
+    clientUrls.set(id, urls.length > 0 ? urls : previous.get(id) ?? []);
+  }
+}
+
+/** Selects the next member to poll. After the last one, records that no member answers. */
+function selectNextMember() {
+  // A page that was loaded with TLS never sends its token in clear text.
+  const knownUrls = [...clientUrls.values()].flat();
+  const safeUrls = knownUrls.filter((url) => url.startsWith(location.protocol));
+  const candidates = ["", ...safeUrls];
+
+  const next = candidates.indexOf(polledUrl) + 1;
+  if (next < candidates.length) {
+    polledUrl = candidates[next].replace(/\/$/, "");
+  } else {
+    polledUrl = "";
+    announce(model.recordFailure(performance.now()));
+  }
+}
+
+async function keepPolling() {
   for (;;) {
-    if (!page.isPaused && !login.isRequired) {
-      await poll();
-      show();
-    }
-    const hasLeader = model.answered && model.view && Model.leaderOf(model.view);
+    if (canPoll()) await refresh();
+
+    // Without a leader, faster polls show the election and measure its duration more closely.
+    const hasLeader = model.answered && Model.leaderOf(model.view) !== null;
     await sleep(hasLeader || page.isPaused ? POLL_INTERVAL : POLL_INTERVAL_FAST);
   }
 }
 
-/** Repeatedly measures the latency of a linearizable read. */
-async function measure() {
+async function keepMeasuring() {
   for (;;) {
-    if (!page.isPaused && !login.isRequired) {
-      const begun = performance.now();
-      readBegan = begun;
-      let isAnswered = false;
-      try {
-        const response = await login.send("health", READ_TIMEOUT, { headers: {} });
-        await response.arrayBuffer();
-        isAnswered = response.ok;
-      } catch {
-        // The chart shows a gap. The polling loop reports the unreachable member.
-      }
-      readBegan = null;
-      const now = performance.now();
-      model.measured(isAnswered ? now - begun : null, now);
-    }
+    if (canPoll()) await measureLatency();
     await sleep(POLL_INTERVAL);
   }
 }
 
+/** Measures the latency of one linearizable read. */
+async function measureLatency() {
+  const begunAt = performance.now();
+  probeBegunAt = begunAt;
+
+  let isAnswered = false;
+  try {
+    const response = await login.send("health", READ_TIMEOUT, { headers: {} });
+    await response.arrayBuffer();
+    isAnswered = response.ok;
+  } catch {
+    // The chart shows a gap. The polling loop reports the unreachable member.
+  }
+
+  probeBegunAt = null;
+  const now = performance.now();
+  model.measured(isAnswered ? now - begunAt : null, now);
+}
+
 // Rendering
 
+/** Passes the texts of new events to screen readers. */
 function announce(news) {
-  if (news.length) $("news").textContent = news.join(" ");
+  if (news.length > 0) $("news").textContent = news.join(" ");
 }
 
 /** Sets the text only if it differs, which preserves the user's selection. */
-function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;
+function setText(node, text) {
+  if (node.textContent !== text) node.textContent = text;
 }
 
-const clockOf = (time) => time.toLocaleTimeString([], { hourCycle: "h23" });
-const nameOf = (id) => model.view.members.find((member) => member.id === id)?.name ?? id;
+/** Empties the log and the console. They show keys and topics, which the next user must not see. */
+function clearPrivateData() {
+  model.last.clear();
+  $("log-table").tBodies[0].replaceChildren();
+  clearConsole();
+}
 
+/** Returns a member of the last response, or nothing if it lacks that id. */
+function memberOf(id) {
+  return model.view.members.find((member) => member.id === id);
+}
+
+function nameOf(id) {
+  return memberOf(id)?.name ?? id;
+}
+
+/** Returns the id of the member whose log is shown. The selected one may have been removed. */
+function shownId() {
+  return memberOf(selectedId) ? selectedId : model.view.asked;
+}
+
+/** Renders all visible parts of the page from the model. */
 function show() {
   if (login.isRequired) return;
   drawConsole();
-  const { health, word, why } = model.health();
-  $("health").dataset.health = health;
-  setText($("health-word"), word);
-  setText($("health-why"), why);
-  setText($("problems"), model.problems().join("\n"));
-  setText($("backup"), model.backup()?.words ?? "");
-  setText($("upgrade"), model.upgrade());
-  document.title = `${word} · quorate`;
+  showBanner();
+
   if (!model.view) return;
   showFacts();
+
   if ($("overview").hidden) return;
   showMembers();
   showFaults();
@@ -140,75 +221,28 @@ function show() {
   showCharts();
 }
 
+function showBanner() {
+  const { health, word, why } = model.health();
+  document.title = `${word} · quorate`;
+  $("health").dataset.health = health;
+  setText($("health-word"), word);
+  setText($("health-why"), why);
+
+  setText($("problems"), model.problems().join("\n"));
+  setText($("backup"), model.backup()?.words ?? "");
+  setText($("upgrade"), model.upgrade());
+}
+
+/** Shows the cluster's id and version, and the member that reported them. */
 function showFacts() {
-  const polled = model.view.members.find((member) => member.id === model.view.asked);
-  const version = polled?.status ? `, version ${polled.status.cluster_version}` : "";
-  setText($("cluster"), `cluster ${model.view.cluster}${version}`);
-  const elsewhere = base ? ", since the member that this page came from does not answer" : "";
-  setText($("seen-from"), `seen by ${polled?.name ?? model.view.asked}${elsewhere}`);
-}
+  const { cluster, asked: polledId } = model.view;
 
-function showMembers() {
-  const body = $("member-table").tBodies[0];
-  const { members } = model.view;
-  for (const [id, row] of rows) {
-    if (members.some((member) => member.id === id)) continue;
-    row.line.remove();
-    rows.delete(id);
-  }
-  members.forEach((member, index) => {
-    const row = rows.get(member.id) ?? makeRow(member);
-    if (body.rows[index] !== row.line) body.insertBefore(row.line, body.rows[index] ?? null);
-    fillRow(row, model.answered ? member : { ...member, status: null });
-  });
-}
+  const status = memberOf(polledId)?.status;
+  const version = status ? `, version ${status.cluster_version}` : "";
+  setText($("cluster"), `cluster ${cluster}${version}`);
 
-/** Shows the controls of `quorate dev`, after an optional change of a member's state. */
-async function showFaults(change = "") {
-  const reported = model.view.members.map((member) => member.status?.controls_url).find(Boolean);
-  controlsUrl = reported ?? controlsUrl;
-  if (!controlsUrl) return;
-  try {
-    const response = await fetch(controlsUrl + change, { method: change ? "POST" : "GET" });
-    if (!response.ok) throw new Error(await response.text());
-    const choice = (name, current, state) => element("button", {
-      type: "button", id: `${name}-${state}`, ariaPressed: String(state === current),
-      onclick: () => showFaults(`/${name}/${state}`),
-    }, state);
-    patch($("fault-controls"), (await response.json()).map(([name, current]) =>
-      element("p.bar", { role: "group", ariaLabel: name }, element("strong", {}, name),
-        ["running", "isolated", "stopped"].map((state) => choice(name, current, state)))));
-    $("faults").hidden = false;
-    if (change) setText($("fault-error"), "");
-  } catch (error) {
-    if (change) setText($("fault-error"), `The member did not change: ${error.message}`);
-  }
-}
-
-function makeRow(member) {
-  const gauge = (kind) => {
-    const bar = element("b", {});
-    const text = element("span", {});
-    const whole = element("div", { className: `gauge ${kind}` }, element("i", {}, bar), text);
-    whole.firstChild.ariaHidden = "true";
-    return { whole, bar, text };
-  };
-  const [lag, timer] = [gauge("lag"), gauge("timer")];
-  const button = element("button", { type: "button" });
-  button.addEventListener("click", () => choose(member.id));
-  const cell = (className) => element("td", { className });
-  const cells = {
-    role: cell("role"), term: cell("number"), vote: cell(""),
-    commit: cell("number"), applied: cell("number"), version: cell(""),
-  };
-  const id = element("span", { className: "id", textContent: member.id });
-  const line = element("tr", {},
-    element("th", { scope: "row" }, button, id),
-    ...Object.values(cells), element("td", {}, lag.whole), element("td", {}, timer.whole));
-  labelCells($("member-table"), line);
-  const row = { line, button, cells, lag, timer };
-  rows.set(member.id, row);
-  return row;
+  const reason = polledUrl ? ", since the member that this page came from does not answer" : "";
+  setText($("seen-from"), `seen by ${nameOf(polledId)}${reason}`);
 }
 
 /** Copies the headings to the cells of a row, which show them on a narrow screen. */
@@ -217,100 +251,255 @@ function labelCells(table, line) {
   for (const cell of line.cells) cell.dataset.label = headings[cell.cellIndex].textContent;
 }
 
-function fillRow({ line, button, cells, lag, timer }, member) {
-  const role = roleOf(member);
-  const status = member.status ?? model.last.get(member.id)?.status;
-  line.dataset.role = role;
-  line.toggleAttribute("data-selected", shownId() === member.id);
-  button.ariaPressed = String(shownId() === member.id);
-  setText(button, member.name);
-  const learner = member.is_learner ? " (learner)" : "";
-  setText(cells.role, (member.status ? member.status.role : "Down") + learner);
-  cells.role.title = member.error ?? "";
-  setText(cells.term, number(status?.term));
-  setText(cells.vote, status?.voted_for ? nameOf(status.voted_for) : "–");
-  setText(cells.commit, number(status?.commit_index));
-  setText(cells.applied, number(status?.applied_index));
-  setText(cells.version, status?.version ?? "–");
-  const behind = model.lag(member);
-  // A full bar is 100,000 entries. The scale is logarithmic, so a lag of one entry is visible.
-  fill(lag, Math.log10(1 + (behind ?? 0)) / 5, behind === null ? "–" : number(behind));
-  const election = member.status?.election_timer;
-  fill(timer, election ? election.elapsed_ms / election.limit_ms : 0,
-    election ? `${election.elapsed_ms} / ${election.limit_ms} ms` : "–");
+/** A bar with a text beside it. */
+class Gauge {
+  #bar = element("b", {});
+  #text = element("span", {});
+
+  constructor(kind) {
+    const track = element("i", { ariaHidden: "true" }, this.#bar);
+    this.node = element("div", { className: `gauge ${kind}` }, track, this.#text);
+  }
+
+  /** Fills a share of the bar. A share of 1 or more fills all of it. */
+  set(share, text) {
+    this.#bar.style.width = `${Math.min(100, Math.round(share * 100))}%`;
+    setText(this.#text, text);
+  }
 }
 
-function fill({ bar, text }, share, words) {
-  bar.style.width = `${Math.min(100, Math.round(share * 100))}%`;
-  setText(text, words);
+/** A row in the table of members. */
+class MemberRow {
+  #button = element("button", { type: "button" });
+  #lag = new Gauge("lag");
+  #timer = new Gauge("timer");
+
+  /** The cells that have only text, in the order of their columns. */
+  #cells = {
+    role: element("td", { className: "role" }),
+    term: element("td", { className: "number" }),
+    vote: element("td", { className: "" }),
+    commit: element("td", { className: "number" }),
+    applied: element("td", { className: "number" }),
+    version: element("td", { className: "" }),
+  };
+
+  constructor(id) {
+    this.#button.addEventListener("click", () => selectMember(id));
+
+    this.line = element("tr", {},
+      element("th", { scope: "row" }, this.#button, element("span.id", {}, id)),
+      Object.values(this.#cells),
+      element("td", {}, this.#lag.node),
+      element("td", {}, this.#timer.node),
+    );
+    labelCells($("member-table"), this.line);
+  }
+
+  show(member) {
+    const isSelected = shownId() === member.id;
+    this.line.dataset.role = roleOf(member);
+    this.line.toggleAttribute("data-selected", isSelected);
+    this.#button.ariaPressed = String(isSelected);
+    setText(this.#button, member.name);
+
+    this.#showRole(member);
+    this.#showLag(model.lag(member));
+    this.#showTimer(member.status?.election_timer);
+
+    // A member that is down keeps its last known values.
+    this.#showStatus(member.status ?? model.last.get(member.id)?.status);
+  }
+
+  #showRole(member) {
+    const role = member.status ? member.status.role : "Down";
+    setText(this.#cells.role, member.is_learner ? `${role} (learner)` : role);
+    this.#cells.role.title = member.error ?? "";
+  }
+
+  #showStatus(status) {
+    const { term, vote, commit, applied, version } = this.#cells;
+    setText(term, number(status?.term));
+    setText(vote, status?.voted_for ? nameOf(status.voted_for) : "–");
+    setText(commit, number(status?.commit_index));
+    setText(applied, number(status?.applied_index));
+    setText(version, status?.version ?? "–");
+  }
+
+  #showLag(entries) {
+    if (entries === null) {
+      this.#lag.set(0, "–");
+    } else {
+      // The scale is logarithmic, so a lag of one entry is visible.
+      this.#lag.set(Math.log10(1 + entries) / LAG_EXPONENT_MAX, number(entries));
+    }
+  }
+
+  #showTimer(timer) {
+    if (timer) {
+      const { elapsed_ms: elapsed, limit_ms: limit } = timer;
+      this.#timer.set(elapsed / limit, `${elapsed} / ${limit} ms`);
+    } else {
+      this.#timer.set(0, "–");
+    }
+  }
+}
+
+function showMembers() {
+  for (const [id, row] of memberRows) {
+    if (memberOf(id)) continue;
+    row.line.remove();
+    memberRows.delete(id);
+  }
+
+  const body = $("member-table").tBodies[0];
+  for (const [position, member] of model.view.members.entries()) {
+    const row = memberRows.get(member.id) ?? new MemberRow(member.id);
+    memberRows.set(member.id, row);
+
+    // A row that moves loses the focus, so only one in the wrong position is inserted.
+    const occupant = body.rows[position] ?? null;
+    if (occupant !== row.line) body.insertBefore(row.line, occupant);
+
+    // If no member answers, the statuses in the last response are out of date.
+    row.show(model.answered ? member : { ...member, status: null });
+  }
+}
+
+/** Shows the controls of `quorate dev`, after an optional `change` of the form `/NAME/STATE`. */
+async function showFaults(change = "") {
+  const reportedUrls = model.view.members.map((member) => member.status?.controls_url);
+  controlsUrl = reportedUrls.find(Boolean) ?? controlsUrl;
+  if (!controlsUrl) return;
+
+  // Each poll also calls this function, and must not replace the outcome of the last change.
+  try {
+    const response = await fetch(controlsUrl + change, { method: change ? "POST" : "GET" });
+    if (!response.ok) throw new Error(await response.text());
+
+    const states = await response.json();
+    patch($("fault-controls"), states.map(([name, state]) => faultControls(name, state)));
+    $("faults").hidden = false;
+
+    if (change) setText($("fault-error"), "");
+  } catch (error) {
+    if (change) setText($("fault-error"), `The member did not change: ${error.message}`);
+  }
+}
+
+/** Returns a member's name, with a button for each state. */
+function faultControls(name, currentState) {
+  const buttons = MEMBER_STATES.map((state) => {
+    const properties = {
+      type: "button",
+      id: `${name}-${state}`,
+      ariaPressed: String(state === currentState),
+      onclick: () => showFaults(`/${name}/${state}`),
+    };
+    return element("button", properties, state);
+  });
+
+  return element("p.bar", { role: "group", ariaLabel: name }, element("strong", {}, name), buttons);
 }
 
 function showWatchers() {
-  const fields = ["watchers", "slow_watchers", "watch_revisions_behind", "leases"];
+  const table = $("watcher-table");
+
   const lines = model.view.members.map((member) => {
     const status = model.answered ? member.status : null;
-    const cell = (field) => element("td", { className: "number" }, number(status?.[field]));
-    return element("tr", {}, element("th", { scope: "row" }, member.name), ...fields.map(cell));
-  });
-  for (const line of lines) labelCells($("watcher-table"), line);
-  $("watcher-table").tBodies[0].replaceChildren(...lines);
-}
-
-const shownId = () => {
-  const isThere = model.view.members.some((member) => member.id === selected);
-  return isThere ? selected : model.view.asked;
-};
-
-function showLog() {
-  const member = model.view.members.find((other) => other.id === shownId());
-  const known = member && model.last.get(member.id);
-  setText($("log-title"), `Latest log entries on ${member?.name ?? shownId()}`);
-  const entries = (known?.status.log ?? []).toReversed();
-  const text = (className, textContent) => element("td", { className, textContent });
-  const lines = entries.map((entry) => {
-    const line = element("tr", {}, text("", entry.committed ? "*" : ""),
-      text("number", number(entry.index)), text("number", number(entry.term)), text("mono", entry.entry));
-    line.toggleAttribute("data-committed", entry.committed);
+    const cells = WATCHER_FIELDS.map((field) => element("td.number", {}, number(status?.[field])));
+    const line = element("tr", {}, element("th", { scope: "row" }, member.name), cells);
+    labelCells(table, line);
     return line;
   });
-  $("log-table").tBodies[0].replaceChildren(...lines);
-  $("log-table").hidden = login.caller?.is_admin === false;
-  if ($("log-table").hidden) return setText($("log-hint"), "Only users with the role root can see log entries.");
-  const isOld = !model.answered || !member?.status;
-  const age = known ? seconds(performance.now() - known.at) : "";
-  setText($("log-hint"), isOld && known
-    ? `${member.name} does not answer: last updated ${age} ago.`
-    : "Newest first; a star marks committed entries.");
+
+  table.tBodies[0].replaceChildren(...lines);
+}
+
+/** Shows the last known log entries of the selected member. */
+function showLog() {
+  const id = shownId();
+  const member = memberOf(id);
+  const lastKnown = member && model.last.get(id);
+  setText($("log-title"), `Latest log entries on ${nameOf(id)}`);
+
+  const entries = lastKnown?.status.log ?? [];
+  const isForbidden = login.caller?.is_admin === false;
+  $("log-table").tBodies[0].replaceChildren(...entries.toReversed().map(logLine));
+  $("log-table").hidden = isForbidden;
+
+  const isAnswering = model.answered && member?.status;
+  if (isForbidden) {
+    setText($("log-hint"), "Only users with the role root can see log entries.");
+  } else if (lastKnown && !isAnswering) {
+    const age = seconds(performance.now() - lastKnown.at);
+    setText($("log-hint"), `${member.name} does not answer: last updated ${age} ago.`);
+  } else {
+    setText($("log-hint"), "Newest first; a star marks committed entries.");
+  }
+}
+
+function logLine({ committed, index, term, entry }) {
+  const line = element("tr", {},
+    element("td", { className: "" }, committed && "*"),
+    element("td.number", {}, number(index)),
+    element("td.number", {}, number(term)),
+    element("td.mono", {}, entry),
+  );
+
+  line.toggleAttribute("data-committed", committed);
+  return line;
 }
 
 function showEvents() {
+  // The list is replaced only after a new event, which preserves the user's selection.
   const list = $("elections");
-  const newest = model.events[0];
-  const shown = `${model.events.length} ${newest?.at}`;
-  if (list.dataset.shown === shown) return;
-  list.dataset.shown = shown;
-  const items = model.events.map(({ at, text }) => {
-    const time = new Date(performance.timeOrigin + at);
-    const clock = element("time", { dateTime: time.toISOString(), textContent: clockOf(time) });
-    return element("li", {}, clock, text);
-  });
-  list.replaceChildren(...(items.length ? items : [element("li", { textContent: "None yet." })]));
+  const stamp = `${model.events.length} ${model.events[0]?.at}`;
+  if (list.dataset.shown === stamp) return;
+  list.dataset.shown = stamp;
+
+  if (model.events.length === 0) {
+    list.replaceChildren(element("li", {}, "None yet."));
+  } else {
+    list.replaceChildren(...model.events.map(eventItem));
+  }
+}
+
+function eventItem({ at, text }) {
+  const time = new Date(performance.timeOrigin + at);
+  const clock = time.toLocaleTimeString([], { hourCycle: "h23" });
+  return element("li", {}, element("time", { dateTime: time.toISOString() }, clock), text);
 }
 
 function showCharts() {
   const now = performance.now();
   const span = model.span(now);
-  const { leaderless } = model;
-  const latency = [...model.latency];
+  const { throughput, leaderless } = model;
+
   // Show a slow read while it is still in progress.
-  if (readBegan !== null && POLL_INTERVAL < now - readBegan) latency.push({ at: now, value: now - readBegan });
-  const throughput = model.throughput.at(-1)?.value ?? null;
-  const read = latency.at(-1)?.value ?? null;
-  setText($("throughput-now"), throughput === null ? "–" : `${short(throughput)}/s`);
-  setText($("latency-now"), read === null ? "–" : `${short(read)} ms`);
-  charts.throughput.draw({ points: model.throughput, leaderless, now, span, name: "Throughput" });
+  const latency = [...model.latency];
+  if (probeBegunAt !== null && now - probeBegunAt > POLL_INTERVAL) {
+    latency.push({ at: now, value: now - probeBegunAt });
+  }
+
+  setText($("throughput-now"), formatNewest(throughput, "/s"));
+  setText($("latency-now"), formatNewest(latency, " ms"));
+  charts.throughput.draw({ points: throughput, leaderless, now, span, name: "Throughput" });
   charts.latency.draw({ points: latency, leaderless, now, span, name: "Latency" });
-  const lanes = [...model.lanes.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
+
+  showTimeline(now, span);
+}
+
+/** Formats the value of the newest point, or returns a dash if it is unknown. */
+function formatNewest(points, unit) {
+  const value = points.at(-1)?.value ?? null;
+  return value === null ? "–" : `${short(value)}${unit}`;
+}
+
+function showTimeline(now, span) {
+  const lanes = [...model.lanes.values()];
+  lanes.sort((one, other) => (one.name < other.name ? -1 : 1));
+
   const { word, why } = model.health();
   const words = `The members' roles over the last ${span / 1000} seconds. ${word}: ${why}`;
   drawLanes($("timeline"), { lanes, now, span, words });
@@ -318,45 +507,63 @@ function showCharts() {
 
 // Input
 
-function choose(id) {
-  selected = id;
+function selectMember(id) {
+  selectedId = id;
   show();
 }
 
-function pause() {
+function togglePause() {
   page.isPaused = !page.isPaused;
   $("pause").ariaPressed = String(page.isPaused);
   setText($("pause"), page.isPaused ? "Resume" : "Pause");
 }
 
-$("pause").addEventListener("click", pause);
-document.addEventListener("keydown", (event) => {
+/** Handles the shortcut `p`, unless the user is typing. */
+function onPageKeyDown(event) {
   if (login.isRequired || event.target.closest("input, dialog")) return;
-  if (event.key === "p" && !event.ctrlKey && !event.metaKey && !event.altKey) pause();
-});
-$("member-table").addEventListener("keydown", (event) => {
-  const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
+
+  const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
+  if (event.key === "p" && !hasModifier) togglePause();
+}
+
+/** Selects the member above or below the focused one, and wraps around at the ends. */
+function onMemberKeyDown(event) {
+  const step = ROW_STEPS[event.key];
   const lines = [...$("member-table").tBodies[0].rows];
-  const index = lines.findIndex((line) => line.contains(document.activeElement));
-  if (!step || index === -1) return;
+  const position = lines.findIndex((line) => line.contains(document.activeElement));
+  if (!step || position === -1) return;
   event.preventDefault();
-  const next = lines[(index + step + lines.length) % lines.length];
-  next.querySelector("button").focus();
-  next.querySelector("button").click();
-});
-document.querySelector(".skip").addEventListener("click", (event) => {
+
+  const nextLine = lines[(position + step + lines.length) % lines.length];
+  const button = nextLine.querySelector("button");
+  button.focus();
+  button.click();
+}
+
+function skipToContent(event) {
   // The address names the view, so it must not change.
   event.preventDefault();
-  $($("overview").hidden ? "console" : "members").focus();
-});
+
+  const content = $("overview").hidden ? $("console") : $("members");
+  content.focus();
+}
+
+$("pause").addEventListener("click", togglePause);
+$("member-table").addEventListener("keydown", onMemberKeyDown);
+document.addEventListener("keydown", onPageKeyDown);
+document.querySelector(".skip").addEventListener("click", skipToContent);
+
 addEventListener("hashchange", () => {
   $("console").ariaBusy = "true";
   show();
 });
-addEventListener("resize", () => model.view && showCharts());
+addEventListener("resize", () => {
+  if (model.view) showCharts();
+});
 
+// The view that the address names appears at once, because the first poll can take long.
 drawConsole();
-await poll();
-show();
-watch();
-measure();
+await refresh();
+
+keepPolling();
+keepMeasuring();

@@ -15,251 +15,455 @@ import {
 /** The number of keys of a lease, or of waiters for a lock, that a row shows. */
 const ITEMS_PER_ROW = 3;
 
-const lines = (items) => items.map((item) => element("div", {}, item));
-const andMore = (rest) => 0 < rest && `and ${count(rest)} more`;
+/** The time after which leases are loaded again, in milliseconds. */
+const LEASE_RELOAD_INTERVAL = 3_000;
+
+/** The words for each type of permission. */
+const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+
+/** The meanings of the alarms. */
+const ALARMS = { NOSPACE: "The member has no space for new data. Delete keys, or add space." };
+
+/** Puts each item on its own line. */
+function lines(items) {
+  return items.map((item) => element("div", {}, item));
+}
+
+/** Returns a note on the items that a row omits, or an empty text if there are none. */
+function andMore(omitted) {
+  return omitted > 0 ? `and ${count(omitted)} more` : "";
+}
 
 // Leases
 
-/** Returns a lease with its deadline. If the visitor may not read all keys, it has only `known`. */
-async function readLease(id, known = []) {
-  const request = (keys) => call("lease/timetolive", { ID: id, keys });
-  const lease = await request(true).catch(async (error) => {
-    if (error.cause !== "permission denied") throw error;
-    return { ...await request(false), keys: known.map((name) => btoa(name)), isPartial: true };
-  });
-  return { keys: [], ...lease, id, deadline: performance.now() + (lease.TTL ?? 0) * 1000 };
+function leasesView() {
+  const hexId = route().one("lease");
+  if (hexId) return card("lease", ["Lease ", code(hexId)], () => oneLease(hexId));
+  return card("leases", "Leases", allLeases);
 }
 
-/** Keep-alives change no index, so leases are loaded again every three seconds. */
-const leaseStamp = () => Math.floor(performance.now() / 3_000);
+/** Returns a stamp for `live` that changes with time, because keep-alives change no index. */
+function leaseStamp() {
+  return Math.floor(performance.now() / LEASE_RELOAD_INTERVAL);
+}
 
+/**
+ * Returns a lease with its `keys` in base64, and its `deadline`. If the visitor may not read all of
+ * its keys, it has only `knownKeys`, and `isPartial` is true.
+ */
+async function readLease(id, knownKeys = []) {
+  let lease;
+  try {
+    lease = await call("lease/timetolive", { ID: id, keys: true });
+  } catch (error) {
+    if (error.cause !== "permission denied") throw error;
+
+    lease = await call("lease/timetolive", { ID: id, keys: false });
+    lease.keys = knownKeys.map((name) => btoa(name));
+    lease.isPartial = true;
+  }
+
+  // The deadline lets the countdown run between two loads.
+  const deadline = performance.now() + (lease.TTL ?? 0) * 1000;
+  return { keys: [], ...lease, id, deadline };
+}
+
+/** Returns the time that a lease has left, as a bar and as text. */
 function countdown({ TTL, grantedTTL, deadline }) {
   if (TTL < 0) return "ended";
-  const left = Math.max(0, deadline - performance.now());
-  return [meter(left, grantedTTL * 1000), `${duration(left)} of ${duration(grantedTTL * 1000)}`];
+
+  const remaining = Math.max(0, deadline - performance.now());
+  const granted = grantedTTL * 1000;
+  return [meter(remaining, granted), `${duration(remaining)} of ${duration(granted)}`];
 }
 
-const hiddenKeys = ({ isPartial }) => isPartial && hint("It has keys that you may not read.");
-
-/** Returns a page of `[id, known keys]`. Only an administrator can be sure to list all leases. */
-async function leasePage() {
-  if ((await visitor()).isAdmin) {
-    const ids = await live("leases", async () =>
-      ((await call("lease/leases")).leases ?? []).map(({ ID }) => ID).sort());
-    const [shown, links] = paged(ids);
-    return [shown.map((id) => [id]), links];
-  }
-  const from = route().one("from");
-  const { found, last } = await live(["leased", from], () => {
-    const seen = new Set();
-    return scan("", from, (_, lease) => lease && !seen.has(lease) && seen.add(lease));
-  });
-  const note = hint("These are the leases of the keys that you may read.",
-    last && ` A page covers at most ${count(SCAN_MAX)} keys.`);
-  return [found.map(({ name, lease }) => [lease, [name]]), [note, pager("from", last)]];
+function hiddenKeysHint() {
+  return hint("It has keys that you may not read.");
 }
 
 async function allLeases() {
-  const [ids, links] = await leasePage();
-  const load = () => Promise.all(ids.map(([id, known]) => readLease(id, known)));
-  const rows = (await live(location.hash, load, `${leaseStamp()} ${ids}`)).map((lease) => {
-    const shown = lease.keys.slice(0, ITEMS_PER_ROW).map((key) => keyLink(atob(key)));
-    const rest = andMore(lease.keys.length - shown.length);
-    return [leaseLink(lease.id), countdown(lease), [lines(shown), rest, hiddenKeys(lease)]];
-  });
-  return [table(["Lease", "Time left", "Keys"], rows, "There are no leases."), links];
+  // Only an administrator can be sure to list all leases.
+  const { isAdmin } = await visitor();
+  const { listed, footer } = isAdmin ? await pageOfAllLeases() : await pageOfReadableLeases();
+
+  // The stamp includes the list, so that a new lease appears before the interval has passed.
+  const stamp = JSON.stringify([leaseStamp(), listed]);
+  const load = () => Promise.all(listed.map(({ id, knownKeys }) => readLease(id, knownKeys)));
+  const leases = await live(location.hash, load, stamp);
+
+  const rows = leases.map(leaseRow);
+  return [table(["Lease", "Time left", "Keys"], rows, "There are no leases."), footer];
 }
 
-async function oneLease(hex) {
-  if (!/^[\da-f]{1,16}$/i.test(hex)) return hint("This id is invalid. Use hexadecimal digits.");
-  const id = String(BigInt.asIntN(64, BigInt(`0x${hex}`)));
+/** Returns the current page of all leases as `listed`, and the `footer` of their table. */
+async function pageOfAllLeases() {
+  const ids = await live("leases", async () => {
+    const { leases = [] } = await call("lease/leases");
+    return leases.map((lease) => lease.ID).sort();
+  });
+
+  const { shown, links } = paged(ids);
+  return { listed: shown.map((id) => ({ id, knownKeys: [] })), footer: links };
+}
+
+/** Finds leases through the keys that the visitor may read. Returns `{ listed, footer }`. */
+async function pageOfReadableLeases() {
+  const from = route().one("from");
+  const { found, last } = await live(["leased", from], () => scanFirstKeysOfLeases(from));
+
+  const listed = found.map(({ name, lease }) => ({ id: lease, knownKeys: [name] }));
+  const note = hint(
+    "These are the leases of the keys that you may read.",
+    last && ` A page covers at most ${count(SCAN_MAX)} keys.`,
+  );
+  return { listed, footer: [note, pager("from", last)] };
+}
+
+/** Scans the keys that follow the key `after`, and finds the first one of each lease. */
+function scanFirstKeysOfLeases(after) {
+  const seen = new Set();
+
+  return scan("", after, (_, lease) => {
+    if (!lease || seen.has(lease)) return false;
+    seen.add(lease);
+    return true;
+  });
+}
+
+function leaseRow(lease) {
+  const keyLinks = lease.keys.slice(0, ITEMS_PER_ROW).map((key) => keyLink(atob(key)));
+  const keysCell = [
+    lines(keyLinks),
+    andMore(lease.keys.length - keyLinks.length),
+    lease.isPartial && hiddenKeysHint(),
+  ];
+
+  return [leaseLink(lease.id), countdown(lease), keysCell];
+}
+
+async function oneLease(hexId) {
+  if (!/^[\da-f]{1,16}$/i.test(hexId)) return hint("This id is invalid. Use hexadecimal digits.");
+
+  // The gateway expects a signed decimal id.
+  const id = String(BigInt.asIntN(64, BigInt(`0x${hexId}`)));
   const lease = await live(["lease", id], () => readLease(id), leaseStamp());
   if (lease.TTL < 0) return hint("This lease has ended, or has never existed.");
-  const [shown, links] = paged(lease.keys);
+
+  const { shown, links } = paged(lease.keys);
   const rows = shown.map((key) => [keyLink(atob(key))]);
   return [
     element("p", {}, countdown(lease), " left"),
-    hiddenKeys(lease) || table(["Key"], rows, "It has no keys."), links,
+    lease.isPartial ? hiddenKeysHint() : table(["Key"], rows, "It has no keys."),
+    links,
   ];
-}
-
-function leases() {
-  const hex = route().one("lease");
-  return hex
-    ? card("lease", ["Lease ", code(hex)], () => oneLease(hex))
-    : card("leases", "Leases", allLeases);
 }
 
 // Locks and topics
 
-const locks = () => card("locks", "Locks and elections", async () => {
-  const { locks = [], more } =
-    await liveCall("inspect/locks", { prefix: btoa(route().one("prefix")) });
-  const claim = ({ lease, value }) =>
-    [value && [code(atob(value)), " "], lease && element("small", {}, "lease ", leaseLink(lease))];
-  const [shown, links] = paged(locks);
-  const rows = shown.map(({ name = "", claims: [holder, ...queue], waiters = 0 }) => {
-    const first = queue.slice(0, ITEMS_PER_ROW);
-    const waiting = waiters ? [lines(first.map(claim)), andMore(waiters - first.length)] : "none";
-    const claims = link(address("keys", { prefix: `${atob(name)}/` }), code(atob(name)));
-    return [claims, claim(holder), holder.token, waiting];
-  });
+function locksView() {
+  return card("locks", "Locks and elections", lockList);
+}
+
+async function lockList() {
+  const prefix = route().one("prefix");
+  const { locks = [], more } = await liveCall("inspect/locks", { prefix: btoa(prefix) });
+
+  const { shown, links } = paged(locks);
   return [
     filter({ prefix: "Prefix" }),
-    table(["Lock", "Holder", "Fencing token", "Waiters"], rows, "No lock is held."), links,
+    table(["Lock", "Holder", "Fencing token", "Waiters"], shown.map(lockRow), "No lock is held."),
+    links,
     more && hint("There are more locks. Enter a prefix to find them."),
   ];
-});
+}
 
-const topics = () => card("topics", "Topics", async () => {
-  const all = (status()?.topics ?? []).map(({ topic, length }) => [encode(topic), length]);
-  const [shown, links] = paged(all.filter(([name]) => name.includes(route().one("find"))));
-  const rows = shown.map(([name, length]) => [code(name), count(length)]);
-  const empty = "There is no such topic that you may read.";
-  return [filter({ find: "Name contains" }), table(["Topic", "#Messages"], rows, empty), links];
-});
+function lockRow({ name: encodedName = "", claims, waiters = 0 }) {
+  // The claims are the keys below the lock's name, and the first one holds the lock.
+  const name = atob(encodedName);
+  const claimsLink = link(address("keys", { prefix: `${name}/` }), code(name));
+  const [holder, ...queue] = claims;
+
+  const firstWaiters = queue.slice(0, ITEMS_PER_ROW).map(describeClaim);
+  const omitted = waiters - firstWaiters.length;
+  const waitersCell = waiters ? [lines(firstWaiters), andMore(omitted)] : "none";
+
+  return [claimsLink, describeClaim(holder), holder.token, waitersCell];
+}
+
+/** Returns the value and the lease of a claim, each if it has one. */
+function describeClaim({ value, lease }) {
+  return [
+    value && [code(atob(value)), " "],
+    lease && element("small", {}, "lease ", leaseLink(lease)),
+  ];
+}
+
+function topicsView() {
+  return card("topics", "Topics", topicList);
+}
+
+async function topicList() {
+  // The polled status already lists the topics, so this view needs no request.
+  const find = route().one("find");
+  const topics = status()?.topics ?? [];
+  const matches = topics.filter(({ topic }) => encode(topic).includes(find));
+
+  const { shown, links } = paged(matches);
+  const rows = shown.map(({ topic, length }) => [code(encode(topic)), count(length)]);
+  return [
+    filter({ find: "Name contains" }),
+    table(["Topic", "#Messages"], rows, "There is no such topic that you may read."),
+    links,
+  ];
+}
 
 // Users and roles
 
-/** Returns a table of one page of users or roles. Only an administrator sees those of others. */
-async function accounts(kind, headings, describeOne) {
-  const { isAdmin, user, roles } = await visitor();
-  const own = { users: [user], roles };
-  const list = isAdmin ? await liveCall(`auth/${kind}/list`, {}, status()?.auth_revision) : own;
-  const [names, links] = paged(list[`${kind}s`] ?? [], `${kind}s`);
-  const load = () => Promise.all(names.map(describeOne));
-  const details = await live([kind, names], load, status()?.auth_revision);
-  const rows = names.map((name, index) =>
-    [code(encode(name)), details[index].length ? lines(details[index]) : "none"]);
-  return [table(headings, rows, `There are no ${kind}s.`), links];
+function usersView() {
+  return Promise.all([card("users", "Users", userList), card("roles", "Roles", roleList)]);
 }
 
-const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+/** Returns a stamp for `live` that changes with the users and roles. */
+function authStamp() {
+  return status()?.auth_revision;
+}
 
-const users = () => Promise.all([
-  card("users", "Users", async () => {
-    const { user, isAdmin } = await visitor();
-    return [
-      await accounts("user", ["User", "Roles"], rolesOf),
-      !user && hint("Users are not enabled, so every client may do everything."),
-      !isAdmin && hint("Only users with the role root can see other users and roles."),
-    ];
-  }),
-  card("roles", "Roles", () => accounts("role", ["Role", "Permissions"], async (role) =>
-    (await rangesOf(role)).map((range) => `${ACCESS[range.type]}: ${describe(range)}`))),
-]);
+async function userList() {
+  const { user, isAdmin } = await visitor();
+  const { users } = isAdmin ? await liveCall("auth/user/list", {}, authStamp()) : { users: [user] };
+
+  return [
+    await accountTable("users", users ?? [], ["User", "Roles"], rolesOf),
+    !user && hint("Users are not enabled, so every client may do everything."),
+    !isAdmin && hint("Only users with the role root can see other users and roles."),
+  ];
+}
+
+async function roleList() {
+  // Only an administrator sees the roles of others.
+  const own = await visitor();
+  const { roles } = own.isAdmin ? await liveCall("auth/role/list", {}, authStamp()) : own;
+
+  return accountTable("roles", roles ?? [], ["Role", "Permissions"], describePermissions);
+}
+
+async function describePermissions(role) {
+  const ranges = await rangesOf(role);
+  return ranges.map((range) => `${ACCESS[range.type]}: ${describe(range)}`);
+}
+
+/**
+ * Returns a table with one page of `names`. `kind` is `users` or `roles`, and is also the parameter
+ * that selects the page. `loadDetails` returns the lines for the second column of a name.
+ */
+async function accountTable(kind, names, headings, loadDetails) {
+  const { shown, links } = paged(names, kind);
+  const load = () => Promise.all(shown.map(loadDetails));
+  const detailsByRow = await live([kind, shown], load, authStamp());
+
+  const rows = shown.map((name, position) => {
+    const details = detailsByRow[position];
+    return [code(encode(name)), details.length > 0 ? lines(details) : "none"];
+  });
+  return [table(headings, rows, `There are no ${kind}.`), links];
+}
 
 // Usage
 
-async function space() {
+function usageView() {
+  return Promise.all([card("usage", "Space", spaceUsage), card("load", "Load", traffic)]);
+}
+
+/** Returns the largest children of the current prefix, and their total. */
+async function spaceUsage() {
   const prefix = route().one("prefix");
-  const { rows = [], total = {} } = await liveCall("inspect/usage", { prefix: btoa(prefix) });
-  const bytes = (row) => Number(row.live_bytes ?? 0) + Number(row.history_bytes ?? 0);
-  const cells = rows.map((row) => {
-    const name = atob(row.prefix);
-    const isFolder = name.endsWith("/") && name !== prefix;
-    return [
-      isFolder ? link(address("usage", { prefix: name }), code(name)) : keyLink(name),
-      [meter(bytes(row), bytes(total)), `${Math.round(100 * bytes(row) / bytes(total))} %`],
-      count(row.keys), size(row.live_bytes), size(row.history_bytes),
-    ];
-  });
-  const up = address("usage", { prefix: prefix.replace(/[^/]*\/?$/, "") });
+  const usage = await liveCall("inspect/usage", { prefix: btoa(prefix) });
+  const { rows: children = [], total = {} } = usage;
+
+  const rows = children.map((child) => usageRow(child, total, prefix));
+  const parent = prefix.replace(/[^/]*\/?$/, "");
+  const summary = hint(
+    `In total: ${plural(total.keys, "key")}, ${size(total.live_bytes)} live and `,
+    `${size(total.history_bytes)} of history, which a compaction frees. `,
+    prefix && link(address("usage", { prefix: parent }), "One level up"),
+  );
+
   return [
     filter({ prefix: "Prefix" }),
-    table(["Largest prefixes", "Share", "#Keys", "#Live", "#History"], cells, "There is no data."),
-    hint(`In total: ${plural(total.keys, "key")}, ${size(total.live_bytes)} live and `,
-      `${size(total.history_bytes)} of history, which a compaction frees. `,
-      prefix && link(up, "One level up")),
+    table(["Largest prefixes", "Share", "#Keys", "#Live", "#History"], rows, "There is no data."),
+    summary,
   ];
 }
 
+function usageRow(child, total, prefix) {
+  // A child with the name of the prefix itself is a key, even if that name ends with a slash.
+  const name = atob(child.prefix);
+  const isFolder = name.endsWith("/") && name !== prefix;
+  const nameCell = isFolder ? link(address("usage", { prefix: name }), code(name)) : keyLink(name);
+
+  const bytes = storedBytes(child);
+  const totalBytes = storedBytes(total);
+  const shareCell = [meter(bytes, totalBytes), `${Math.round(100 * bytes / totalBytes)} %`];
+
+  const { keys: keyCount, live_bytes: liveBytes, history_bytes: historyBytes } = child;
+  return [nameCell, shareCell, count(keyCount), size(liveBytes), size(historyBytes)];
+}
+
+function storedBytes(usage) {
+  return Number(usage.live_bytes ?? 0) + Number(usage.history_bytes ?? 0);
+}
+
+/** Returns the busiest prefixes, clients and users of this member, and its slow watchers. */
 async function traffic() {
+  // Reads change no index, so the stamp is the time, which always differs.
   const top = await liveCall("inspect/top", {}, performance.now());
-  const perSecond = (value = 0) => value * 1000 / Math.max(1, top.period_ms ?? 0);
-  const rate = (value) => number(Math.round(perSecond(value) * 10) / 10);
-  const loads = (heading, rows = []) => table([heading, "#Reads/s", "#Writes/s", "#Bytes/s"],
-    rows.map(({ name = "", reads, writes, bytes }) =>
-      [code(atob(name)), rate(reads), rate(writes), size(perSecond(bytes))]),
-    "There were no recent requests.");
-  const watchers = top.watchers?.map(({ client, key = "", lag }) =>
-    [code(atob(key)), client, count(lag)]);
+  const periodMillis = Number(top.period_ms ?? 0);
+
   return [
-    loads("Prefix", top.prefixes),
-    top.clients && loads("Client", top.clients),
-    top.users && loads("User", top.users),
-    watchers && table(["Slow watcher", "Client", "#Revisions behind"], watchers),
-    hint(`The requests to this member in the last ${duration(Number(top.period_ms ?? 0))}.`),
+    loadTable("Prefix", top.prefixes ?? [], periodMillis),
+    top.clients && loadTable("Client", top.clients, periodMillis),
+    top.users && loadTable("User", top.users, periodMillis),
+    top.watchers && watcherTable(top.watchers),
+    hint(`The requests to this member in the last ${duration(periodMillis)}.`),
   ];
 }
 
-const usage = () => Promise.all([card("usage", "Space", space), card("load", "Load", traffic)]);
+/** Returns a table of rates, from the totals of one period. */
+function loadTable(heading, loads, periodMillis) {
+  const perSecond = (total = 0) => total * 1000 / Math.max(1, periodMillis);
+  const formatRate = (total) => number(Math.round(perSecond(total) * 10) / 10);
+
+  const rows = loads.map(({ name = "", reads, writes, bytes }) => [
+    code(atob(name)),
+    formatRate(reads),
+    formatRate(writes),
+    size(perSecond(bytes)),
+  ]);
+
+  const headings = [heading, "#Reads/s", "#Writes/s", "#Bytes/s"];
+  return table(headings, rows, "There were no recent requests.");
+}
+
+function watcherTable(watchers) {
+  const rows = watchers.map(({ key = "", client, lag }) => [code(atob(key)), client, count(lag)]);
+  return table(["Slow watcher", "Client", "#Revisions behind"], rows);
+}
 
 // Alarms and backups
 
-const ALARMS = { NOSPACE: "The member has no space for new data. Delete keys, or add space." };
+function alarmsView() {
+  return Promise.all([
+    card("alarms", "Alarms", alarmList),
+    card("backups", "Backups", backupState),
+  ]);
+}
 
-async function alarms() {
+async function alarmList() {
   const { alarms = [] } = await liveCall("maintenance/alarm", { action: "GET" });
-  const rows = alarms.map(({ memberID = 0, alarm }) => {
-    const id = BigInt(memberID);
-    const member = page.model.view?.members.find((other) => BigInt(`0x${other.id}`) === id);
-    return [member?.name ?? id.toString(16), alarm, ALARMS[alarm]];
-  });
+
+  const rows = alarms.map(({ memberID = 0, alarm }) => [nameOf(memberID), alarm, ALARMS[alarm]]);
   return table(["Member", "Alarm", "Meaning"], rows, "No alarm is active.");
 }
 
-async function backups() {
-  const { words, leader } = page.model.backup() ?? {};
-  if (!words) return hint("No member reports a continuous backup. Enable it with --backup-url.");
-  if (!leader) return element("p.error", {}, words);
-  const { url, error, revision, checkpoint_age_ms: age, is_encrypted } = leader.status.backup;
-  const checkpoint = age === null ? "none yet" : `${duration(age)} ago`;
+/** Returns the name of a member, or its hexadecimal id if the name is unknown. */
+function nameOf(decimalId) {
+  // The gateway's ids are decimal, but those in the status are hexadecimal.
+  const id = BigInt(decimalId);
+  const member = page.model.view?.members.find((other) => BigInt(`0x${other.id}`) === id);
+  return member?.name ?? id.toString(16);
+}
+
+async function backupState() {
+  const summary = page.model.backup();
+  if (!summary) return hint("No member reports a continuous backup. Enable it with --backup-url.");
+
+  const { words, leader, isStopped } = summary;
+  if (isStopped) return element("p.error", {}, words);
+
   // Only administrators see the target and its errors.
-  const row = [url === null ? "hidden" : code(encode(url)), leader.name, number(revision), checkpoint];
+  const { backup } = leader.status;
+  const target = backup.url === null ? "hidden" : code(encode(backup.url));
+  const checkpointAge = backup.checkpoint_age_ms;
+  const checkpoint = checkpointAge === null ? "none yet" : `${duration(checkpointAge)} ago`;
+  const row = [target, leader.name, number(backup.revision), checkpoint];
+
   return [
-    error && element("p.error", {}, `The backup is failing: ${error}`),
-    element("p", {}, words, is_encrypted ? " It is encrypted." : " It is not encrypted."),
+    backup.error && element("p.error", {}, `The backup is failing: ${backup.error}`),
+    element("p", {}, words, backup.is_encrypted ? " It is encrypted." : " It is not encrypted."),
     table(["Target", "Uploader", "Revision", "Last checkpoint"], [row]),
   ];
 }
 
-const safety = () =>
-  Promise.all([card("alarms", "Alarms", alarms), card("backups", "Backups", backups)]);
-
 // Drawing
 
-const VIEWS = { keys, leases, locks, topics, users, usage, alarms: safety };
+/** The function that returns the content of each view, by its name in the address. */
+const VIEWS = {
+  keys,
+  leases: leasesView,
+  locks: locksView,
+  topics: topicsView,
+  users: usersView,
+  usage: usageView,
+  alarms: alarmsView,
+};
+
 /** The number of the latest drawing. A slower, earlier one is discarded. */
-let drawing = 0;
-/** The view and the key on the screen. */
-let shown = {};
+let latestDrawing = 0;
+
+/** The `view` and the `key` on the screen. */
+let onScreen = {};
 
 /** Draws the current view from the latest results, and discards those that it does not use. */
 export async function drawConsole() {
-  const [turn, begun] = [++drawing, performance.now()];
-  const view = Object.hasOwn(VIEWS, route().view) ? route().view : "";
+  latestDrawing += 1;
+  const drawing = latestDrawing;
+  const begunAt = performance.now();
+
+  // Any other address selects the overview, which has the empty name and no content here.
+  const requested = route().view;
+  const view = Object.hasOwn(VIEWS, requested) ? requested : "";
+  switchTo(view);
+
+  // No data is loaded until a member has accepted the visitor.
+  if (!page.login.caller) return;
+
+  const content = await VIEWS[view]?.();
+  if (drawing !== latestDrawing) return;
+
+  patch($("console"), content);
+  $("console").ariaBusy = null;
+  revealSelectedKey();
+
+  for (const [id, { usedAt }] of results) {
+    if (usedAt < begunAt) results.delete(id);
+  }
+}
+
+/** Marks the tab of a view, and removes the content of any other view. */
+function switchTo(view) {
   for (const tab of $("views").children) {
     tab.ariaCurrent = tab.hash.slice(1) === view ? "page" : null;
   }
   $("overview").hidden = Boolean(view);
-  if (view !== shown.view) patch($("console"), view && hint("Loading…"));
-  shown.view = view;
-  if (!page.login.caller) return;
-  const content = await VIEWS[view]?.();
-  if (turn !== drawing) return;
-  patch($("console"), content);
-  $("console").ariaBusy = null;
-  if (route().one("key") !== shown.key) $("key")?.scrollIntoView({ block: "nearest" });
-  shown.key = route().one("key");
-  for (const [id, { usedAt }] of results) if (usedAt < begun) results.delete(id);
+
+  if (view !== onScreen.view) patch($("console"), view && hint("Loading…"));
+  onScreen.view = view;
+}
+
+/** Scrolls to a newly selected key. Later drawings leave the scrolling to the visitor. */
+function revealSelectedKey() {
+  const key = route().one("key");
+  if (key !== onScreen.key) $("key")?.scrollIntoView({ block: "nearest" });
+  onScreen.key = key;
 }
 
 /** Removes all data, which the next user must not see. */
 export function clearConsole() {
-  drawing++;
-  shown = {};
+  // A drawing in progress must not bring the data back.
+  latestDrawing += 1;
+  onScreen = {};
   results.clear();
+
   closeDialog();
   patch($("console"));
   $("news").textContent = "";

@@ -3,140 +3,319 @@
 import { bytesOf, decode, encode, escapeBytes, escapeText, page, printable, write } from "./api.js";
 import { $, clip, element, here, hint } from "./view.js";
 
-/** The limits of a comparison: the pairs of lines compared, the lines shown, and their length. */
+/** The number of pairs of lines that a comparison may examine. */
 const PAIRS_MAX = 1_000_000;
+
+/** The number of lines that a comparison shows, and the length of each. */
 const LINES_MAX = 200;
 const LINE_CHARACTERS_MAX = 1_000;
+
 /** The numbers of unchanged lines and characters that are shown around a change. */
 const CONTEXT_LINES = 2;
 const CONTEXT_CHARACTERS = 60;
 
 // Formats
 
-/** A text area changes carriage returns and hides other control characters. */
-const plain = (text) => (text === null || /[^\P{Cc}\n\t]/u.test(text) ? null : text);
-const keepLayout = (text) => text.replaceAll("\\x0a", "\n").replaceAll("\\x09", "\t");
+/** A control character other than a line feed or a tab. */
+const CONTROL_CHARACTER = /[^\P{Cc}\n\t]/u;
+
+/** A line feed that does not follow a carriage return. */
+const BARE_LINE_FEED = /(?<!\r)\n/;
 
 /** The conversions between bytes and text. `show` returns `null` if it would lose bytes. */
 const FORMATS = {
-  text: { show: (bytes) => plain(decode(bytes)), parse: encode },
+  text: {
+    show: plainText,
+    parse: encode,
+  },
   crlf: {
-    show: (bytes) => (/(?<!\r)\n/.test(bytes) ? null : plain(decode(bytes.replace(/\r\n/g, "\n")))),
+    show: crlfText,
     parse: (text) => encode(text).replaceAll("\n", "\r\n"),
   },
-  escaped: { show: (bytes) => keepLayout(printable(bytes)), parse: bytesOf },
-  base64: { show: (bytes) => btoa(bytes), parse: (text) => atob(text) },
+  escaped: {
+    show: (bytes) => restoreLayout(printable(bytes)),
+    parse: bytesOf,
+  },
+  base64: {
+    show: (bytes) => btoa(bytes),
+    parse: (text) => atob(text),
+  },
 };
 
-/** Returns the first format that preserves a value, and the value in that format. */
+/** The formats without escapes. They differ only in the line ends that they write. */
+const PLAIN_FORMATS = ["text", "crlf"];
+
+/** Returns the text of a value, or `null` if a text area cannot preserve it. */
+function plainText(bytes) {
+  // A text area changes carriage returns and hides other control characters.
+  const text = decode(bytes);
+  return text === null || CONTROL_CHARACTER.test(text) ? null : text;
+}
+
+/** Returns the text of a value whose lines all end with CRLF, or `null` for other values. */
+function crlfText(bytes) {
+  if (BARE_LINE_FEED.test(bytes)) return null;
+  return plainText(bytes.replaceAll("\r\n", "\n"));
+}
+
+/** Reverses the escapes of line feeds and tabs. */
+function restoreLayout(text) {
+  return text.replaceAll("\\x0a", "\n").replaceAll("\\x09", "\t");
+}
+
+/** Returns the first `format` that preserves a value, and the value's `text` in that format. */
 export function present(bytes) {
-  const format = ["text", "crlf"].find((name) => FORMATS[name].show(bytes) !== null) ?? "escaped";
-  return { format, text: FORMATS[format].show(bytes) };
+  for (const format of PLAIN_FORMATS) {
+    const text = FORMATS[format].show(bytes);
+    if (text !== null) return { format, text };
+  }
+
+  return { format: "escaped", text: FORMATS.escaped.show(bytes) };
 }
 
 // Differences
 
-/** Returns the common start of two lists, the differing part of each, and their common end. */
-function split(a, b) {
-  const length = Math.min(a.length, b.length);
-  let [start, end] = [0, 0];
-  while (start < length && a[start] === b[start]) start++;
-  while (start + end < length && a.at(-1 - end) === b.at(-1 - end)) end++;
-  const middle = (list) => list.slice(start, list.length - end);
-  return [a.slice(0, start), middle(a), middle(b), a.slice(a.length - end)];
+/** The kinds of rows in a comparison. Each is the tag of the element that shows such a row. */
+const UNCHANGED = "span";
+const DELETED = "del";
+const INSERTED = "ins";
+const OMITTED = "i";
+
+/**
+ * Compares two values, which may be absent. Returns rows of `{ kind, text, marked, rest }`. If only
+ * one line differs, `marked` is its changed part, which lies between `text` and `rest`.
+ */
+export function compare(before, after) {
+  // If either value is binary, both are compared as bytes.
+  const beforeText = decode(before ?? "");
+  const afterText = decode(after ?? "");
+  const isText = beforeText !== null && afterText !== null;
+  const oldLines = linesOf(isText ? beforeText : before);
+  const newLines = linesOf(isText ? afterText : after);
+
+  const { start, deleted, inserted, end } = isolateChange(oldLines, newLines);
+  if (deleted.length === 0 && inserted.length === 0) return [];
+
+  const isOneLine = deleted.length === 1 && inserted.length === 1;
+  const changed = isOneLine ? markChange(deleted[0], inserted[0]) : align(deleted, inserted);
+  const rows = [...rowsOf(UNCHANGED, start), ...changed, ...rowsOf(UNCHANGED, end)];
+
+  const escape = isText ? escapeText : escapeBytes;
+  return abridge(rows).map((row) => printableRow(row, escape));
 }
 
-const tagged = (tag, lines) => lines.map((line) => [tag, line]);
+function linesOf(value) {
+  return value ? value.split("\n") : [];
+}
 
-/** Returns `[tag, line]` for each line, based on the longest common subsequence. */
-function align(a, b) {
-  if (PAIRS_MAX < (a.length + 1) * (b.length + 1)) return tagged("del", a).concat(tagged("ins", b));
-  const common = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
-  for (let i = a.length - 1; 0 <= i; i--) {
-    for (let j = b.length - 1; 0 <= j; j--) {
-      const skipped = Math.max(common[i + 1][j], common[i][j + 1]);
-      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : skipped;
+function rowsOf(kind, lines) {
+  return lines.map((text) => ({ kind, text }));
+}
+
+/** Returns the common `start` and `end` of two lists, and the part of each that lies between. */
+function isolateChange(before, after) {
+  const commonMax = Math.min(before.length, after.length);
+
+  let startLength = 0;
+  while (startLength < commonMax && before[startLength] === after[startLength]) startLength++;
+
+  // The end must not overlap the start, as it would for `aa` and `aaa`.
+  const endMax = commonMax - startLength;
+  let endLength = 0;
+  while (endLength < endMax && before.at(-1 - endLength) === after.at(-1 - endLength)) endLength++;
+
+  return {
+    start: before.slice(0, startLength),
+    deleted: before.slice(startLength, before.length - endLength),
+    inserted: after.slice(startLength, after.length - endLength),
+    end: before.slice(before.length - endLength),
+  };
+}
+
+/** Returns a row for each line. The lines of the longest common subsequence are unchanged. */
+function align(oldLines, newLines) {
+  // A larger table would block the page, so all lines count as replaced.
+  const pairs = (oldLines.length + 1) * (newLines.length + 1);
+  if (pairs > PAIRS_MAX) return [...rowsOf(DELETED, oldLines), ...rowsOf(INSERTED, newLines)];
+
+  const common = commonLengths(oldLines, newLines);
+  const rows = [];
+  let oldIndex = 0;
+  let newIndex = 0;
+
+  // If two lines differ, skip the one whose loss leaves the longer common subsequence.
+  while (oldIndex < oldLines.length && newIndex < newLines.length) {
+    if (oldLines[oldIndex] === newLines[newIndex]) {
+      rows.push({ kind: UNCHANGED, text: oldLines[oldIndex] });
+      oldIndex++;
+      newIndex++;
+    } else if (common[oldIndex][newIndex + 1] > common[oldIndex + 1][newIndex]) {
+      rows.push({ kind: INSERTED, text: newLines[newIndex] });
+      newIndex++;
+    } else {
+      rows.push({ kind: DELETED, text: oldLines[oldIndex] });
+      oldIndex++;
     }
   }
-  const rows = [];
-  let [i, j] = [0, 0];
-  while (i < a.length && j < b.length) {
-    const tag = a[i] === b[j] ? "span" : common[i + 1][j] < common[i][j + 1] ? "ins" : "del";
-    rows.push([tag, tag === "ins" ? b[j] : a[i]]);
-    if (tag !== "ins") i++;
-    if (tag !== "del") j++;
+
+  const deleted = rowsOf(DELETED, oldLines.slice(oldIndex));
+  const inserted = rowsOf(INSERTED, newLines.slice(newIndex));
+  return [...rows, ...deleted, ...inserted];
+}
+
+/**
+ * Returns a table of the lengths of longest common subsequences. The cell `[oldIndex][newIndex]`
+ * covers the lines from those indexes on. An extra row and column of zeros stand for no lines.
+ */
+function commonLengths(oldLines, newLines) {
+  const newRow = () => new Uint16Array(newLines.length + 1);
+  const lengths = Array.from({ length: oldLines.length + 1 }, newRow);
+
+  for (let oldIndex = oldLines.length - 1; oldIndex >= 0; oldIndex--) {
+    const row = lengths[oldIndex];
+    const nextRow = lengths[oldIndex + 1];
+
+    for (let newIndex = newLines.length - 1; newIndex >= 0; newIndex--) {
+      if (oldLines[oldIndex] === newLines[newIndex]) {
+        row[newIndex] = nextRow[newIndex + 1] + 1;
+      } else {
+        row[newIndex] = Math.max(nextRow[newIndex], row[newIndex + 1]);
+      }
+    }
   }
-  return rows.concat(tagged("del", a.slice(i)), tagged("ins", b.slice(j)));
+
+  return lengths;
 }
 
 /** Returns two rows that mark the change within one line, which may be very long. */
-function markChange(before, after) {
-  const [start, a, b, end] = split([...before], [...after]);
-  const head = start.slice(-CONTEXT_CHARACTERS).join("");
-  const left = CONTEXT_CHARACTERS < start.length ? `…${head}` : head;
-  const right = clip(end.join(""), CONTEXT_CHARACTERS);
-  return [["del", left, a.join(""), right], ["ins", left, b.join(""), right]];
+function markChange(oldLine, newLine) {
+  // Lists of code points keep the halves of a surrogate pair together.
+  const { start, deleted, inserted, end } = isolateChange([...oldLine], [...newLine]);
+
+  const context = start.slice(-CONTEXT_CHARACTERS).join("");
+  const text = start.length > CONTEXT_CHARACTERS ? `…${context}` : context;
+  const rest = clip(end.join(""), CONTEXT_CHARACTERS);
+
+  return [
+    { kind: DELETED, text, marked: deleted.join(""), rest },
+    { kind: INSERTED, text, marked: inserted.join(""), rest },
+  ];
 }
 
-/** Compares two values, which may be absent. Returns rows of `[tag, text, marked text, text]`. */
-export function compare(before, after) {
-  const isText = [before, after].every((bytes) => decode(bytes ?? "") !== null);
-  const linesOf = (bytes) => (bytes ? (isText ? decode(bytes) : bytes).split("\n") : []);
-  const [start, a, b, end] = split(linesOf(before), linesOf(after));
-  if (!a.length && !b.length) return [];
-  const all = tagged("span", start).concat(
-    a.length === 1 && b.length === 1 ? markChange(a[0], b[0]) : align(a, b), tagged("span", end));
-  const isNear = (index) => all.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1)
-    .some(([tag]) => tag !== "span");
-  const show = (text) =>
-    keepLayout((isText ? escapeText : escapeBytes)(text.slice(0, LINE_CHARACTERS_MAX)))
-    + (LINE_CHARACTERS_MAX < text.length ? "…" : "");
-  const rows = [];
-  for (const [index, [tag, ...texts]] of all.entries()) {
-    if (LINES_MAX <= rows.length) return [...rows, ["i", "Further lines are not shown."]];
-    if (isNear(index)) rows.push([tag, ...texts.map(show)]);
-    else if (rows.at(-1)?.[0] !== "i") rows.push(["i", "…"]);
+/** Replaces each run of rows that are far from a change by an ellipsis, and limits the rest. */
+function abridge(rows) {
+  const kept = [];
+
+  for (const [index, row] of rows.entries()) {
+    if (kept.length >= LINES_MAX) {
+      kept.push({ kind: OMITTED, text: "Further lines are not shown." });
+      break;
+    }
+
+    const nearby = rows.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
+    if (nearby.some(({ kind }) => kind !== UNCHANGED)) {
+      kept.push(row);
+    } else if (kept.at(-1)?.kind !== OMITTED) {
+      kept.push({ kind: OMITTED, text: "…" });
+    }
   }
-  return rows;
+
+  return kept;
 }
 
+/** Clips each part of a row, and makes it printable with the function `escape`. */
+function printableRow(row, escape) {
+  if (row.kind === OMITTED) return row;
+
+  const show = (part = "") => {
+    const shown = restoreLayout(escape(part.slice(0, LINE_CHARACTERS_MAX)));
+    return part.length > LINE_CHARACTERS_MAX ? `${shown}…` : shown;
+  };
+  return { kind: row.kind, text: show(row.text), marked: show(row.marked), rest: show(row.rest) };
+}
+
+/** Returns an element that shows the rows from `compare`. */
 export function difference(rows) {
-  if (!rows.length) return hint("No line differs.");
-  return element("pre.difference", {}, rows.map(([tag, left, marked, right]) =>
-    element(tag, {}, left, marked && element("mark", {}, marked), right)));
+  if (rows.length === 0) return hint("No line differs.");
+
+  const lines = rows.map(({ kind, text, marked, rest }) =>
+    element(kind, {}, text, marked && element("mark", {}, marked), rest));
+  return element("pre.difference", {}, lines);
 }
 
 // The dialog
 
-/** The open change: `{ key, base, value, lease, format }`. The editor supplies a missing value. */
+/**
+ * The change in the open dialog, or `null`. It has the fields that `openDialog` received, and the
+ * editor's `format`. After a conflict, `current` is the version that someone else has written.
+ */
 let change = null;
 
-/** Opens the dialog for a change. `base` is the version that the visitor has seen, if any. */
-export function openDialog(action, wanted) {
-  const { key, base, value, isNew } = wanted;
-  const { format, text } = present(value === undefined ? base?.value ?? "" : "");
+/**
+ * Opens the dialog for a change.
+ *
+ * @param {string} title The title. Without the editor, its first word labels the button.
+ * @param {object} wanted The change.
+ * @param {string} wanted.key The key, or a suggestion for it if `isNew` is true.
+ * @param {boolean} [wanted.isNew] True if the visitor enters the key.
+ * @param {object} [wanted.base] The version that the visitor has seen, if any.
+ * @param {?string} [wanted.value] The value; `null` deletes. The editor supplies a missing one.
+ * @param {string} [wanted.lease] The lease that the key gets if it does not exist.
+ */
+export function openDialog(title, wanted) {
+  const { key, isNew, base, value } = wanted;
+  const hasEditor = value === undefined;
+  const { format, text } = present(hasEditor ? base?.value ?? "" : "");
   change = { ...wanted, format };
-  $("change-title").textContent = action;
-  $("change-submit").textContent = value === undefined ? "Save" : action.split(" ")[0];
-  Object.assign($("change-key"), { value: printable(key), readOnly: !isNew });
-  $("change-editor").hidden = value !== undefined;
+
+  $("change-title").textContent = title;
+  $("change-submit").textContent = hasEditor ? "Save" : title.split(" ")[0];
+  $("change-key").value = printable(key);
+  $("change-key").readOnly = !isNew;
+
+  $("change-editor").hidden = !hasEditor;
   $("change-format").value = format;
-  $("change-value").value = $("change-value").defaultValue = text;
-  report("", value !== undefined && difference(compare(base?.value, value)));
+  resetEditor(text);
+
+  const preview = hasEditor ? [] : [difference(compare(base?.value, value))];
+  report("", ...preview);
+
   $("change").showModal();
   $("change-value").setSelectionRange(0, 0);
-  $(isNew ? "change-key" : value === undefined ? "change-value" : "change-cancel").focus();
+  initialFocus(isNew, hasEditor).focus();
 }
 
-function report(error, ...details) {
-  $("change-error").textContent = error;
-  $("change-details").replaceChildren(...details.filter(Boolean));
-  $("change-overwrite").hidden = true;
-  if (error) $("change-error").scrollIntoView({ block: "center" });
+/** Returns the control that has the focus in a new dialog. */
+function initialFocus(isNew, hasEditor) {
+  if (isNew) return $("change-key");
+  if (hasEditor) return $("change-value");
+
+  // A stray Enter must not delete or revert the key.
+  return $("change-cancel");
 }
 
-/** Returns the bytes in the editor. */
-function edited() {
+/** Closes the dialog, and removes its key and value from the page. */
+export function closeDialog() {
+  change = null;
+  $("change").close();
+
+  $("change-key").value = "";
+  resetEditor("");
+  report("");
+}
+
+/** Sets the editor's text. It also becomes the default, with which `isEdited` compares. */
+function resetEditor(text) {
+  $("change-value").defaultValue = text;
+  $("change-value").value = text;
+}
+
+function isEdited() {
+  return $("change-value").value !== $("change-value").defaultValue;
+}
+
+/** Returns the bytes in the editor. Throws an error if its text does not match its format. */
+function editedBytes() {
   try {
     return FORMATS[change.format].parse($("change-value").value);
   } catch {
@@ -144,69 +323,114 @@ function edited() {
   }
 }
 
-async function submit(base) {
+/** Replaces the dialog's error, which may be empty, and the elements below it. */
+function report(error, ...details) {
+  $("change-error").textContent = error;
+  $("change-details").replaceChildren(...details);
+  $("change-overwrite").hidden = true;
+
+  if (error) $("change-error").scrollIntoView({ block: "center" });
+}
+
+/** Writes the change if the key still has the version `expected`, and shows the outcome. */
+async function submit(expected) {
   const sent = change;
   const key = sent.isNew ? bytesOf($("change-key").value) : sent.key;
-  const value = sent.value === undefined ? edited() : sent.value;
-  const { succeeded, current } = await write(key, base, value, sent.lease);
+  const value = sent.value === undefined ? editedBytes() : sent.value;
+  const { succeeded, current } = await write(key, expected, value, sent.lease);
+
   $("console").ariaBusy = "true";
   page.draw();
+
+  // The visitor may have closed the dialog, or opened another one, during the request.
   if (sent !== change) return;
-  if (succeeded) {
-    closeDialog();
-    $("news").textContent = `${value === null ? "Deleted" : "Saved"} ${printable(key)}.`;
-    if (sent.isNew) location.hash = here({ key, open: "", before: "", prefix: "", find: "" });
+
+  if (!succeeded) {
+    showConflict(expected, current);
     return;
   }
-  const cause = !current ? "Someone else has deleted this key"
-    : base ? `Someone else has changed this key at revision ${current.revision}`
-      : "This key already exists";
-  report(`${cause}, so nothing was written. Cancel, or overwrite the other change.`,
-    hint("The other change:"), difference(compare(sent.base?.value, current?.value)));
-  Object.assign(change, { current, lease: sent.lease ?? base?.lease });
+
+  closeDialog();
+  $("news").textContent = `${value === null ? "Deleted" : "Saved"} ${printable(key)}.`;
+
+  // Select a new key, and reset the parameters that could hide it.
+  if (sent.isNew) location.hash = here({ key, open: "", before: "", prefix: "", find: "" });
+}
+
+/** Shows the change that has prevented a write, and offers to overwrite it. */
+function showConflict(expected, current) {
+  const cause = describeConflict(expected, current);
+  report(
+    `${cause}, so nothing was written. Cancel, or overwrite the other change.`,
+    hint("The other change:"),
+    difference(compare(change.base?.value, current?.value)),
+  );
+
+  // If the other change has deleted the key, overwriting it must restore the lease too.
+  change.current = current;
+  change.lease ??= expected?.lease;
   $("change-overwrite").hidden = false;
+}
+
+function describeConflict(expected, current) {
+  if (!current) return "Someone else has deleted this key";
+  if (!expected) return "This key already exists";
+  return `Someone else has changed this key at revision ${current.revision}`;
+}
+
+/** Converts the editor's text to another format. Throws an error if that would lose bytes. */
+function convertTo(format) {
+  const text = FORMATS[format].show(editedBytes());
+
+  // A choice between the two plain formats keeps the text, and thereby converts the line ends.
+  const keepsText = PLAIN_FORMATS.includes(format) && PLAIN_FORMATS.includes(change.format);
+  if (!keepsText) {
+    if (text === null) throw new Error("This format would lose bytes. Use another.");
+    $("change-value").value = text;
+  }
+
+  change.format = format;
 }
 
 /** Runs one action of the dialog at a time, and shows its error. */
 async function attempt(action) {
   if ($("change").ariaBusy) return;
   $("change").ariaBusy = "true";
+
   try {
     await action();
   } catch (error) {
     if (change) report(error.message);
   }
+
   $("change").ariaBusy = null;
 }
 
-export function closeDialog() {
-  change = null;
-  $("change").close();
-  $("change-key").value = $("change-value").value = $("change-value").defaultValue = "";
-  report("");
+/** Prevents an event that would discard the visitor's edits. */
+function protectEdits(event) {
+  if (isEdited()) event.preventDefault();
 }
-
-const isEdited = () => $("change-value").value !== $("change-value").defaultValue;
 
 $("change").addEventListener("submit", (event) => {
   event.preventDefault();
   attempt(() => submit(change.base));
 });
 $("change-overwrite").addEventListener("click", () => attempt(() => submit(change.current)));
+
+// A conflict concerns the previous name, so the offer to overwrite it must end.
 $("change-key").addEventListener("input", () => report(""));
-$("change-cancel").addEventListener("click", closeDialog);
-$("change").addEventListener("cancel", (event) => isEdited() && event.preventDefault());
-$("change").addEventListener("close", () => $("change").open || closeDialog());
-addEventListener("beforeunload", (event) => isEdited() && event.preventDefault());
+
 $("change-format").addEventListener("change", ({ target }) => {
-  const format = target.value;
-  attempt(() => {
-    const text = FORMATS[format].show(edited());
-    // A choice between the two plain formats converts the line ends.
-    const isPlain = [format, change.format].every((name) => ["text", "crlf"].includes(name));
-    if (text === null && !isPlain) throw new Error("This format would lose bytes. Use another.");
-    if (!isPlain) $("change-value").value = text;
-    change.format = format;
-  });
+  // The conversion is synchronous. If it fails, the selection returns to the previous format.
+  attempt(() => convertTo(target.value));
   target.value = change.format;
+});
+
+$("change").addEventListener("cancel", protectEdits);
+addEventListener("beforeunload", protectEdits);
+
+$("change-cancel").addEventListener("click", closeDialog);
+$("change").addEventListener("close", () => {
+  // This event is delayed, so the dialog may already be open for another change.
+  if (!$("change").open) closeDialog();
 });

@@ -10,218 +10,420 @@ import {
 } from "./view.js";
 
 const VERSIONS_PER_PAGE = 10;
+
 /** The number of characters of a value that are shown outside the editor. */
 const VALUE_CHARACTERS_MAX = 20_000;
+
 /** The number of folders that a link to a key opens. */
 const DEPTH_MAX = 16;
 
 const TIME_FORMAT = { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" };
 
-const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
+/** The notes on the formats in which a value looks different from its bytes. */
+const FORMAT_NOTES = { crlf: " · CRLF line ends", escaped: " · binary, shown with \\x escapes" };
 
+/** Returns the view: the list of keys, and beside it the selected key. */
 export async function keys() {
   const key = route().one("key");
-  const [list, details] = await Promise.all([card("keys", "Keys", browser), key && cardsOf(key)]);
-  const empty = element("section.placeholder", {}, hint("Select a key to see its value."));
-  return element("div.panes", {}, list, element("div", {}, details || empty));
+  const [list, details] = await Promise.all([
+    card("keys", "Keys", keyBrowser),
+    key ? keyCards(key) : placeholder(),
+  ]);
+
+  return element("div.panes", {}, list, element("div", {}, details));
 }
 
-async function browser() {
+function placeholder() {
+  return element("section.placeholder", {}, hint("Select a key to see its value."));
+}
+
+/** Returns the controls of the list, and below them the tree or the results of a search. */
+async function keyBrowser() {
   const { one } = route();
-  const [{ writable }, content] = await Promise.all([visitor(), one("find") ? matches() : tree()]);
-  const key = folderOf(one("key")) || one("prefix") || writable[0]?.from.replace(/^\0$/, "");
+  const [{ writable }, list] = await Promise.all([
+    visitor(),
+    one("find") ? searchResults() : tree(),
+  ]);
+
+  // A new key begins with the current folder, or else with the first range that may be written.
+  // A range that begins at a zero byte starts with the first key, which suggests no name.
+  const firstWritable = writable[0]?.from.replace(/^\0$/, "");
+  const suggestion = folderOf(one("key")) || one("prefix") || firstWritable;
+  const create = () => openDialog("New key", { key: suggestion, isNew: true });
+
   return [
-    0 < writable.length && button("New key", () => openDialog("New key", { key, isNew: true })),
+    writable.length > 0 && button("New key", create),
     filter({ prefix: "Prefix", find: "Name contains" }),
-    content,
+    list,
   ];
 }
 
 // The tree
 
+/** Returns a name up to and including its last slash. */
+function folderOf(name) {
+  return name.slice(0, name.lastIndexOf("/") + 1);
+}
+
 /** Returns the open folders. By default, they lead to the selected key. */
 function openFolders() {
   const { all, one } = route();
-  if (all("open").length) return all("open").filter(Boolean);
-  const ends = [...one("key").matchAll(/\//g)].slice(0, DEPTH_MAX);
-  return ends.map(({ index }) => one("key").slice(0, index + 1));
+  const listed = all("open");
+  if (listed.length > 0) return listed.filter(Boolean);
+
+  const key = one("key");
+  const slashes = [...key.matchAll(/\//g)].slice(0, DEPTH_MAX);
+  return slashes.map((slash) => key.slice(0, slash.index + 1));
 }
 
-/** An empty parameter closes all folders, whereas a missing one selects the default. */
-const orNone = (folders) => (folders.length ? folders : [""]);
+/** Returns the values of the parameter `open` that open exactly these folders. */
+function openParameter(folders) {
+  // An empty parameter closes all folders, whereas a missing one selects the default.
+  return folders.length > 0 ? folders : [""];
+}
 
-/** Returns a list that takes one stop of the Tab key. */
-const outline = (items) => element("ul.tree", {
-  tabIndex: 0, ariaLabel: "Keys; the arrow keys move, open and close", onkeydown: move,
-}, items);
+/** Returns a list that is a single stop for the Tab key. */
+function outline(items) {
+  const properties = {
+    tabIndex: 0,
+    ariaLabel: "Keys; the arrow keys move, open and close",
+    onkeydown: onOutlineKeyDown,
+  };
+  return element("ul.tree", properties, items);
+}
 
-function item(key, properties, label, note, children) {
+/** Returns an item of an outline. `id` identifies it for `patch`; `properties` are its link's. */
+function outlineItem({ id, properties, label, note, children }) {
   const row = element("a", { tabIndex: -1, ...properties }, label, element("small", {}, note));
-  return element("li", { key }, row, children && element("ul", {}, children));
+  return element("li", { key: id }, row, children && element("ul", {}, children));
 }
 
+/** Returns an item that selects a key. */
 function keyItem(key, label, note) {
-  const href = here({ key, before: "", open: orNone(openFolders()) });
-  return item(`key ${key}`, { href, ariaCurrent: key === route().one("key") }, code(label), note);
+  // The address lists the open folders, because the default ones would change with the key.
+  const href = here({ key, before: "", open: openParameter(openFolders()) });
+  const properties = { href, ariaCurrent: key === route().one("key") };
+  return outlineItem({ id: `key ${key}`, properties, label: code(label), note });
 }
 
 async function tree() {
   const prefix = route().one("prefix");
-  const items = await level(prefix);
-  return [
-    items.length ? outline(items) : hint("There is no key here that you may read."),
-    prefix && hint(link(here({ key: prefix, before: "" }), "History of the key ", code(prefix))),
-  ];
+  const items = await folderItems(prefix);
+  const list = items.length > 0 ? outline(items) : hint("There is no key here that you may read.");
+  if (!prefix) return list;
+
+  // The tree omits deleted keys, so this link is the way to their history.
+  const historyLink = link(here({ key: prefix, before: "" }), "History of the key ", code(prefix));
+  return [list, hint(historyLink)];
+}
+
+/**
+ * The page of one folder. For each folder past its first page, the address has a parameter `after`
+ * of the form `DEPTH:NAME`. It has the folder's depth, and the name that precedes the page.
+ */
+class FolderPage {
+  #depthMark;
+  #otherPages;
+
+  constructor(prefix) {
+    this.#depthMark = `${prefix.split("/").length}:`;
+
+    const pages = route().all("after");
+    const isOwn = (page) => page.startsWith(this.#depthMark + prefix);
+    this.#otherPages = pages.filter((page) => !isOwn(page));
+
+    /** The name that precedes this page. It is empty on the first page. */
+    this.after = pages.find(isOwn)?.slice(this.#depthMark.length) ?? "";
+  }
+
+  /** Returns an item that turns to the page after a name, or to the first page without a name. */
+  turnItem(label, after) {
+    const ownPage = after ? [this.#depthMark + after] : [];
+    const href = here({ after: [...this.#otherPages, ...ownPage] });
+    return outlineItem({ id: label, properties: { href, className: "turn" }, label });
+  }
 }
 
 /** Returns one page of the children of a prefix, with the children of its open folders. */
-async function level(prefix) {
-  const [open, pages] = [openFolders(), route().all("after")];
-  // Each folder has its own page. The address has the folder's depth and the name before the page.
-  const mark = `${prefix.split("/").length}:`;
-  const isOwn = (name) => name.startsWith(mark + prefix);
-  const after = pages.find(isOwn)?.slice(mark.length) ?? "";
-  const request = { prefix: btoa(prefix), after: btoa(after), limit: PAGE };
+async function folderItems(prefix) {
+  const open = openFolders();
+  const page = new FolderPage(prefix);
+
+  const request = { prefix: btoa(prefix), after: btoa(page.after), limit: PAGE };
   const { children = [], more } = await liveCall("inspect/list", request);
-  const items = await Promise.all(children.map(async (child) => {
-    const name = atob(child.name);
-    const label = name.slice(folderOf(prefix).length) || name;
-    const facts = [child.lease && "lease · ", size(child.value_bytes)];
-    if (!child.keys) return keyItem(name, label, facts);
-    const isOpen = open.includes(name);
-    const others = open.filter((other) => !other.startsWith(name));
-    const href = here({ open: isOpen ? orNone(others) : [...open, name] });
-    const note = plural(child.keys, "key");
-    const inner = isOpen && await level(name);
-    return item(name, { href, ariaExpanded: isOpen }, code(label), note, inner);
-  }));
-  const turn = (words, name) => {
-    const own = name ? [mark + name] : [];
-    const href = here({ after: [...pages.filter((other) => !isOwn(other)), ...own] });
-    return item(words, { href, className: "turn" }, words);
-  };
-  if (more) items.push(turn("Next page", atob(children.at(-1).name)));
-  if (after) items.push(turn("First page"));
+  const items = await Promise.all(children.map((child) => childItem(child, prefix, open)));
+
+  if (more) items.push(page.turnItem("Next page", atob(children.at(-1).name)));
+  if (page.after) items.push(page.turnItem("First page"));
   return items;
 }
 
-function move(event) {
-  const { currentTarget: list, target, key } = event;
-  const rows = [...list.querySelectorAll("a")];
-  const index = rows.indexOf(target);
-  const isToggled = target.ariaExpanded === { ArrowLeft: "true", ArrowRight: "false" }[key];
-  const next = {
-    ArrowDown: (index < 0 && list.querySelector("[aria-current=true]")) || rows[index + 1],
-    ArrowUp: rows[index - 1],
-    ArrowLeft: target.closest("ul").closest("li")?.firstChild,
-    Home: rows[0],
-    End: rows.at(-1),
-  }[key];
-  if (event.altKey || !(isToggled || next)) return;
-  event.preventDefault();
-  if (isToggled) target.click();
-  else next.focus();
+/** Returns the item of a key or a folder below `prefix`. `open` lists all open folders. */
+async function childItem(child, prefix, open) {
+  // A key with the same name as its folder would have an empty label.
+  const name = atob(child.name);
+  const label = name.slice(folderOf(prefix).length) || name;
+
+  const isFolder = Boolean(child.keys);
+  if (!isFolder) return keyItem(name, label, [child.lease && "lease · ", size(child.value_bytes)]);
+
+  // The link toggles the folder. Closing it also closes the folders within it.
+  const isOpen = open.includes(name);
+  const toggled = isOpen ? open.filter((folder) => !folder.startsWith(name)) : [...open, name];
+  const href = here({ open: openParameter(toggled) });
+
+  return outlineItem({
+    id: name,
+    properties: { href, ariaExpanded: isOpen },
+    label: code(label),
+    note: plural(child.keys, "key"),
+    children: isOpen ? await folderItems(name) : null,
+  });
 }
 
-async function matches() {
-  const [prefix, find, from] = ["prefix", "find", "from"].map(route().one);
-  const fold = (bytes) => (decode(bytes) ?? bytes).toLowerCase();
-  const wanted = fold(find);
-  const test = (name) => name.includes(find) || fold(name).includes(wanted);
-  const { found, last } = await live([prefix, find, from], () => scan(prefix, from, test));
-  const isCut = last && found.length < PAGE;
+/** Opens or closes the focused folder, or moves the focus. */
+function onOutlineKeyDown(event) {
+  // With Alt, the arrow keys move through the browser's history.
+  if (event.altKey) return;
+
+  const { currentTarget: list, target: focused, key } = event;
+  const closesFolder = key === "ArrowLeft" && focused.ariaExpanded === "true";
+  const opensFolder = key === "ArrowRight" && focused.ariaExpanded === "false";
+  if (closesFolder || opensFolder) {
+    event.preventDefault();
+    focused.click();
+    return;
+  }
+
+  const destination = destinationOf(key, list, focused);
+  if (destination) {
+    event.preventDefault();
+    destination.focus();
+  }
+}
+
+/** Returns the row to which a pressed key moves the focus, if any. */
+function destinationOf(key, list, focused) {
+  const rows = [...list.querySelectorAll("a")];
+  const position = rows.indexOf(focused);
+
+  switch (key) {
+    case "ArrowDown":
+      // After Tab, the list itself has the focus, which then enters at the selected key.
+      if (position === -1) return list.querySelector("[aria-current=true]") ?? rows[0];
+      return rows[position + 1];
+    case "ArrowUp":
+      return rows[position - 1];
+    case "ArrowLeft": {
+      const parentItem = focused.closest("ul").closest("li");
+      return parentItem?.firstChild;
+    }
+    case "Home":
+      return rows[0];
+    case "End":
+      return rows.at(-1);
+    default:
+      return null;
+  }
+}
+
+// The search
+
+/** Returns a page of the keys whose names contain the parameter `find`, regardless of case. */
+async function searchResults() {
+  const { one } = route();
+  const prefix = one("prefix");
+  const find = one("find");
+  const from = one("from");
+
+  // The exact test finds bytes that are only a part of a character.
+  const lowerFind = lowerCase(find);
+  const isMatch = (name) => name.includes(find) || lowerCase(name).includes(lowerFind);
+  const { found, last } = await live([prefix, find, from], () => scan(prefix, from, isMatch));
+
+  const items = found.map(({ name }) => keyItem(name, name));
+  const isAtScanMax = last && found.length < PAGE;
   return [
-    found.length ? outline(found.map(({ name }) => keyItem(name, name))) : hint("No key matches."),
-    isCut && hint(`The search stopped after ${count(SCAN_MAX)} keys, at `, code(last), "."),
-    pager("from", last, "", isCut ? "Search further" : "Next page"),
+    items.length > 0 ? outline(items) : hint("No key matches."),
+    isAtScanMax && hint(`The search stopped after ${count(SCAN_MAX)} keys, at `, code(last), "."),
+    pager("from", last, "", isAtScanMax ? "Search further" : "Next page"),
   ];
+}
+
+function lowerCase(bytes) {
+  return (decode(bytes) ?? bytes).toLowerCase();
 }
 
 // One key
 
-async function cardsOf(key) {
+/** Returns the card with a key's value. If the key could be read, that of its history follows. */
+async function keyCards(key) {
+  // The state is loaded within the card, so that the card shows a failure.
   let state = null;
-  const value = await card("key", code(key), async () => {
-    const { readable, writable } = await visitor();
-    const has = ({ from, to }) => from <= key && key < to;
-    if (!readable.some(has)) return hint("Your roles do not allow you to read this key.");
-    state = { base: await live(["key", key], () => read(key)), canWrite: writable.some(has) };
-    return detail(key, state);
+  const valueCard = await card("key", code(key), async () => {
+    state = await loadKeyState(key);
+    return state ? keyDetails(state) : hint("Your roles do not allow you to read this key.");
   });
+
   const href = here({ key: "", before: "", open: openFolders() });
-  value.append(element("a.corner", { key: "close", href }, "Close"));
-  return [value, state && await card("history", "History", () => history(key, state))];
+  valueCard.append(element("a.corner", { key: "close", href }, "Close"));
+  if (!state) return [valueCard];
+
+  const historyCard = await card("history", "History", () => history(state));
+  return [valueCard, historyCard];
 }
 
-function detail(key, { base, canWrite }) {
+/**
+ * Returns `{ key, base, canWrite }`, where `base` is the key's current version, if it exists.
+ * Returns `null` if the visitor may not read the key.
+ */
+async function loadKeyState(key) {
+  const { readable, writable } = await visitor();
+  const containsKey = ({ from, to }) => from <= key && key < to;
+  if (!readable.some(containsKey)) return null;
+
+  const base = await live(["key", key], () => read(key));
+  return { key, base, canWrite: writable.some(containsKey) };
+}
+
+/** Returns a key's current value, the facts about it, and the buttons that change it. */
+function keyDetails({ key, base, canWrite }) {
   if (!base) return hint("This key does not exist now.");
-  const { format, text } = base.presented ??= present(base.value);
-  const facts = [
+
+  // Each poll draws the page, but a large value should be converted only once.
+  base.presented ??= present(base.value);
+  const { format, text } = base.presented;
+
+  const facts = hint(
     `Revision ${base.revision} · ${size(base.value.length)}`,
-    { crlf: " · CRLF line ends", escaped: " · binary, shown with \\x escapes" }[format],
+    FORMAT_NOTES[format],
     base.lease && [" · lease ", leaseLink(base.lease)],
-  ];
+  );
+
   return [
-    hint(facts),
+    facts,
     text ? element("pre", {}, clip(text, VALUE_CHARACTERS_MAX)) : hint("The value is empty."),
-    VALUE_CHARACTERS_MAX < text.length && hint("This is only the start of the value."),
-    !canWrite ? hint("You may read this key, but not change it.") : element("p.bar", { key: "bar" },
-      button("Edit", () => openDialog("Edit the key", { key, base })),
-      button("Delete", () => openDialog("Delete the key", { key, base, value: null }))),
+    text.length > VALUE_CHARACTERS_MAX && hint("This is only the start of the value."),
+    canWrite ? changeButtons(key, base) : hint("You may read this key, but not change it."),
   ];
+}
+
+function changeButtons(key, base) {
+  return element("p.bar", { key: "bar" },
+    button("Edit", () => openDialog("Edit the key", { key, base })),
+    button("Delete", () => openDialog("Delete the key", { key, base, value: null })),
+  );
+}
+
+// The history
+
+/** Returns the page of a key's history that ends before the revision in the parameter `before`. */
+async function history(state) {
+  const { key, base } = state;
+  const before = Number(route().one("before")) || Infinity;
+  const load = () => loadHistoryPage(key, before);
+  const { versions, oldest, next } = await live(["history", key, before], load, base?.revision);
+
+  // A revert does not need the times, so their failure must not hide the versions.
+  const revisions = versions.map((version) => version.revision);
+  const { unix_ms: times = [] } = await liveCall("inspect/times", { revisions }).catch(() => ({}));
+
+  const items = versions.map((version, position) => versionItem(version, times[position], state));
+  const list = items.length > 0
+    ? element("ol.versions", {}, items)
+    : hint("This key has no retained version.");
+
+  const endsAtCompaction = !next && oldest > 1;
+  return [
+    list,
+    pager("before", next, "", "Older versions"),
+    endsAtCompaction && hint(`The history before revision ${oldest} is compacted.`),
+  ];
+}
+
+/** Returns one version in the history. Its time `unixMillis` is zero or missing if unknown. */
+function versionItem({ revision, value, lease, rows }, unixMillis, { key, base, canWrite }) {
+  const isDeletion = value === undefined;
+  const isCurrent = revision === base?.revision;
+  const canRevert = canWrite && !isDeletion && !isCurrent;
+  const revert = () => openDialog(`Revert to revision ${revision}`, { key, base, value, lease });
+
+  let note = "";
+  if (isDeletion) {
+    note = "deleted";
+  } else if (isCurrent) {
+    note = "current";
+  }
+
+  const heading = element("p.bar", {},
+    element("strong", {}, `Revision ${revision}`),
+    element("span", {}, note),
+    timeElement(Number(unixMillis)),
+    canRevert && button("Revert to this", revert),
+  );
+  return element("li", { key: `revision ${revision}` }, heading, !isDeletion && difference(rows));
+}
+
+function timeElement(unixMillis) {
+  if (!unixMillis) return null;
+  return element("time", {}, new Date(unixMillis).toLocaleString([], TIME_FORMAT));
+}
+
+/**
+ * Returns a page of the `versions` before a revision, each with the `rows` of its difference.
+ * `oldest` is the first revision that is not compacted. `next` selects the next page, if any.
+ */
+async function loadHistoryPage(key, before) {
+  const { compact_revision: compactRevision } = await call("inspect/times");
+  const oldest = Math.max(1, compactRevision ?? 0);
+
+  // One more version is read, because each is compared with its predecessor.
+  const found = await readVersions(key, oldest, before, VERSIONS_PER_PAGE + 1);
+  const versions = found.slice(0, VERSIONS_PER_PAGE).map((version, position) => {
+    const predecessor = found[position + 1];
+    return { ...version, rows: compare(predecessor?.value, version.value) };
+  });
+
+  const next = found.length > VERSIONS_PER_PAGE ? versions.at(-1).revision : null;
+  return { versions, oldest, next };
+}
+
+/**
+ * Returns at most `limit` versions that a key had from the revision `oldest` until before `before`,
+ * newest first. A deletion is a version without a value.
+ */
+async function readVersions(key, oldest, before, limit) {
+  const versions = [];
+  let deletions = null;
+  let revision = before - 1;
+
+  while (revision >= oldest && versions.length < limit) {
+    // The revision 0 selects the current version.
+    let version = await read(key, revision === Infinity ? 0 : revision);
+
+    // A read does not reveal when a missing key was deleted. Only a watch does.
+    if (!version) {
+      deletions ??= await readDeletions(key, oldest);
+      const deletedAt = deletions.findLast((deletion) => deletion <= revision);
+      if (!deletedAt) break;
+      version = { revision: deletedAt };
+    }
+
+    versions.push(version);
+    revision = version.revision - 1;
+  }
+
+  return versions;
 }
 
 /** Returns the revisions that deleted a key. The watch omits puts, so it transfers no values. */
-async function deletions(key, start) {
+async function readDeletions(key, startRevision) {
+  const watcher = { key: btoa(key), start_revision: startRevision, filters: ["NOPUT"] };
+
   const revisions = [];
-  const watcher = { key: btoa(key), start_revision: start, filters: ["NOPUT"] };
   for await (const { events = [] } of replay(watcher)) {
     for (const { kv } of events) revisions.push(Number(kv.mod_revision));
   }
+
   return revisions;
-}
-
-/** Returns a page of the versions before a revision, newest first. A deletion has no value. */
-async function versions(key, before) {
-  const oldest = Math.max(1, (await call("inspect/times")).compact_revision ?? 0);
-  const found = [];
-  let deleted = null;
-  // One more version is read, because each is compared with its predecessor.
-  for (let at = before - 1; oldest <= at && found.length <= VERSIONS_PER_PAGE;) {
-    let version = await read(key, at === Infinity ? 0 : at);
-    if (!version) deleted ??= await deletions(key, oldest);
-    version ??= { revision: deleted.findLast((revision) => revision <= at) };
-    if (!version.revision) break;
-    found.push(version);
-    at = version.revision - 1;
-  }
-  const list = found.slice(0, VERSIONS_PER_PAGE).map((version, index) =>
-    ({ ...version, rows: compare(found[index + 1]?.value, version.value) }));
-  return { list, oldest, next: VERSIONS_PER_PAGE < found.length && list.at(-1).revision };
-}
-
-async function history(key, { base, canWrite }) {
-  const before = Number(route().one("before")) || Infinity;
-  const { list, oldest, next } =
-    await live(["history", key, before], () => versions(key, before), base?.revision);
-  const revisions = list.map(({ revision }) => revision);
-  // A revert does not need the times, so their failure must not hide the versions.
-  const { unix_ms: times = [] } = await liveCall("inspect/times", { revisions }).catch(() => ({}));
-  const entries = list.map(({ revision, value, lease, rows }, index) => {
-    const time = Number(times[index] ?? 0) && new Date(Number(times[index]));
-    const isCurrent = revision === base?.revision;
-    const revert = () => openDialog(`Revert to revision ${revision}`, { key, base, value, lease });
-    return element("li", { key: `revision ${revision}` },
-      element("p.bar", {},
-        element("strong", {}, `Revision ${revision}`),
-        element("span", {}, value === undefined ? "deleted" : isCurrent && "current"),
-        time && element("time", {}, time.toLocaleString([], TIME_FORMAT)),
-        canWrite && value !== undefined && !isCurrent && button("Revert to this", revert)),
-      value !== undefined && difference(rows));
-  });
-  return [
-    list.length ? element("ol.versions", {}, entries) : hint("This key has no retained version."),
-    pager("before", next, "", "Older versions"),
-    !next && 1 < oldest && hint(`The history before revision ${oldest} is compacted.`),
-  ];
 }

@@ -2,23 +2,32 @@
 
 import { $ } from "./view.js";
 
+/** The key of the token in the tab's storage. */
 const TOKEN = "quorate-token";
+
+/** The timeout of the form's requests and of linked documents, in milliseconds. */
 const TIMEOUT = 15_000;
 
+/** The visitor's login, and the form that requests it. */
 export class Login {
   /** True while the form replaces the dashboard. */
   isRequired = false;
+
   /** The response to `GET /login`, once it is known. */
   caller = null;
 
   /** `path` returns a URL at the polled member, `poll` updates the page, and `clear` empties it. */
   constructor(path, poll, clear) {
-    Object.assign(this, { path, poll, clear });
+    this.path = path;
+    this.poll = poll;
+    this.clear = clear;
+
     $("login").addEventListener("submit", (event) => {
       event.preventDefault();
       this.logIn();
     });
     $("logout").addEventListener("click", () => this.logOut());
+
     for (const link of document.querySelectorAll("footer a")) {
       link.addEventListener("click", (event) => this.follow(event, link.getAttribute("href")));
     }
@@ -28,8 +37,17 @@ export class Login {
   async follow(event, name) {
     if (!sessionStorage.getItem(TOKEN)) return;
     event.preventDefault();
-    const text = await this.send(name, TIMEOUT).then((response) => response.text()).catch(String);
-    location.assign(URL.createObjectURL(new Blob([text], { type: "application/json" })));
+
+    let text;
+    try {
+      const response = await this.send(name, TIMEOUT);
+      text = await response.text();
+    } catch (error) {
+      text = String(error);
+    }
+
+    const blob = new Blob([text], { type: "application/json" });
+    location.assign(URL.createObjectURL(blob));
   }
 
   /** Returns the headers that identify the user. */
@@ -38,7 +56,7 @@ export class Login {
     return token ? { authorization: `Bearer ${token}` } : {};
   }
 
-  /** Sends a request with the token. */
+  /** Sends a request with the token to the polled member. `timeout` is in milliseconds. */
   send(name, timeout, options = {}) {
     const headers = this.headers();
     const signal = AbortSignal.timeout(timeout);
@@ -47,10 +65,14 @@ export class Login {
 
   /** Shows the form after a member has rejected the token or required one. */
   require() {
-    if (sessionStorage.getItem(TOKEN)) $("login-error").textContent = "Your login has ended. Log in again.";
+    if (sessionStorage.getItem(TOKEN)) {
+      $("login-error").textContent = "Your login has ended. Log in again.";
+    }
+
     sessionStorage.removeItem(TOKEN);
     this.caller = null;
     this.clear();
+
     this.showForm(true);
     document.title = "Log in · quorate";
     $("login-name").focus();
@@ -59,45 +81,70 @@ export class Login {
   /** Shows the dashboard and the user's name after a member has accepted a request. */
   async accept(timeout) {
     if (this.caller) return;
+
+    // A poll that began before a logout must not close the form, so this request has to succeed.
     const response = await this.send("login", timeout).catch(() => null);
-    // A poll that began before a logout must not close the form.
     if (!response?.ok) return;
+
     this.caller = await response.json();
     this.showForm(false);
   }
 
+  /** Shows either the form or the dashboard, and updates the user's controls in the header. */
   showForm(isRequired) {
     this.isRequired = isRequired;
     $("login").hidden = !isRequired;
     document.body.toggleAttribute("data-login", isRequired);
+
     $("user").textContent = this.caller?.user ?? "";
     $("logout").hidden = !sessionStorage.getItem(TOKEN);
   }
 
+  /** Submits the form. */
   async logIn() {
-    const body = JSON.stringify({ name: $("login-name").value, password: $("login-password").value });
+    const name = $("login-name").value;
+    const password = $("login-password").value;
     $("login-password").value = "";
     $("login-error").textContent = "";
     $("login-submit").disabled = true;
-    try {
-      const response = await this.send("login", TIMEOUT, { method: "POST", body });
-      const { token, error } = await response.json();
-      if (response.ok) sessionStorage.setItem(TOKEN, token);
-      else $("login-error").textContent = `The login failed: ${error}.`;
-    } catch {
-      $("login-error").textContent = "The member does not answer. Try again.";
-    }
+
+    await this.requestToken(name, password);
+
+    // The poll closes the form if the member accepts the token. If the member does not answer,
+    // the poll selects another one for the next attempt.
     await this.poll();
+
     $("login-submit").disabled = false;
     if (this.isRequired) $("login-password").focus();
   }
 
+  /** Stores a new token, or shows why there is none. */
+  async requestToken(name, password) {
+    const body = JSON.stringify({ name, password });
+
+    try {
+      const response = await this.send("login", TIMEOUT, { method: "POST", body });
+      const { token, error } = await response.json();
+      if (response.ok) {
+        sessionStorage.setItem(TOKEN, token);
+      } else {
+        $("login-error").textContent = `The login failed: ${error}.`;
+      }
+    } catch {
+      $("login-error").textContent = "The member does not answer. Try again.";
+    }
+  }
+
+  /** Ends the login. The page forgets it at once, even if the member does not answer. */
   async logOut() {
-    const ended = this.send("logout", TIMEOUT, { method: "POST" }).catch(() => null);
+    const request = this.send("logout", TIMEOUT, { method: "POST" }).catch(() => null);
+
+    // With a token, `require` would report that the login has ended unexpectedly.
     sessionStorage.removeItem(TOKEN);
     this.require();
+
     $("login-submit").disabled = true;
-    await ended;
+    await request;
     $("login-submit").disabled = false;
   }
 }

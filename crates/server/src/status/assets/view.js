@@ -2,16 +2,30 @@
 
 import { PAGE, bytesOf, page, printable } from "./api.js";
 
+/** The event handlers that `patch` copies. They are properties, and have no attributes. */
+const HANDLERS = ["onclick", "onsubmit", "onkeydown"];
+
+const SIZE_UNITS = ["B", "KiB", "MiB", "GiB"];
+
+/** The number of characters of a name that `code` shows. */
+const CODE_CHARACTERS_MAX = 500;
+
 export const $ = (id) => document.getElementById(id);
 
-const nodesOf = (children) => children.flat(Infinity).filter(Boolean);
+/** Flattens nested lists, and omits empty values, so that a child can be `condition && node`. */
+function nodesOf(children) {
+  return children.flat(Infinity).filter(Boolean);
+}
 
 /** Creates an element. `tag` may end with a class, as in `p.hint`. Empty children are omitted. */
 export function element(tag, properties, ...children) {
   const [name, className] = tag.split(".");
-  const made = Object.assign(document.createElement(name), className && { className }, properties);
-  made.append(...nodesOf(children));
-  return made;
+  const node = document.createElement(name);
+  if (className) node.className = className;
+
+  Object.assign(node, properties);
+  node.append(...nodesOf(children));
+  return node;
 }
 
 /**
@@ -19,74 +33,142 @@ export function element(tag, properties, ...children) {
  * which preserves the focus, the selection and any typed text.
  */
 export function patch(parent, ...children) {
-  const old = new Map([...parent.childNodes].map((node, index) => [node.key ?? index, node]));
-  const nodes = nodesOf(children).map((child, index) => {
-    const node = old.get(child.key ?? index);
-    old.delete(child.key ?? index);
-    if (node?.nodeName !== child.nodeName) return child;
-    if (node instanceof Text) return node.data === child.data ? node : child;
-    for (const { name } of [...node.attributes]) {
-      if (!child.hasAttribute(name)) node.removeAttribute(name);
-    }
-    for (const { name, value } of child.attributes) {
-      if (node.getAttribute(name) === value) continue;
-      node.setAttribute(name, value);
-      if (name === "value") node.value = value;
-    }
-    for (const name of ["onclick", "onsubmit", "onkeydown"]) node[name] = child[name];
-    patch(node, [...child.childNodes]);
-    return node;
+  const reusable = new Map();
+  for (const [position, node] of [...parent.childNodes].entries()) {
+    reusable.set(node.key ?? position, node);
+  }
+
+  const nodes = nodesOf(children).map((wanted, position) => {
+    // Two children may have the same key, but only one of them can reuse its node.
+    const key = wanted.key ?? position;
+    const existing = reusable.get(key);
+    reusable.delete(key);
+    return reuse(existing, wanted);
   });
+
+  arrange(parent, nodes);
+}
+
+/** Returns `existing` after changing it to equal `wanted`, or `wanted` if that is impossible. */
+function reuse(existing, wanted) {
+  if (existing?.nodeName !== wanted.nodeName) return wanted;
+  if (existing instanceof Text) return existing.data === wanted.data ? existing : wanted;
+
+  copyAttributes(existing, wanted);
+  for (const handler of HANDLERS) existing[handler] = wanted[handler];
+  patch(existing, [...wanted.childNodes]);
+  return existing;
+}
+
+/** Gives `existing` exactly the attributes of `wanted`. */
+function copyAttributes(existing, wanted) {
+  for (const { name } of [...existing.attributes]) {
+    if (!wanted.hasAttribute(name)) existing.removeAttribute(name);
+  }
+
+  for (const { name, value } of wanted.attributes) {
+    if (existing.getAttribute(name) === value) continue;
+    existing.setAttribute(name, value);
+
+    // A field ignores this attribute once the visitor has typed in it.
+    if (name === "value") existing.value = value;
+  }
+}
+
+/** Makes `nodes` the children of `parent`. */
+function arrange(parent, nodes) {
+  // A node that moves loses the focus. Removing the others first lets most nodes stay.
   const kept = new Set(nodes);
-  for (const node of [...parent.childNodes]) if (!kept.has(node)) node.remove();
-  nodes.forEach((node, index) => {
-    if (parent.childNodes[index] !== node) parent.insertBefore(node, parent.childNodes[index]);
-  });
+  for (const node of [...parent.childNodes]) {
+    if (!kept.has(node)) node.remove();
+  }
+
+  for (const [position, node] of nodes.entries()) {
+    const occupant = parent.childNodes[position];
+    if (occupant !== node) parent.insertBefore(node, occupant);
+  }
 }
 
 // Addresses, such as `#keys?key=app/colour`
 
-/** Returns the current view's name, and functions that return its parameters as bytes. */
+/**
+ * Returns the name of the current `view`, and its `parameters`. The functions `all` and `one`
+ * return the values of a parameter as bytes.
+ */
 export function route() {
   const [, view, query] = location.hash.match(/^#?([^?]*)(.*)$/);
   const parameters = new URLSearchParams(query);
+
   const all = (name) => parameters.getAll(name).map(bytesOf);
-  return { view, parameters, all, one: (name) => all(name)[0] ?? "" };
+  const one = (name) => all(name)[0] ?? "";
+  return { view, parameters, all, one };
 }
 
-/** Returns the address of a view. A change is a parameter's value, or a list of its values. */
+/**
+ * Returns the address of a view. A change is a parameter's value, or a list of its values. An empty
+ * value removes the parameter.
+ */
 export function address(view, changes, parameters = new URLSearchParams()) {
-  for (const [name, values] of Object.entries(changes)) {
+  for (const [name, change] of Object.entries(changes)) {
     parameters.delete(name);
-    for (const value of [values || []].flat()) parameters.append(name, printable(String(value)));
+
+    const values = change ? [change].flat() : [];
+    for (const value of values) parameters.append(name, printable(String(value)));
   }
+
+  // Slashes need no escape here, and keys are easier to read without one.
   return `#${view}?${parameters}`.replaceAll("%2F", "/").replace(/\?$/, "");
 }
 
 /** Returns the current address with some changes. */
-export const here = (changes) => address(route().view, changes, route().parameters);
+export function here(changes) {
+  const { view, parameters } = route();
+  return address(view, changes, parameters);
+}
 
 // Numbers
 
-export const number = (value) => value?.toLocaleString("en") ?? "–";
-export const count = (value) => number(Number(value ?? 0));
-export const plural = (value, noun) => `${count(value)} ${noun}${Number(value) === 1 ? "" : "s"}`;
+/** Formats a number, or returns a dash if it is unknown. */
+export function number(value) {
+  return value?.toLocaleString("en") ?? "–";
+}
 
+/** Formats an integer from the gateway, which sends it as a string and omits a zero. */
+export function count(value) {
+  return number(Number(value ?? 0));
+}
+
+/** Formats an integer from the gateway with its noun, as in `2 keys`. */
+export function plural(value, noun) {
+  const ending = Number(value) === 1 ? "" : "s";
+  return `${count(value)} ${noun}${ending}`;
+}
+
+/** Formats a number of bytes in the largest unit that fits. */
 export function size(bytes = 0) {
-  const power = Math.min(3, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return `${(bytes / 1024 ** power).toFixed(power && 1)} ${["B", "KiB", "MiB", "GiB"][power]}`;
+  // Each unit is 2 ** 10 times the previous one.
+  const bits = Math.log2(Math.max(1, bytes));
+  const power = Math.min(SIZE_UNITS.length - 1, Math.floor(bits / 10));
+
+  const decimals = power === 0 ? 0 : 1;
+  return `${(bytes / 1024 ** power).toFixed(decimals)} ${SIZE_UNITS[power]}`;
 }
 
 // Parts
 
-export const clip = (text, length) => (length < text.length ? `${text.slice(0, length)}…` : text);
-export const code = (bytes) => element("code", {}, clip(printable(bytes), 500));
+/** Shortens a text to `length` characters and an ellipsis, if it is longer. */
+export function clip(text, length) {
+  return text.length > length ? `${text.slice(0, length)}…` : text;
+}
+
+export const code = (bytes) => element("code", {}, clip(printable(bytes), CODE_CHARACTERS_MAX));
 export const hint = (...text) => element("p.hint", {}, text);
 export const link = (href, ...text) => element("a", { href }, text);
 export const button = (text, onclick) => element("button", { type: "button", onclick }, text);
 export const keyLink = (key) => link(address("keys", { key }), code(key));
 export const meter = (value, max) => element("progress", { max, value, ariaHidden: "true" });
 
+/** Returns a link to a lease. The gateway's id is signed, but users see unsigned hexadecimal. */
 export function leaseLink(id) {
   const lease = BigInt.asUintN(64, BigInt(id)).toString(16);
   return link(address("leases", { lease }), code(lease));
@@ -94,54 +176,104 @@ export function leaseLink(id) {
 
 /** Returns a section with the result of `load`, or with its error. */
 export async function card(id, title, load) {
-  const content = await load().catch(({ message, cause }) => [
-    element("p.error", { role: "alert" }, message),
-    cause === "user name is empty" && button("Log in", () => page.login.require()),
-  ]);
+  const content = await load().catch(failureNotice);
   return element("section", { id, key: id }, element("h2", {}, title), content);
 }
 
-/** Returns a table, or a hint if it has no rows. A heading that begins with `#` has numbers. */
-export function table(headings, rows, empty) {
-  if (!rows.length) return hint(empty);
-  const cell = (tag, index, content) => {
-    const made = element(headings[index].startsWith("#") ? `${tag}.number` : tag, {}, content);
-    made.dataset.label = headings[index].replace("#", "");
-    return made;
-  };
-  const line = (row) => element("tr", { key: row[0].textContent ?? row[0] },
-    row.map((content, index) => cell("td", index, element("div", {}, content))));
-  const head = headings.map((heading, index) => cell("th", index, heading.replace("#", "")));
-  return element("table.stacked", {},
-    element("thead", {}, element("tr", {}, head)), element("tbody", {}, rows.map(line)));
+function failureNotice({ message, cause }) {
+  // The gateway ignores client certificates, so a visitor with one must also log in.
+  const needsPassword = cause === "user name is empty";
+  return [
+    element("p.error", { role: "alert" }, message),
+    needsPassword && button("Log in", () => page.login.require()),
+  ];
 }
 
-/** Returns the links to the first page and to the page that the value `next` selects. */
-export function pager(name, next, text, words = "Next page") {
-  const first = route().one(name) && link(here({ [name]: "" }), "First page");
-  const last = next && Object.assign(link(here({ [name]: next }), words), { key: "next" });
-  return (first || last) && element("p.bar", { key: name }, text, first, last);
+/**
+ * Returns a table, or the hint `emptyText` if it has no rows. A heading that begins with `#` marks
+ * a column of numbers.
+ */
+export function table(headings, rows, emptyText) {
+  if (rows.length === 0) return hint(emptyText);
+
+  const columns = headings.map((heading) => ({
+    label: heading.replace("#", ""),
+    isNumeric: heading.startsWith("#"),
+  }));
+
+  const headCells = columns.map((column) => tableCell("th", column, column.label));
+  const head = element("thead", {}, element("tr", {}, headCells));
+  const body = element("tbody", {}, rows.map((row) => tableRow(columns, row)));
+  return element("table.stacked", {}, head, body);
 }
 
-/** Returns the current page of a list, and the links to other pages. */
-export function paged(items, name = "skip") {
-  const wanted = Number(route().one(name));
-  const from = 0 < wanted && wanted < items.length ? wanted : 0;
+function tableRow(columns, row) {
+  // The first cell identifies the row for `patch`. It is a node or a text.
+  const key = row[0].textContent ?? row[0];
+  const cells = row.map((content, position) =>
+    tableCell("td", columns[position], element("div", {}, content)));
+  return element("tr", { key }, cells);
+}
+
+function tableCell(tag, column, content) {
+  const cell = element(column.isNumeric ? `${tag}.number` : tag, {}, content);
+
+  // A narrow screen shows the label in each cell, instead of the headings.
+  cell.dataset.label = column.label;
+  return cell;
+}
+
+/**
+ * Returns a bar with `text`, a link to the first page, and a link that sets `parameter` to `next`.
+ * Returns nothing if there is no other page.
+ */
+export function pager(parameter, next, text, nextLabel = "Next page") {
+  const links = [];
+  if (route().one(parameter)) links.push(link(here({ [parameter]: "" }), "First page"));
+
+  if (next) {
+    // The key preserves the focus when the other link appears before this one.
+    const href = here({ [parameter]: next });
+    links.push(element("a", { href, key: "next" }, nextLabel));
+  }
+
+  if (links.length === 0) return null;
+  return element("p.bar", { key: parameter }, text, links);
+}
+
+/** Returns the items of the current page as `shown`, and the `links` to other pages. */
+export function paged(items, parameter = "skip") {
+  // The list may have shrunk since the address was made.
+  const skipped = Number(route().one(parameter));
+  const from = skipped > 0 && skipped < items.length ? skipped : 0;
   const to = Math.min(from + PAGE, items.length);
+
+  const next = to < items.length ? to : null;
   const text = `${count(from + 1)} to ${count(to)} of ${count(items.length)}`;
-  return [items.slice(from, to), pager(name, to < items.length && to, text)];
+  return { shown: items.slice(from, to), links: pager(parameter, next, text) };
 }
 
-/** Returns a form whose fields set parameters of the address. `labels` has their names. */
+/** Returns a form whose fields set parameters of the address. `labels` is indexed by parameter. */
 export function filter(labels) {
-  const onsubmit = (event) => {
-    event.preventDefault();
-    const fields = [...new FormData(event.target)].map(([name, text]) => [name, bytesOf(text)]);
-    location.hash = address(route().view, Object.fromEntries(fields));
-  };
-  const fields = Object.entries(labels).map(([name, label]) => element("label", {}, label,
-    element("input", {
-      name, defaultValue: printable(route().one(name)), autocapitalize: "none", spellcheck: false,
-    })));
-  return element("form.bar", { role: "search", onsubmit }, fields, element("button", {}, "Search"));
+  const fields = Object.entries(labels).map(([name, label]) => {
+    const input = element("input", {
+      name,
+      defaultValue: printable(route().one(name)),
+      autocapitalize: "none",
+      spellcheck: false,
+    });
+    return element("label", {}, label, input);
+  });
+
+  const submit = element("button", {}, "Search");
+  return element("form.bar", { role: "search", onsubmit: onFilterSubmit }, fields, submit);
+}
+
+/** Replaces all parameters of the address by the form's fields, which also resets the paging. */
+function onFilterSubmit(event) {
+  event.preventDefault();
+
+  const parameters = {};
+  for (const [name, text] of new FormData(event.target)) parameters[name] = bytesOf(text);
+  location.hash = address(route().view, parameters);
 }
