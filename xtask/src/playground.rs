@@ -14,10 +14,11 @@ use crate::mutants::{SourceCopy, bodies, patch};
 use crate::print;
 
 /// The file that names the planted bugs, each as the first argument of `broken`.
-const SCRIPTS: &str = "testing/sim/src/runner/playground/lessons/broken.rs";
+const SCRIPTS: &str = "testing/playground/src/lessons/broken.rs";
 
-/// The file that the generated selection replaces.
-const SWITCH: &str = "testing/sim/src/runner/playground/switch.rs";
+/// The file that the generated selection replaces. The selection names each changed crate, so the
+/// playground must depend on all of them.
+const SWITCH: &str = "testing/playground/src/switch.rs";
 
 const TARGET: &str = "wasm32-unknown-unknown";
 

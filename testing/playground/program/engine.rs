@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::cell::Cell;
 
-use quorate_sim::{Playground, describe_panic};
+use quorate_playground::{Playground, describe_panic};
 use serde_json::json;
 
 thread_local! {

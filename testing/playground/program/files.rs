@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use quorate_sim::{Rule, broken_rules};
+use quorate_playground::{Rule, broken_rules};
 use serde_json::{Map, json};
 
 /// Returns the files by their names. `root` has the sources without planted bugs.
@@ -14,7 +14,8 @@ pub(crate) fn load(root: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
         fs::read_to_string(root.join(path))
             .with_context(|| format!("cannot read {path} in {}", root.display()))
     };
-    let (mut rules, mut patches) = (Map::new(), Map::new());
+
+    let mut rules = Map::new();
     for rule in Rule::ALL {
         let [source, file, function, text] = rule.details();
         let (line, code) = excerpt(&read(file)?, function).with_context(|| {
@@ -24,9 +25,12 @@ pub(crate) fn load(root: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
             json!({ "source": source, "text": text, "file": file, "line": line, "code": code });
         rules.insert(rule.name().to_owned(), rule_json);
     }
+
+    let mut patches = Map::new();
     for name in broken_rules() {
         patches.insert(name.to_owned(), read(&format!("testing/mutants/{name}.patch"))?.into());
     }
+
     let rules = json!({ "rules": rules, "patches": patches }).to_string();
     let mut files = BTreeMap::from([("rules.json".to_owned(), rules.into_bytes())]);
     for entry in fs::read_dir(root.join("testing/playground/page"))? {
@@ -41,9 +45,11 @@ fn excerpt(source: &str, function: &str) -> Option<(usize, String)> {
     let lines = Vec::from_iter(source.lines());
     let heads = ['(', '<'].map(|next| format!("fn {function}{next}"));
     let head = lines.iter().position(|line| heads.iter().any(|head| line.contains(head)))?;
+
     let is_attached = |line: &&&str| line.trim_start().starts_with(['/', '#']);
     let first = head - lines[..head].iter().rev().take_while(is_attached).count();
     let last = head + lines[head..].iter().position(|line| *line == "    }")?;
+
     let text = lines[first..=last].iter().map(|line| line.get(4..).unwrap_or_default());
     Some((first + 1, Vec::from_iter(text).join("\n")))
 }

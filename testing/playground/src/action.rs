@@ -2,7 +2,9 @@
 
 use std::str::FromStr;
 
-use super::link::{SLOTS, number};
+use quorate_sim::Random;
+
+use crate::link::{SLOTS, number};
 
 /// The maximum length of a key, a value, a topic or a message.
 const WORD_MAX: usize = 12;
@@ -68,7 +70,9 @@ impl FromStr for Action {
     fn from_str(text: &str) -> Result<Self, String> {
         let slot = |text: &str| number("a member", text, 1, SLOTS).map(|number| number - 1);
         let unknown = || format!("the action “{text:.40}” is unknown");
-        Ok(match Vec::from_iter(text.split('.'))[..] {
+
+        let words: Vec<&str> = text.split('.').collect();
+        Ok(match words[..] {
             ["ask", member, ref words @ ..] => Self::Ask(slot(member)?, request(words)?),
             ["retry", member, operation] => {
                 Self::Retry(slot(member)?, number("a request", operation, 0, 1 << 30)?)
@@ -83,7 +87,8 @@ impl FromStr for Action {
                 is_dropped: verb == "drop",
             },
             ["partition", ref members @ ..] if !members.is_empty() => {
-                Self::Partition(members.iter().map(|it| slot(it)).collect::<Result<_, _>>()?)
+                let slots = members.iter().map(|member| slot(member));
+                Self::Partition(slots.collect::<Result<_, _>>()?)
             }
             ["heal"] => Self::Heal,
             ["add"] => Self::Add,
@@ -99,8 +104,10 @@ impl FromStr for Action {
 
 fn request(words: &[&str]) -> Result<Vec<String>, String> {
     let is_word = |word: &&str| {
-        (1..=WORD_MAX).contains(&word.len()) && word.bytes().all(|it| it.is_ascii_alphanumeric())
+        let is_alphanumeric = word.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        (1..=WORD_MAX).contains(&word.len()) && is_alphanumeric
     };
+
     match words {
         ["put" | "send", _, _] | ["get" | "del" | "create" | "take", _]
             if words.iter().all(is_word) =>
@@ -115,9 +122,12 @@ fn request(words: &[&str]) -> Result<Vec<String>, String> {
 }
 
 /// Returns the text of a random action on these members, whose numbers begin at 1.
-pub(super) fn draw(random: &mut crate::Random, members: &[usize]) -> String {
-    let [one, other] = [(); 2].map(|()| members[random.index(members.len())]);
-    let (key, value) = (["x", "y", "z"][random.index(3)], random.below(100));
+pub(super) fn draw(random: &mut Random, members: &[usize]) -> String {
+    let one = members[random.index(members.len())];
+    let other = members[random.index(members.len())];
+    let key = ["x", "y", "z"][random.index(3)];
+    let value = random.below(100);
+
     match random.below(32) {
         0..6 => format!("ask.{one}.put.{key}.{value}"),
         6..8 => format!("ask.{one}.get.{key}"),

@@ -1,30 +1,51 @@
 //! The effects of the visitor's actions. An impossible action changes nothing, and has a reason.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
-use quorate_raft::{Membership, MembershipChange, NodeId};
+use quorate_raft::{Membership, MembershipChange};
 use quorate_replica::Members;
+use quorate_sim::Request;
+use quorate_sim::manual::{
+    Command, Event, MEMBERS_MAX, NEVER, Query, StoreQuery, Time, has_number, id, slot_of,
+};
 use quorate_state::{Entry, Operation, Principal};
 
-use super::action::{self, Action, Verb};
-use super::explain::{Level, Observation, list};
-use super::{NEVER, Rule, Run};
-use crate::checkers::{ChangeRequest, has_number};
-use crate::faults::membership::context;
-use crate::schedule::MEMBERS_MAX;
-use crate::workload::Request;
-use crate::workloads::requests;
-use crate::workloads::server::{Command, Query};
-use crate::world::{Event, Health, NORMAL_RATE, Time, id, slot_of};
+use crate::action::{self, Action, Verb};
+use crate::explain::{Level, list};
+use crate::{Rule, Run};
 
 /// The time by which the visitor delays a message.
 const DELAY: Time = 150_000;
 
-/// The description of an action, or the reason why it is impossible.
-type Applied = Result<(String, Rule), String>;
+/// The bounds of the time between two random actions.
+const RANDOM_INTERVAL_MIN: Time = 100_000;
+const RANDOM_INTERVAL_MAX: Time = 500_000;
+
+/// The number of random actions that are drawn in search of a possible one.
+const DRAWS_MAX: usize = 8;
+
+/// The description of an action's effect.
+struct Effect {
+    text: String,
+    rule: Rule,
+}
+
+impl Effect {
+    const fn fault(text: String) -> Self {
+        Self { text, rule: Rule::Faults }
+    }
+}
+
+/// The effect of an action, or the reason why it is impossible.
+type Applied = Result<Effect, String>;
+
+/// A message on a link.
+struct Arrival {
+    at: Time,
+    /// The number of its event.
+    number: u64,
+}
 
 impl Run {
     pub(super) fn apply(&mut self, action: &Action) {
@@ -35,245 +56,232 @@ impl Run {
 
     /// Performs the first of some random actions that is possible.
     pub(super) fn act_randomly(&mut self) {
-        self.random_at = self.world.now + self.random.between(100_000, 500_000);
-        let members = Vec::from_iter(self.present().map(|slot| slot + 1));
-        for _ in (0..8).filter(|_| !members.is_empty()) {
+        self.random_at = self.now() + self.random.between(RANDOM_INTERVAL_MIN, RANDOM_INTERVAL_MAX);
+
+        let members: Vec<usize> = self.simulation.present().map(|slot| slot + 1).collect();
+        if members.is_empty() {
+            return;
+        }
+
+        for _ in 0..DRAWS_MAX {
             let action = action::draw(&mut self.random, &members).parse();
-            if action.and_then(|action| self.try_apply(&action)).is_ok() {
+            let result = action.and_then(|action| self.try_apply(&action));
+            if result.is_ok() {
                 return;
             }
         }
     }
 
     fn try_apply(&mut self, action: &Action) -> Result<(), String> {
-        let (text, rule) = match *action {
-            Action::Member(verb, member) => self.change_member(verb, self.existing(member)?),
+        let effect = match *action {
+            Action::Member(verb, member) => self.change_member(verb, self.existing(member)?)?,
             Action::Ask(member, ref words) => self.ask(self.existing(member)?, words),
-            Action::Retry(member, operation) => self.retry(self.existing(member)?, operation),
+            Action::Retry(member, operation) => self.retry(self.existing(member)?, operation)?,
             Action::Link { from, to, is_cut } => {
                 let link = (self.existing(from)?, self.existing(to)?);
                 self.set_links(is_cut, |from, to| (from, to) == link)?;
                 let state = if is_cut { "loses all messages" } else { "works again" };
-                Ok((format!("The link from n{} to n{} {state}.", from + 1, to + 1), Rule::Faults))
+                Effect::fault(format!("The link from n{} to n{} {state}.", from + 1, to + 1))
             }
             Action::Message { from, to, position, is_dropped } => {
-                let (at, number) = *(self.messages(from, to).get(position))
-                    .ok_or("That message has already arrived.")?;
-                let event = self.world.queue.take(number).filter(|_| !is_dropped);
-                event.into_iter().for_each(|event| self.world.queue.push(at + DELAY, event));
-                let result = if is_dropped { "is lost" } else { "is delayed by 150 ms" };
-                Ok((format!("A message from n{} to n{} {result}.", from + 1, to + 1), Rule::Faults))
+                self.disturb_message(from, to, position, is_dropped)?
             }
             Action::Partition(ref group) => {
                 self.set_links(true, |from, to| group.contains(&from) != group.contains(&to))?;
                 let names = list(group.iter().map(|slot| id(*slot)));
-                Ok((format!("A partition separates {names} from the others."), Rule::Faults))
+                Effect::fault(format!("A partition separates {names} from the others."))
             }
             Action::Heal => {
                 self.set_links(false, |_, _| true)?;
-                Ok(("All links work again.".to_owned(), Rule::Faults))
+                Effect::fault("All links work again.".to_owned())
             }
-            Action::Add => self.add(),
+            Action::Add => self.add()?,
             Action::Random(is_on) => {
-                self.random_at = if is_on { self.world.now + 1 } else { NEVER };
-                let text = format!("Random faults {}.", if is_on { "begin" } else { "end" });
-                Ok((text, Rule::Faults))
+                self.random_at = if is_on { self.now() + 1 } else { NEVER };
+                Effect::fault(format!("Random faults {}.", if is_on { "begin" } else { "end" }))
             }
-        }?;
-        self.note(Level::Action, None, text, rule);
+        };
+
+        self.note(Level::Action, None, effect.text, effect.rule);
         Ok(())
     }
 
-    /// Returns the members that have been added, and have not left.
-    pub(super) fn present(&self) -> impl Iterator<Item = usize> {
-        let members = self.world.members.iter().enumerate();
-        members.filter_map(|(slot, here)| {
-            let is_added = slot < self.world.schedule.settings.members || here.joined.is_some();
-            (is_added && here.health != Health::Removed).then_some(slot)
-        })
-    }
-
     fn existing(&self, member: usize) -> Result<usize, String> {
-        let found = self.present().find(|slot| *slot == member);
+        let found = self.simulation.present().find(|slot| *slot == member);
         found.ok_or_else(|| format!("There is no member n{}.", member + 1))
     }
 
-    pub(super) fn is_paused(&self, member: usize) -> bool {
-        self.world.now < self.world.members[member].paused_until
+    /// Returns the state of a member that rules a verb out, if any.
+    fn obstacle(&self, verb: Verb, member: usize) -> Option<&'static str> {
+        let is_up = self.simulation.process(member).is_some();
+        let is_paused = self.simulation.is_paused(member);
+
+        let must_be_awake = matches!(verb, Verb::Pause | Verb::Timeout | Verb::Snapshot);
+        let must_be_up = must_be_awake || matches!(verb, Verb::Stop | Verb::Power);
+
+        if must_be_up && !is_up {
+            Some("not running")
+        } else if must_be_awake && is_paused {
+            Some("paused")
+        } else if verb == Verb::Start && is_up {
+            Some("already running")
+        } else if verb == Verb::Resume && !is_paused {
+            Some("not paused")
+        } else {
+            None
+        }
     }
 
     fn change_member(&mut self, verb: Verb, member: usize) -> Applied {
-        let (name, now) = (format!("n{}", member + 1), self.world.now);
-        let (is_up, is_paused) = (self.world.members[member].is_up(), self.is_paused(member));
-        let (text, rule) = match verb {
-            Verb::Stop | Verb::Power | Verb::Pause | Verb::Timeout | Verb::Snapshot if !is_up => {
-                return Err(format!("{name} is not running."));
-            }
-            Verb::Pause | Verb::Timeout | Verb::Snapshot if is_paused => {
-                return Err(format!("{name} is paused."));
-            }
-            Verb::Start if is_up => return Err(format!("{name} is already running.")),
-            Verb::Resume if !is_paused => return Err(format!("{name} is not paused.")),
+        let name = format!("n{}", member + 1);
+        if let Some(state) = self.obstacle(verb, member) {
+            return Err(format!("{name} is {state}."));
+        }
+
+        let effect = |rule, text: &str| Ok(Effect { text: format!("{name} {text}."), rule });
+        match verb {
             Verb::Stop => {
-                self.resume(member);
-                self.world.stop(member, NEVER);
-                ("syncs its disk and stops", Rule::Persist)
+                self.simulation.stop(member);
+                effect(Rule::Persist, "syncs its disk and stops")
             }
             Verb::Power => {
-                self.resume(member);
-                self.world.cut_power(member, NEVER);
-                ("loses power, and everything that it had not synced", Rule::Persist)
+                self.simulation.cut_power(member);
+                effect(Rule::Persist, "loses power, and everything that it had not synced")
             }
             Verb::Wipe => {
                 self.wipe(member)?;
-                ("loses its disk, with its log, its term and its vote", Rule::LostDisk)
+                effect(Rule::LostDisk, "loses its disk, with its log, its term and its vote")
             }
             Verb::Start => {
-                let is_own =
-                    |it: &Event| matches!(it, Event::Start { member: m, .. } if *m == member);
-                self.world.queue.remove_where(|_, event| is_own(event));
-                self.world.members[member].down_until = now;
-                self.world.start_later(member, 0);
-                ("is switched on", Rule::Faults)
+                self.simulation.start(member);
+                effect(Rule::Faults, "is switched on")
             }
             Verb::Pause => {
-                let here = &mut self.world.members[member];
-                here.paused_until = NEVER;
-                here.clock.run_at(now, 0);
-                ("freezes with its clock, like a suspended virtual machine", Rule::Faults)
+                self.simulation.pause(member);
+                effect(Rule::Faults, "freezes with its clock, like a suspended virtual machine")
             }
             Verb::Resume => {
-                self.resume(member);
-                ("resumes, and does not know that it was paused", Rule::Faults)
+                self.simulation.resume(member);
+                effect(Rule::Faults, "resumes, and does not know that it was paused")
             }
             Verb::Timeout => {
                 self.expire_timer(member)?;
-                ("has its election timer run out early", Rule::Timeout)
+                effect(Rule::Timeout, "has its election timer run out early")
             }
             Verb::Snapshot => {
-                self.world.request_snapshot(member);
-                self.wake(member);
-                ("is asked to take a snapshot", Rule::Compact)
+                self.simulation.request_snapshot(member);
+                effect(Rule::Compact, "is asked to take a snapshot")
             }
-            Verb::Isolate | Verb::Reconnect => {
-                let is_cut = verb == Verb::Isolate;
-                self.set_links(is_cut, |from, to| from == member || to == member)?;
-                (
-                    if is_cut { "loses all its links" } else { "has all its links again" },
-                    Rule::Faults,
-                )
+            Verb::Isolate => {
+                self.set_links(true, |from, to| from == member || to == member)?;
+                effect(Rule::Faults, "loses all its links")
             }
-            Verb::Promote => return self.promote(member),
-            Verb::Remove => return self.remove(member),
-        };
-        Ok((format!("{name} {text}."), rule))
-    }
-
-    /// Schedules an event in which a member executes the effects of an action.
-    fn wake(&mut self, member: usize) {
-        let incarnation = self.world.members[member].incarnation;
-        self.world.queue.push(self.world.now, Event::Continue { member, incarnation });
-    }
-
-    /// Ends a pause, if any, and releases the events that have waited for it.
-    fn resume(&mut self, member: usize) {
-        if !self.is_paused(member) {
-            return;
+            Verb::Reconnect => {
+                self.set_links(false, |from, to| from == member || to == member)?;
+                effect(Rule::Faults, "has all its links again")
+            }
+            Verb::Promote => self.promote(member),
+            Verb::Remove => self.remove(member),
         }
-        let world = &mut self.world;
-        let events = world.queue.list().into_iter();
-        let waiting =
-            events.filter(|(at, _, event)| *at == NEVER && event.member() == Some(member));
-        for number in Vec::from_iter(waiting.map(|(_, number, _)| number)) {
-            let event = world.queue.take(number).expect("the event is listed");
-            world.queue.push(world.now, event);
-        }
-        world.members[member].paused_until = 0;
-        world.members[member].clock.run_at(world.now, NORMAL_RATE);
-        world.reset_timer(member);
     }
 
     fn wipe(&mut self, member: usize) -> Result<(), String> {
-        if self.world.members[member].incarnation == 0 || !self.world.may_lose(member) {
+        if !self.simulation.can_lose_disk(member) {
             return Err("Raft needs the disks of a majority, so this disk must stay.".to_owned());
         }
-        self.resume(member);
-        self.world.cut_power(member, NEVER);
-        self.world.lose_disk(member);
+
+        self.simulation.lose_disk(member);
         Ok(())
     }
 
     /// Advances a member's clock to the end of its election timeout.
     fn expire_timer(&mut self, member: usize) -> Result<(), String> {
-        let (now, local) = (self.world.now, self.world.local(member));
-        let here = &mut self.world.members[member];
-        let timer = here.replica.as_ref().and_then(|replica| replica.raft().election_timer());
-        let timer = timer.ok_or_else(|| format!("n{} has no election timer.", member + 1))?;
-        let left = timer.due_at.since(local).as_nanos().div_ceil(1000);
-        here.clock.jump(now, i64::try_from(left).expect("a timeout is short"));
-        self.world.reset_timer(member);
+        let no_timer = || format!("n{} has no election timer.", member + 1);
+        let process = self.simulation.process(member).ok_or_else(no_timer)?;
+        let timer = process.raft.election_timer().ok_or_else(no_timer)?;
+
+        let micros = timer.due_at.since(process.now).as_nanos().div_ceil(1000);
+        self.simulation.jump_clock(member, i64::try_from(micros).expect("a timeout is short"));
         Ok(())
     }
 
-    /// Returns the arrival time and the event number of each message on a link.
-    fn messages(&self, from: usize, to: usize) -> Vec<(Time, u64)> {
+    /// Returns the messages on a link in their order, except those that wait for a paused member.
+    fn messages(&self, from: usize, to: usize) -> Vec<Arrival> {
         let is_on_link = |event: &Event| {
             let Event::Arrive { message, .. } = event else { return false };
-            [message.from, message.to].map(|it| slot_of(it.value())) == [from, to]
+            slot_of(message.from.value()) == from && slot_of(message.to.value()) == to
         };
-        let events = self.world.queue.list().into_iter();
-        events.filter(|it| it.0 < NEVER && is_on_link(it.2)).map(|it| (it.0, it.1)).collect()
+
+        self.simulation
+            .events()
+            .filter(|scheduled| scheduled.at < NEVER && is_on_link(scheduled.event))
+            .map(|scheduled| Arrival { at: scheduled.at, number: scheduled.number })
+            .collect()
     }
 
-    /// Cuts or restores the selected links. A cut also drops the messages in flight.
+    /// Drops or delays the message at a position of a link.
+    fn disturb_message(
+        &mut self,
+        from: usize,
+        to: usize,
+        position: usize,
+        is_dropped: bool,
+    ) -> Applied {
+        let messages = self.messages(from, to);
+        let message = messages.get(position).ok_or("That message has already arrived.")?;
+
+        let result = if is_dropped {
+            self.simulation.cancel(message.number);
+            "is lost"
+        } else {
+            self.simulation.reschedule(message.number, message.at + DELAY);
+            "is delayed by 150 ms"
+        };
+        Ok(Effect::fault(format!("A message from n{} to n{} {result}.", from + 1, to + 1)))
+    }
+
+    /// Cuts or restores the selected links.
     fn set_links(
         &mut self,
         is_cut: bool,
         is_selected: impl Fn(usize, usize) -> bool,
     ) -> Result<(), String> {
-        let (count, mut has_changed) = (self.world.members.len(), false);
-        for (from, to) in (0..count * count).map(|link| (link / count, link % count)) {
-            if from == to
-                || !is_selected(from, to)
-                || self.world.network.is_open(from, to) != is_cut
-            {
-                continue;
-            }
-            has_changed = true;
-            if is_cut {
-                self.world.network.cut(from, to);
-                self.messages(from, to).iter().for_each(|it| drop(self.world.queue.take(it.1)));
-            } else {
-                self.world.restore_link(from, to);
+        let slots = self.simulation.slots();
+        let mut has_changed = false;
+        for from in 0..slots {
+            for to in (0..slots).filter(|to| from != *to && is_selected(from, *to)) {
+                has_changed |= self.set_link(from, to, is_cut);
             }
         }
-        has_changed.then_some(()).ok_or_else(|| "That changes no link.".to_owned())
+
+        if has_changed { Ok(()) } else { Err("That changes no link.".to_owned()) }
     }
 
-    fn ask(&mut self, member: usize, words: &[String]) -> Applied {
-        let word = |position: usize| words.get(position).cloned().unwrap_or_default();
-        let (key, topic, value) = (Bytes::from(word(1)), word(1), Bytes::from(word(2)));
-        let command = |operation| Request::Command(Command::from(Entry::from(operation)));
-        let request = match word(0).as_str() {
-            "put" => command(Operation::Put(PutRequest { key, value, ..Default::default() })),
-            "del" => {
-                command(Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }))
+    /// Cuts or restores a link, and returns whether it has changed. A cut drops its messages.
+    fn set_link(&mut self, from: usize, to: usize, is_cut: bool) -> bool {
+        let was_cut = !self.simulation.is_link_open(from, to);
+        if was_cut == is_cut {
+            return false;
+        }
+
+        if is_cut {
+            self.simulation.cut_link(from, to);
+            for message in self.messages(from, to) {
+                self.simulation.cancel(message.number);
             }
-            "create" => command(Operation::CreateTopic(CreateTopicRequest { topic })),
-            "send" => command(Operation::Append(AppendRequest { topic, messages: vec![value] })),
-            "take" => command(Operation::Take(TakeRequest { topic, max: 1, ack_within_ms: 0 })),
-            _ => Request::Query(range(RangeRequest { key, ..Default::default() })),
-        };
-        let clients = &mut self.world.clients;
-        // Each command has a session of its own, so an unanswered one restricts no other.
-        let ticket = matches!(request, Request::Command(_)).then(|| {
-            clients.clients[0].sessions.open_session();
-            clients.clients[0].sessions.next_ticket(None)
-        });
-        let operation = clients.record(self.world.now, 0, request, ticket);
+        } else {
+            self.simulation.restore_link(from, to);
+        }
+        true
+    }
+
+    fn ask(&mut self, member: usize, words: &[String]) -> Effect {
+        let operation = self.simulation.begin_operation(request(words));
         self.requests.push(words.to_vec());
         self.send(operation, member);
-        Ok((format!("The client sends “{}” to n{}.", words.join(" "), member + 1), Rule::Propose))
+
+        let text = format!("The client sends “{}” to n{}.", words.join(" "), member + 1);
+        Effect { text, rule: Rule::Propose }
     }
 
     fn retry(&mut self, member: usize, operation: usize) -> Applied {
@@ -281,105 +289,130 @@ impl Run {
             return Err("Only a write without an answer can be sent again.".to_owned());
         }
         self.send(operation, member);
-        let (request, number) = (self.requests[operation].join(" "), member + 1);
+
+        let request = self.request_text(operation);
+        let number = member + 1;
         let text = format!("The client sends “{request}” to n{number} again, with the same id.");
-        Ok((text, Rule::Session))
+        Ok(Effect { text, rule: Rule::Session })
     }
 
     pub(super) fn can_retry(&self, operation: usize) -> bool {
-        let clients = &self.world.clients;
-        operation < self.requests.len()
-            && clients.is_open(operation)
-            && clients.may_retry(operation)
+        operation < self.requests.len() && self.simulation.can_retry(operation)
     }
 
     fn send(&mut self, operation: usize, member: usize) {
-        let (attempt, _) = self.world.clients.send(operation);
+        self.simulation.send(operation, member);
         self.attempts.push(member);
-        let at = self.world.now + self.world.network.latency();
-        self.world.queue.push(at, Event::Request { attempt, member });
     }
 
-    /// Returns the leader and its members.
+    /// Returns the slot of a leader that can change the membership, and its members.
     fn leader(&self) -> Result<(usize, Members), String> {
-        let leader = self.world.leader().filter(|leader| !self.is_paused(*leader));
-        let found = leader.and_then(|slot| {
-            let replica = self.world.members[slot].replica.as_ref()?;
-            let members =
-                Members { version: replica.cluster_version(), ..replica.members().clone() };
-            (!replica.raft().is_blank()).then_some((slot, members))
-        });
-        found.ok_or_else(|| "Only a running leader can change the membership.".to_owned())
+        if let Some((slot, members)) = self.simulation.leader()
+            && !self.simulation.is_paused(slot)
+            && self.simulation.process(slot).is_some_and(|process| !process.raft.is_blank())
+        {
+            return Ok((slot, members));
+        }
+        Err("Only a running leader can change the membership.".to_owned())
     }
 
     fn add(&mut self) -> Applied {
-        let ((leader, members), founders) = (self.leader()?, self.world.schedule.settings.members);
-        let mut spares = founders..self.world.members.len();
-        let spare = spares.find(|slot| self.world.members[*slot].joined.is_none());
-        let spare = spare.filter(|_| self.present().count() < MEMBERS_MAX);
-        let spare = spare.ok_or("This cluster cannot have more members.")?;
+        let (leader, members) = self.leader()?;
+
+        let has_capacity = self.simulation.present().count() < MEMBERS_MAX;
+        let spare = (0..self.simulation.slots()).find(|slot| self.simulation.is_spare(*slot));
+        let spare =
+            spare.filter(|_| has_capacity).ok_or("This cluster cannot have more members.")?;
+
         let mut target = members.membership.clone();
         target.learners.insert(id(spare));
-        self.change(leader, target, [(id(spare), context(id(spare), 0))].into())?;
-        self.world.members[spare].joined = Some(members);
-        self.world.start_later(spare, 0);
-        Ok((format!("n{} is asked to add n{} as a learner.", leader + 1, spare + 1), Rule::Learner))
+        self.change(leader, target, Some(spare))?;
+        self.simulation.join(spare, members);
+
+        let text = format!("n{} is asked to add n{} as a learner.", leader + 1, spare + 1);
+        Ok(Effect { text, rule: Rule::Learner })
     }
 
     fn promote(&mut self, member: usize) -> Applied {
-        let ((leader, Members { mut membership, .. }), own) = (self.leader()?, id(member).value());
-        let learner = membership.learners.extract_if(.., |it| it.value() == own).next();
-        membership.incoming.insert(learner.ok_or_else(|| format!("n{own} is not a learner."))?);
-        self.change(leader, membership, BTreeMap::new())?;
-        Ok((format!("n{} is asked to make n{own} a voter.", leader + 1), Rule::Joint))
+        let (leader, members) = self.leader()?;
+        let number = id(member).value();
+
+        let mut target = members.membership;
+        let learner = target.learners.extract_if(.., |learner| learner.value() == number).next();
+        let learner = learner.ok_or_else(|| format!("n{number} is not a learner."))?;
+        target.incoming.insert(learner);
+        self.change(leader, target, None)?;
+
+        let text = format!("n{} is asked to make n{number} a voter.", leader + 1);
+        Ok(Effect { text, rule: Rule::Joint })
     }
 
+    /// Removes a member from the membership. A second removal switches it off.
     fn remove(&mut self, member: usize) -> Applied {
-        let ((leader, Members { mut membership, .. }), own) = (self.leader()?, id(member).value());
-        if !has_number(&membership, id(member)) {
-            let committed = &self.world.safety.memberships.last_committed().removed;
-            if committed.iter().all(|gone| gone.value() != own) {
-                return Err(format!("The membership without n{own} is not committed yet."));
+        let (leader, members) = self.leader()?;
+        let number = id(member).value();
+
+        if !has_number(&members.membership, id(member)) {
+            if !self.simulation.is_removed(member) {
+                return Err(format!("The membership without n{number} is not committed yet."));
             }
-            self.resume(member);
-            self.world.decommission(member);
-            return Ok((
-                format!("n{own} is no member, and is switched off for good."),
-                Rule::Faults,
-            ));
+
+            self.simulation.decommission(member);
+            let text = format!("n{number} is no member, and is switched off for good.");
+            return Ok(Effect::fault(text));
         }
-        membership.incoming.retain(|it| it.value() != own);
-        membership.learners.retain(|it| it.value() != own);
-        self.change(leader, membership, BTreeMap::new())?;
-        Ok((format!("n{} is asked to remove n{own}.", leader + 1), Rule::Joint))
+
+        let mut target = members.membership;
+        target.incoming.retain(|voter| voter.value() != number);
+        target.learners.retain(|learner| learner.value() != number);
+        self.change(leader, target, None)?;
+
+        let text = format!("n{} is asked to remove n{number}.", leader + 1);
+        Ok(Effect { text, rule: Rule::Joint })
     }
 
+    /// Asks the leader for the membership `target`. `added` is the slot of a new member.
     fn change(
         &mut self,
         leader: usize,
-        Membership { incoming: voters, learners, .. }: Membership,
-        contexts: BTreeMap<NodeId, Bytes>,
+        target: Membership,
+        added: Option<usize>,
     ) -> Result<(), String> {
-        if voters.len() <= 2 * voters.iter().filter(|it| !self.world.keeps_disk(**it)).count() {
-            return Err(
-                "A cluster needs voters, and a majority of them needs its disks.".to_owned()
-            );
+        let Membership { incoming: voters, learners, .. } = target;
+        let lost = voters.iter().filter(|voter| !self.simulation.keeps_disk(**voter)).count();
+        if voters.len() <= 2 * lost {
+            let reason = "A cluster needs voters, and a majority of them needs its disks.";
+            return Err(reason.to_owned());
         }
-        let target = MembershipChange { voters, learners, expected: None };
-        if self.world.submit(&ChangeRequest { member: leader, target, contexts }) {
-            self.wake(leader);
-            return Ok(());
-        }
-        match self.world.observations.as_mut().and_then(Vec::pop) {
-            Some(Observation::ChangeRejected(reason)) => {
-                Err(format!("The leader refuses: {reason}."))
-            }
-            _ => Err("The leader refuses.".to_owned()),
+
+        let change = MembershipChange { voters, learners, expected: None };
+        match self.simulation.change_membership(leader, change, added) {
+            Ok(()) => Ok(()),
+            Err(Some(reason)) => Err(format!("The leader refuses: {reason}.")),
+            Err(None) => Err("The leader refuses.".to_owned()),
         }
     }
 }
 
+/// Returns the request for the words of an [`Action::Ask`].
+fn request(words: &[String]) -> Request<Command, Query> {
+    let word = |position: usize| words.get(position).cloned().unwrap_or_default();
+    let key = Bytes::from(word(1));
+    let topic = word(1);
+    let value = Bytes::from(word(2));
+
+    let operation = match word(0).as_str() {
+        "put" => Operation::Put(PutRequest { key, value, ..Default::default() }),
+        "del" => Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+        "create" => Operation::CreateTopic(CreateTopicRequest { topic }),
+        "send" => Operation::Append(AppendRequest { topic, messages: vec![value] }),
+        "take" => Operation::Take(TakeRequest { topic, max: 1, ack_within_ms: 0 }),
+        _ => return Request::Query(range(RangeRequest { key, ..Default::default() })),
+    };
+    Request::Command(Command::from(Entry::from(operation)))
+}
+
 /// Returns the query for a range of keys.
 pub(super) fn range(request: RangeRequest) -> Query {
-    Query::Store(Principal::System, Box::new(requests::Query::Range(request)))
+    Query::Store(Principal::System, Box::new(StoreQuery::Range(request)))
 }

@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use super::action::Action;
-use super::{NEVER, TIME_MAX};
-use crate::schedule::{Limits, MEMBERS_MAX, Profile, Rates, Schedule, Settings, VERSION};
-use crate::world::{NORMAL_RATE, SECOND, Time};
+use quorate_sim::manual::{MEMBERS_MAX, NEVER, NORMAL_RATE, SECOND, Time, VERSION};
+use quorate_sim::{Limits, Profile, Rates, Schedule, Settings};
+
+use crate::TIME_MAX;
+use crate::action::Action;
 
 /// The number of members that can ever exist in one run.
 pub(super) const SLOTS: usize = 12;
@@ -22,8 +23,14 @@ pub(super) const SLOTS: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) setup: Setup,
-    pub(super) actions: Vec<(Time, Action)>,
+    pub(super) actions: Vec<TimedAction>,
     pub(super) at: Position,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TimedAction {
+    pub(super) at: Time,
+    pub(super) action: Action,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +65,7 @@ impl Setup {
     pub(super) fn schedule(&self) -> Schedule {
         match &self.cluster {
             Cluster::Generated { profile, seconds } => {
-                Schedule::generate(profile, self.seed, seconds.map(|it| it * SECOND))
+                Schedule::generate(profile, self.seed, seconds.map(|seconds| seconds * SECOND))
             }
             Cluster::Interactive { members } => Schedule {
                 version: VERSION,
@@ -150,29 +157,41 @@ impl FromStr for Link {
                 return Err(format!("“{name:.40}” appears twice"));
             }
         }
+
         let mut take = |name| fields.remove(name).ok_or_else(|| format!("“{name}” is missing"));
         let seed = number("seed", take("seed")?, 0, u64::MAX)?;
         let at = match take("at")? {
             "violation" => Position::Violation,
             time => Position::Time(number("at", time, 0, TIME_MAX)?),
         };
-        let mut actions = Vec::<(Time, Action)>::new();
+
+        let mut actions = Vec::new();
         let cluster = if let Ok(profile) = take("profile") {
-            let seconds = take("seconds").ok().map(|it| number("seconds", it, 1, 3000));
+            let seconds = take("seconds").ok().map(|text| number("seconds", text, 1, 3000));
             let profile = profile.parse::<Profile>().map_err(|error| error.to_string())?;
             Cluster::Generated { profile, seconds: seconds.transpose()? }
         } else {
-            for action in take("do").unwrap_or_default().split_terminator('~') {
-                let (time, action) = action.split_once('.').unwrap_or((action, ""));
-                let previous = actions.last().map_or(0, |(time, _)| *time);
-                actions.push((number("a time", time, previous, TIME_MAX)?, action.parse()?));
-            }
+            actions = parse_actions(take("do").unwrap_or_default())?;
             Cluster::Interactive { members: number("members", take("members")?, 1, MEMBERS_MAX)? }
         };
-        let setup = Setup { seed, cluster, bug: take("break").ok().map(str::to_owned) };
-        match fields.pop_first() {
-            Some((name, _)) => Err(format!("“{name:.40}” is unknown here")),
-            None => Ok(Self { setup, actions, at }),
+        let bug = take("break").ok().map(str::to_owned);
+
+        if let Some(name) = fields.keys().next() {
+            return Err(format!("“{name:.40}” is unknown here"));
         }
+        Ok(Self { setup: Setup { seed, cluster, bug }, actions, at })
     }
+}
+
+/// Parses the field `do`, whose times must not decrease.
+fn parse_actions(text: &str) -> Result<Vec<TimedAction>, String> {
+    let mut actions = Vec::new();
+    let mut previous = 0;
+    for item in text.split_terminator('~') {
+        let (time, action) = item.split_once('.').unwrap_or((item, ""));
+        let at = number("a time", time, previous, TIME_MAX)?;
+        actions.push(TimedAction { at, action: action.parse()? });
+        previous = at;
+    }
+    Ok(actions)
 }

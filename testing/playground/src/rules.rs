@@ -1,6 +1,6 @@
 //! The rules that explanations cite, with their sources and their code.
 
-use crate::checkers::Checker;
+use quorate_sim::Checker;
 
 /// Defines the rules. Each has a name, a source, a file, a function and a description.
 macro_rules! rules {
@@ -165,7 +165,7 @@ rules! {
     "The simulator has more checkers than the paper has properties. They detect a broken rule \
      before it does harm."
 
-    Faults "§5.1" "testing/sim/src/runner/playground/apply.rs" "try_apply"
+    Faults "§5.1" "testing/playground/src/apply.rs" "try_apply"
     "Raft stays safe if members crash or pause, and if messages are lost, delayed or reordered. It \
      makes progress while a majority can communicate."
 }

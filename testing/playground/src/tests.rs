@@ -1,7 +1,10 @@
 //! Tests of the engine. The broken rules need planted bugs, so the tests of the page cover them.
 
+use std::collections::BTreeSet;
+
+use quorate_sim::{Profile, Random, Schedule};
+
 use super::*;
-use crate::schedule::{Profile, Schedule};
 
 fn view(playground: &mut Playground, link: &str) -> view::View {
     match playground.show(link, None) {
@@ -14,7 +17,10 @@ fn view(playground: &mut Playground, link: &str) -> view::View {
 /// Returns a link with random actions, among them impossible ones and changes of the membership.
 fn random_link(seed: u64, count: usize) -> (String, Time) {
     let mut random = Random::new(seed, 1);
-    let (members, mut now, mut actions) = (1 + random.index(7), 0, Vec::new());
+    let members = 1 + random.index(7);
+
+    let mut now = 0;
+    let mut actions = Vec::new();
     for _ in 0..count {
         now += random.below(2) * random.magnitude(1, SECOND / 2);
         let known = Vec::from_iter(1..=members + 2);
@@ -29,18 +35,22 @@ fn random_link(seed: u64, count: usize) -> (String, Time) {
         };
         actions.push(format!("{now}.{action}"));
     }
+
     (format!("seed={seed}&members={members}&do={}", actions.join("~")), now)
 }
 
 #[test]
 fn random_actions_cause_no_panic_and_no_objection() {
     for seed in 0..50 {
-        let (mut playground, (link, end)) = (Playground::default(), random_link(seed, 200));
+        let mut playground = Playground::default();
+        let (link, end) = random_link(seed, 200);
         for part in 1..=20 {
             view(&mut playground, &format!("{link}&at={}", end * part / 20));
         }
-        let run = playground.0.unwrap();
-        let objections = Vec::from_iter(run.steps.iter().filter(|it| it.level == Level::Warning));
+
+        let run = playground.run.unwrap();
+        let objections =
+            Vec::from_iter(run.steps.iter().filter(|step| step.level == Level::Warning));
         assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
         assert!(
             run.warned.is_empty() && objections.is_empty(),
@@ -53,13 +63,17 @@ fn random_actions_cause_no_panic_and_no_objection() {
 
 #[test]
 fn a_view_depends_only_on_its_link() {
-    let (mut playground, (link, end)) = (Playground::default(), random_link(2, 60));
+    let mut playground = Playground::default();
+    let (link, end) = random_link(2, 60);
     let mut random = Random::new(0, 0);
+
     for _ in 0..30 {
         let at = random.below(end);
         playground.show(&format!("{link}&at={}", at / 2), Some(Level::Routine)).ok().unwrap();
+
         let link = format!("{link}&at={at}");
-        let [kept, new] = [&mut playground, &mut Playground::default()].map(|it| view(it, &link));
+        let kept = view(&mut playground, &link);
+        let new = view(&mut Playground::default(), &link);
         assert_eq!(format!("{kept:?}"), format!("{new:?}"));
     }
 }
@@ -68,32 +82,38 @@ fn a_view_depends_only_on_its_link() {
 fn a_damaged_link_has_an_error() {
     let link = "seed=1&members=3&do=5.stop.1~7.ask.2.put.x.1&at=9";
     view(&mut Playground::default(), link);
+
     let changes =
         [("7.", "4."), ("stop", "stomp"), ("=3", "=8"), ("x", "<b>"), ("p.1", "p.0"), ("do", "to")];
     let changed = changes.map(|(old, new)| link.replace(old, new));
     for link in (0..link.len()).map(|end| &link[..end]).chain(changed.iter().map(String::as_str)) {
         let error = Playground::default().show(link, None).err();
-        assert!(error.is_some_and(|it| it.starts_with("This link is damaged")), "{link}");
+        assert!(error.is_some_and(|error| error.starts_with("This link is damaged")), "{link}");
     }
 }
 
 #[test]
 fn a_failing_seed_opens_before_its_violation() {
     let outcome = |seed| {
-        (seed, crate::run(&Schedule::generate(&Profile::LeaseDrift, seed, Some(10 * SECOND))))
+        (seed, quorate_sim::run(&Schedule::generate(&Profile::LeaseDrift, seed, Some(10 * SECOND))))
     };
-    let (seed, outcome) = (0..100).map(outcome).find(|(_, it)| it.failure.is_some()).unwrap();
-    let (failure, mut playground) = (outcome.failure.unwrap(), Playground::default());
+    let (seed, outcome) =
+        (0..100).map(outcome).find(|(_, outcome)| outcome.failure.is_some()).unwrap();
+    let failure = outcome.failure.unwrap();
+
+    let mut playground = Playground::default();
     let link = format!("seed={seed}&profile=lease-drift&seconds=10");
     let near = view(&mut playground, &format!("{link}&at=violation"));
     assert_eq!((near.violated_at, near.now), (Some(failure.at), failure.at - LEAD_TIME));
-    assert!(!near.is_over && view(&mut playground, &format!("{link}&at={}", failure.at)).is_over);
-    assert_eq!(playground.0.unwrap().violation.unwrap().message, failure.message);
+    assert!(!near.is_over);
+
+    assert!(view(&mut playground, &format!("{link}&at={}", failure.at)).is_over);
+    assert_eq!(playground.run.unwrap().violation.unwrap().message, failure.message);
 }
 
 #[test]
 fn a_generated_run_has_the_trace_of_the_simulator() {
-    let outcome = crate::run(&Schedule::generate(&Profile::Standard, 3, Some(3 * SECOND)));
+    let outcome = quorate_sim::run(&Schedule::generate(&Profile::Standard, 3, Some(3 * SECOND)));
     let link = format!("seed=3&profile=standard&seconds=3&at={TIME_MAX}");
     assert_eq!(view(&mut Playground::default(), &link).hash, format!("{:016x}", outcome.hash));
 }
@@ -102,9 +122,11 @@ fn a_generated_run_has_the_trace_of_the_simulator() {
 fn each_lesson_plays_to_its_end() {
     let names = lessons::contents().into_iter().map(|heading| heading.name);
     for name in names.filter(|name| broken_rules().all(|rule| rule != *name)) {
-        let (recorded, mut playground) = (lessons::record(name).unwrap(), Playground::default());
+        let recorded = lessons::record(name).unwrap();
         let link = format!("{}&at={}", recorded.link, recorded.stages.last().unwrap().end);
+
+        let mut playground = Playground::default();
         assert!(!view(&mut playground, &link).is_over, "{name}");
-        assert_eq!(playground.0.unwrap().warned, BTreeSet::new(), "{name}");
+        assert_eq!(playground.run.unwrap().warned, BTreeSet::new(), "{name}");
     }
 }

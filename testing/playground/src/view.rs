@@ -1,24 +1,30 @@
 //! The state of a run, as the page draws it. Members have their numbers, which begin at 1.
 
+use bytes::Bytes;
 use quorate_log::{EntryKind, Log, MemDisk};
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_raft::{Index, MemberKind, Message, NodeId, RoleName, VoteResult};
+use quorate_raft::{Index, MemberKind, Message, NodeId, Raft, RoleName, VoteResult};
 use quorate_replica::{Body, Members, PeerMessage};
+use quorate_sim::manual::{
+    Answer, Event, Incarnation, NEVER, Query, Scheduled, StoreAnswer, Time, TopicsAnswer,
+    TopicsQuery, operation_in, slot_of,
+};
+use quorate_sim::workload::{Outcome, Response};
 use quorate_state::{Principal, Response as Done};
 use serde::Serialize;
 
-use super::apply::range;
-use super::explain::Step;
-use super::{NEVER, PROPERTIES, Rule, Run};
-use crate::workload::{Outcome, Response, Workload};
-use crate::workloads::server::{Answer, Query};
-use crate::workloads::{requests, topics};
-use crate::world::{Event, Time, setup, slot_of, split_command};
+use crate::apply::range;
+use crate::explain::Step;
+use crate::run::PROPERTIES;
+use crate::{Rule, Run};
 
 /// The numbers of shown entries in each log, of shown keys, and of shown requests.
 const ENTRIES_MAX: u64 = 60;
 const KEYS_MAX: i64 = 8;
 const REQUESTS_MAX: usize = 4;
+
+/// The number by which the page knows the client.
+const CLIENT: usize = 0;
 
 #[derive(Debug, Serialize)]
 pub(super) struct View {
@@ -72,8 +78,8 @@ pub(super) struct Entry {
 
 /// The log on the disk of a stopped member.
 pub(super) struct Stored {
-    /// The incarnation and the data directory that have left the log.
-    left_by: (u32, NodeId),
+    /// The process that has left the log.
+    left_by: Incarnation,
     log: Option<Log<MemDisk>>,
 }
 
@@ -85,11 +91,24 @@ pub(super) struct Flight {
     to: usize,
     sent: Time,
     arrives: Time,
+    #[serde(flatten)]
+    label: Label,
+}
+
+/// The appearance of a message.
+#[derive(Debug, Serialize)]
+struct Label {
     /// `vote`, `append`, `snapshot`, `client` or `routine`.
     kind: &'static str,
     /// The symbol on the message.
     symbol: String,
     text: String,
+}
+
+impl Label {
+    fn new(kind: &'static str, symbol: impl Into<String>, text: impl Into<String>) -> Self {
+        Self { kind, symbol: symbol.into(), text: text.into() }
+    }
 }
 
 /// A request of the client.
@@ -110,85 +129,107 @@ pub(super) struct Property {
 
 impl Run {
     pub(super) fn view(&mut self) -> View {
-        let present = Vec::from_iter(self.present());
+        let present: Vec<usize> = self.simulation.present().collect();
         let members = present.iter().map(|slot| self.member(*slot)).collect();
-        let world = &self.world;
-        let rafts = world.members.iter().filter_map(|it| Some(it.replica.as_ref()?.raft()));
-        let newest = rafts.max_by_key(|raft| raft.last()).map(|raft| raft.membership().clone());
-        let newest = newest.unwrap_or_default();
-        let name = |id: &NodeId| match world.keeps_disk(*id) {
-            true => format!("n{}", id.value()),
-            false => format!("the lost n{}", id.value()),
-        };
-        let links = present.iter().flat_map(|from| present.iter().map(|to| (*from, *to)));
-        let violated = self.violation.as_ref().map(|violation| violation.checker);
-        let other = violated.filter(|checker| !PROPERTIES.contains(checker));
-        let property = |checker| Property {
-            name: crate::Checker::name(checker),
-            rule: Rule::of_property(checker).name(),
-            holds: violated != Some(checker),
-        };
         let shown = self.requests.len().saturating_sub(REQUESTS_MAX)..self.requests.len();
+
         View {
-            now: world.now,
-            hash: format!("{:016x}", world.trace.hash()),
+            now: self.now(),
+            hash: format!("{:016x}", self.simulation.hash()),
             is_over: self.is_over(),
             is_interactive: self.setup.is_interactive(),
             has_random_faults: self.random_at < NEVER,
             violated_at: None,
             members,
-            voters: [newest.incoming, newest.outgoing].map(|it| it.iter().map(name).collect()),
-            cuts: links
-                .filter(|it| !world.network.is_open(it.0, it.1))
-                .map(|it| [it.0 + 1, it.1 + 1])
-                .collect(),
-            messages: world.queue.list().into_iter().filter_map(|it| self.flight(it)).collect(),
+            voters: self.voters(),
+            cuts: self.cuts(&present),
+            messages: self.simulation.events().filter_map(|event| self.flight(event)).collect(),
             requests: shown.map(|operation| self.call(operation)).collect(),
             steps: self.steps.iter().chain(&self.routine).cloned().collect(),
             elections: self.elections.clone(),
-            properties: PROPERTIES.into_iter().chain(other).map(property).collect(),
+            properties: self.properties(),
         }
     }
 
+    /// Returns the names of the new and the old voters, as the newest log has them.
+    fn voters(&self) -> [Vec<String>; 2] {
+        let simulation = &self.simulation;
+        let processes = (0..simulation.slots()).filter_map(|slot| simulation.process(slot));
+        let Some(newest) = processes.max_by_key(|process| process.raft.last()) else {
+            return Default::default();
+        };
+
+        let name = |id: &NodeId| {
+            let prefix = if simulation.keeps_disk(*id) { "" } else { "the lost " };
+            format!("{prefix}n{}", id.value())
+        };
+        let membership = newest.raft.membership();
+        [&membership.incoming, &membership.outgoing].map(|voters| voters.iter().map(name).collect())
+    }
+
+    /// Returns the cut links between the members in these slots.
+    fn cuts(&self, slots: &[usize]) -> Vec<[usize; 2]> {
+        let mut cuts = Vec::new();
+        for &from in slots {
+            for &to in slots {
+                if !self.simulation.is_link_open(from, to) {
+                    cuts.push([from + 1, to + 1]);
+                }
+            }
+        }
+        cuts
+    }
+
+    /// Returns the usual properties, and any other checker that has ended the run.
+    fn properties(&self) -> Vec<Property> {
+        let violated = self.violation.as_ref().map(|violation| violation.checker);
+        let other = violated.filter(|checker| !PROPERTIES.contains(checker));
+
+        let checkers = PROPERTIES.into_iter().chain(other);
+        checkers
+            .map(|checker| Property {
+                name: checker.name(),
+                rule: Rule::of_property(checker).name(),
+                holds: violated != Some(checker),
+            })
+            .collect()
+    }
+
     fn member(&mut self, slot: usize) -> Member {
-        let (here, number) = (&self.world.members[slot], slot + 1);
-        let Some(replica) = &here.replica else { return self.stopped_member(slot) };
-        let (raft, now) = (replica.raft(), self.world.local(slot));
-        let status = raft.status();
+        let Some(process) = self.simulation.process(slot) else { return self.stopped_member(slot) };
+
+        let status = process.raft.status();
+        let timer = process.raft.election_timer().map(|timer| {
+            let remainder = timer.due_at.since(process.now);
+            let length = timer.due_at.since(timer.set_at);
+            [remainder.as_micros(), length.as_micros()]
+        });
+
         Member {
-            number,
-            role: match (status.role, status.member_kind) {
-                (RoleName::Leader, _) => "leader",
-                (RoleName::Candidate, _) => "candidate",
-                (RoleName::PreCandidate, _) => "pre-candidate",
-                (RoleName::Follower, MemberKind::Voter) => "follower",
-                (RoleName::Follower, MemberKind::Learner) => "learner",
-                (RoleName::Follower, MemberKind::NonMember) if raft.is_blank() => "follower",
-                (RoleName::Follower, MemberKind::NonMember) => "non-member",
-            },
-            is_paused: self.is_paused(slot),
+            number: slot + 1,
+            role: role(process.raft, status.member_kind),
+            is_paused: self.simulation.is_paused(slot),
             term: status.term.value(),
             vote: status.voted_for.map(NodeId::value),
-            timer: (raft.election_timer())
-                .map(|timer| [now, timer.set_at].map(|it| timer.due_at.since(it).as_micros())),
+            timer,
             base: status.base.index.value(),
             last: status.last.index.value(),
             durable: status.durable_index.value(),
             commit: status.commit_index.value(),
-            applied: replica.applied().index.value(),
-            entries: self.entries(replica.log()),
+            applied: process.applied_index.value(),
+            entries: self.entries(process.log),
             data: self.data(slot),
         }
     }
 
+    /// Returns a member as its disk shows it. The log is opened only once after each stop.
     fn stopped_member(&mut self, slot: usize) -> Member {
-        let here = &self.world.members[slot];
-        let left_by = (here.incarnation, here.id);
+        let left_by = self.simulation.incarnation(slot);
         if self.stored.get(&slot).is_none_or(|stored| stored.left_by != left_by) {
-            let setup = setup(&self.world.schedule.settings, 0, here.id, 0);
-            let log = Log::open(here.disk.fork(), setup.identity, setup.log).ok().map(|it| it.0);
+            let log = self.simulation.stored_log(slot);
             self.stored.insert(slot, Stored { left_by, log });
         }
+
         let down = Member { number: slot + 1, role: "down", ..Member::default() };
         let Some(log) = &self.stored[&slot].log else { return down };
         Member {
@@ -202,114 +243,153 @@ impl Run {
         }
     }
 
+    /// Returns the last entries of a log.
     fn entries(&self, log: &Log<MemDisk>) -> Vec<Entry> {
         let last = log.last().index.value();
         let first = log.base().index.value().max(last.saturating_sub(ENTRIES_MAX)) + 1;
-        let entry = |index| {
+
+        let mut entries = Vec::new();
+        for index in first..=last {
             let term = log.term_at(Index::new(index)).unwrap_or_default().value();
-            Entry { index, term, text: String::new() }
-        };
-        let mut entries = Vec::from_iter((first..=last).map(entry));
+            entries.push(Entry { index, term, text: String::new() });
+        }
+
         // In a generated run, a read could trigger a fault of the disk, and change the run.
-        let read = || log.read(Index::new(first), Index::new(last + 1), u64::MAX).ok();
-        let blocks = self.setup.is_interactive().then(read).flatten().unwrap_or_default();
-        for (shown, entry) in entries.iter_mut().zip(blocks.iter().flat_map(|it| it.entries())) {
-            shown.text = match entry.kind {
-                EntryKind::NoOp => "empty".to_owned(),
-                EntryKind::Check => "check".to_owned(),
-                EntryKind::Membership => {
-                    let is_joint =
-                        Members::decode(&entry.body).is_some_and(|it| it.membership.is_joint());
-                    if is_joint { "joint" } else { "config" }.to_owned()
-                }
-                EntryKind::Command => {
-                    let operation = usize::try_from(split_command(&entry.body).1).ok();
-                    match operation.and_then(|it| self.requests.get(it)).map(Vec::as_slice) {
-                        Some([verb, key, value]) if verb == "put" => format!("{key}={value}"),
-                        Some([verb, .., last]) => format!("{verb} {last}"),
-                        _ => String::new(),
-                    }
-                }
-            };
+        if !self.setup.is_interactive() {
+            return entries;
+        }
+
+        let blocks =
+            log.read(Index::new(first), Index::new(last + 1), u64::MAX).unwrap_or_default();
+        let stored = blocks.iter().flat_map(|block| block.entries());
+        for (shown, entry) in entries.iter_mut().zip(stored) {
+            shown.text = self.entry_text(entry.kind, &entry.body);
         }
         entries
     }
 
+    fn entry_text(&self, kind: EntryKind, body: &Bytes) -> String {
+        match kind {
+            EntryKind::NoOp => "empty".to_owned(),
+            EntryKind::Check => "check".to_owned(),
+            EntryKind::Membership => {
+                let members = Members::decode(body);
+                let is_joint = members.is_some_and(|members| members.membership.is_joint());
+                if is_joint { "joint" } else { "config" }.to_owned()
+            }
+            EntryKind::Command => {
+                let words = operation_in(body).and_then(|operation| self.requests.get(operation));
+                match words.map(Vec::as_slice) {
+                    Some([verb, key, value]) if verb == "put" => format!("{key}={value}"),
+                    Some([verb, .., last]) => format!("{verb} {last}"),
+                    _ => String::new(),
+                }
+            }
+        }
+    }
+
+    /// Returns the keys and the topics of a member's state machine.
     fn data(&self, slot: usize) -> Vec<String> {
-        let machine = self.world.members[slot].machine().filter(|_| self.setup.is_interactive());
-        let Some(machine) = machine else { return Vec::new() };
-        let ask = |query| self.world.clients.workload().query(machine.inner(), &query);
-        let of_topics = |query| ask(Query::Topics(Principal::System, query));
-        let (all, mut data) = (bytes::Bytes::from_static(b"\0"), Vec::new());
+        if !self.setup.is_interactive() {
+            return Vec::new();
+        }
+
+        let mut data = self.keys(slot);
+        data.extend(self.topics(slot));
+        data
+    }
+
+    fn keys(&self, slot: usize) -> Vec<String> {
+        // In etcd's API, the range from a zero byte to a zero byte has all keys.
+        let all = Bytes::from_static(b"\0");
         let request = RangeRequest {
             key: all.clone(),
             range_end: all,
             limit: KEYS_MAX,
             ..Default::default()
         };
-        if let Answer::Store(answer) = ask(range(request))
-            && let requests::Answer::Range(found) = *answer
-        {
-            data.extend(
-                found.kvs.iter().map(|it| format!("{}={}", text(&it.key), text(&it.value))),
-            );
-        }
-        if let Answer::Topics(topics::Answer::Topics(all)) = of_topics(topics::Query::Topics) {
-            for topic in all.into_iter().map(|topic| topic.name) {
-                let query = topics::Query::Peek { topic: topic.clone(), max: 4 };
-                if let Answer::Topics(topics::Answer::Peek(Ok(messages))) = of_topics(query) {
-                    let bodies = Vec::from_iter(messages.iter().map(|it| text(&it.body)));
-                    data.push(format!("{topic}:[{}]", bodies.join(",")));
-                }
+
+        let answer = self.simulation.query(slot, &range(request));
+        let Some(Answer::Store(answer)) = answer else { return Vec::new() };
+        let StoreAnswer::Range(found) = *answer else { return Vec::new() };
+        found.kvs.iter().map(|pair| format!("{}={}", text(&pair.key), text(&pair.value))).collect()
+    }
+
+    fn topics(&self, slot: usize) -> Vec<String> {
+        let ask = |query| self.simulation.query(slot, &Query::Topics(Principal::System, query));
+        let Some(Answer::Topics(TopicsAnswer::Topics(topics))) = ask(TopicsQuery::Topics) else {
+            return Vec::new();
+        };
+
+        let mut shown = Vec::new();
+        for topic in topics {
+            let peek = TopicsQuery::Peek { topic: topic.name.clone(), max: 4 };
+            if let Some(Answer::Topics(TopicsAnswer::Peek(Ok(messages)))) = ask(peek) {
+                let bodies: Vec<_> = messages.iter().map(|message| text(&message.body)).collect();
+                shown.push(format!("{}:[{}]", topic.name, bodies.join(",")));
             }
         }
-        data
+        shown
     }
 
     fn call(&self, operation: usize) -> Call {
-        let answer = match &self.world.clients.history()[operation].outcome {
+        let answer = match &self.simulation.operation(operation).outcome {
             Outcome::Unknown { .. } => None,
             Outcome::Rejected => Some("failed".to_owned()),
             Outcome::Returned { response, .. } => Some(match response {
-                Response::Reply(Ok(Done::Take(taken))) => {
-                    taken.messages.first().map_or("no message".to_owned(), |it| text(&it.body))
-                }
-                Response::Reply(Err(error)) => error.to_string(),
-                Response::Answer(Answer::Store(answer)) => match &**answer {
-                    requests::Answer::Range(found) if !found.kvs.is_empty() => {
-                        text(&found.kvs[0].value)
-                    }
-                    requests::Answer::Range(_)
-                    | requests::Answer::Txn(_)
-                    | requests::Answer::Error(_)
-                    | requests::Answer::Valid => "not found".to_owned(),
+                Response::Reply(Ok(Done::Take(taken))) => match taken.messages.first() {
+                    Some(message) => text(&message.body),
+                    None => "no message".to_owned(),
                 },
+                Response::Reply(Err(error)) => error.to_string(),
+                Response::Answer(Answer::Store(answer)) => first_value(answer),
                 Response::Reply(Ok(_)) | Response::Answer(_) => "OK".to_owned(),
             }),
         };
-        let text = self.requests[operation].join(" ");
+
+        let text = self.request_text(operation);
         Call { operation, text, answer, can_retry: self.can_retry(operation) }
     }
 
-    fn flight(&self, (arrives, id, event): (Time, u64, &Event)) -> Option<Flight> {
-        let request = |attempt: usize| {
-            let member = self.attempts.get(attempt)? + 1;
-            Some((member, self.requests[self.world.clients.operation_of(attempt)].join(" ")))
-        };
-        let ([from, to], kind, symbol, text) = if let Event::Arrive { message, .. } = event {
-            let (kind, symbol, text) = describe(message);
-            ([message.from, message.to].map(|it| slot_of(it.value()) + 1), kind, symbol, text)
-        } else if let Event::Request { attempt, .. } = event {
-            request(*attempt).map(|(member, text)| ([0, member], "client", String::new(), text))?
-        } else if let Event::Answer { attempt } = event {
-            let (member, text) = request(*attempt)?;
-            ([member, 0], "client", "✓".to_owned(), format!("the answer to {text}"))
-        } else {
+    /// Returns the message that an event delivers, unless it waits for a paused member.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are no messages")]
+    fn flight(&self, scheduled: Scheduled<'_>) -> Option<Flight> {
+        let Scheduled { at: arrives, number: id, event } = scheduled;
+        if NEVER <= arrives {
             return None;
-        };
-        let after = self.sendings.partition_point(|(first, _)| *first <= id);
-        let sent = self.sendings.get(after.saturating_sub(1))?.1;
-        (arrives < NEVER).then_some(Flight { id, from, to, sent, arrives, kind, symbol, text })
+        }
+
+        let sent = self.scheduled_at(id)?;
+        let flight = |from, to, label| Some(Flight { id, from, to, sent, arrives, label });
+        match *event {
+            Event::Arrive { ref message, .. } => {
+                let from = slot_of(message.from.value()) + 1;
+                let to = slot_of(message.to.value()) + 1;
+                flight(from, to, describe(message))
+            }
+            Event::Request { attempt, .. } => {
+                let member = self.attempts.get(attempt)? + 1;
+                flight(CLIENT, member, Label::new("client", "", self.attempt_text(attempt)))
+            }
+            Event::Answer { attempt } => {
+                let member = self.attempts.get(attempt)? + 1;
+                let text = format!("the answer to {}", self.attempt_text(attempt));
+                flight(member, CLIENT, Label::new("client", "✓", text))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn role(raft: &Raft, kind: MemberKind) -> &'static str {
+    match (raft.role(), kind) {
+        (RoleName::Leader, _) => "leader",
+        (RoleName::Candidate, _) => "candidate",
+        (RoleName::PreCandidate, _) => "pre-candidate",
+        (RoleName::Follower, MemberKind::Voter) => "follower",
+        (RoleName::Follower, MemberKind::Learner) => "learner",
+        (RoleName::Follower, MemberKind::NonMember) if raft.is_blank() => "follower",
+        (RoleName::Follower, MemberKind::NonMember) => "non-member",
     }
 }
 
@@ -317,50 +397,59 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Returns the kind, the symbol and the description of a message.
-fn describe(PeerMessage { term, body, .. }: &PeerMessage) -> (&'static str, String, String) {
-    let vote = |what: &str, granted| match granted {
-        VoteResult::Granted => ("vote", "✓".to_owned(), format!("{what} granted")),
-        VoteResult::Refused => ("vote", "✗".to_owned(), format!("{what} refused")),
+/// Returns the value that a `get` has found.
+fn first_value(answer: &StoreAnswer) -> String {
+    if let StoreAnswer::Range(found) = answer
+        && let Some(pair) = found.kvs.first()
+    {
+        return text(&pair.value);
+    }
+    "not found".to_owned()
+}
+
+fn describe(PeerMessage { term, body, .. }: &PeerMessage) -> Label {
+    let vote = |name: &str, granted| match granted {
+        VoteResult::Granted => Label::new("vote", "✓", format!("{name} granted")),
+        VoteResult::Refused => Label::new("vote", "✗", format!("{name} refused")),
     };
-    let plain = |kind, symbol: &str, text: &str| (kind, symbol.to_owned(), text.to_owned());
+    let routine = |text: &str| Label::new("routine", "", text);
+
     match body {
-        Body::Append(append) => match append.blocks.last().map(|it| it.last().index) {
-            Some(last) => (
-                "append",
-                last.to_string(),
-                format!("AppendEntries with entry {last}, in term {term}"),
-            ),
-            None => plain("append", "?", "AppendEntries without entries"),
+        Body::Append(append) => match append.blocks.last().map(|block| block.last().index) {
+            Some(last) => {
+                let text = format!("AppendEntries with entry {last}, in term {term}");
+                Label::new("append", last.to_string(), text)
+            }
+            None => Label::new("append", "?", "AppendEntries without entries"),
         },
         Body::Raft(message) => match *message {
-            Message::PreVote { .. } => plain("vote", "?", "request for a pre-vote"),
-            Message::Vote { .. } => {
-                ("vote", "V".to_owned(), format!("RequestVote for term {term}"))
-            }
+            Message::PreVote { .. } => Label::new("vote", "?", "request for a pre-vote"),
+            Message::Vote { .. } => Label::new("vote", "V", format!("RequestVote for term {term}")),
             Message::PreVoteReply { granted, .. } => vote("pre-vote", granted),
             Message::VoteReply { granted } => vote("vote", granted),
-            Message::TimeoutNow => plain("vote", "!", "transfer of the leadership"),
-            Message::HigherTerm => ("vote", "✗".to_owned(), format!("the term is {term} by now")),
+            Message::TimeoutNow => Label::new("vote", "!", "transfer of the leadership"),
+            Message::HigherTerm => Label::new("vote", "✗", format!("the term is {term} by now")),
             Message::AppendAccepted { match_index } => {
-                ("append", "✓".to_owned(), format!("stored up to entry {match_index}"))
+                Label::new("append", "✓", format!("stored up to entry {match_index}"))
             }
-            Message::AppendRejected { .. } => plain("append", "✗", "the logs do not match"),
-            Message::InstallSnapshot { .. } => plain("snapshot", "S", "InstallSnapshot"),
-            Message::Commit { last } => {
-                ("routine", String::new(), format!("entry {} is committed", last.index))
-            }
-            Message::Heartbeat { .. } | Message::Append(_) => plain("routine", "", "heartbeat"),
-            Message::HeartbeatReply { .. } => plain("routine", "", "reply to a heartbeat"),
-            Message::ReadIndex { .. } => plain("routine", "", "request for the commit index"),
-            Message::ReadIndexReply { .. } => plain("routine", "", "the confirmed commit index"),
+            Message::AppendRejected { .. } => Label::new("append", "✗", "the logs do not match"),
+            Message::InstallSnapshot { .. } => Label::new("snapshot", "S", "InstallSnapshot"),
+            Message::Commit { last } => routine(&format!("entry {} is committed", last.index)),
+            Message::Heartbeat { .. } | Message::Append(_) => routine("heartbeat"),
+            Message::HeartbeatReply { .. } => routine("reply to a heartbeat"),
+            Message::ReadIndex { .. } => routine("request for the commit index"),
+            Message::ReadIndexReply { .. } => routine("the confirmed commit index"),
         },
-        Body::Proposals(_) => plain("client", "", "a forwarded command"),
-        Body::ProposalsRejected { .. } => plain("client", "✗", "a forwarded command is rejected"),
-        Body::SnapshotRequest { .. } => plain("snapshot", "?", "request for a part of a snapshot"),
-        Body::SnapshotChunk(_) => plain("snapshot", "S", "a part of a snapshot"),
+        Body::Proposals(_) => Label::new("client", "", "a forwarded command"),
+        Body::ProposalsRejected { .. } => {
+            Label::new("client", "✗", "a forwarded command is rejected")
+        }
+        Body::SnapshotRequest { .. } => {
+            Label::new("snapshot", "?", "request for a part of a snapshot")
+        }
+        Body::SnapshotChunk(_) => Label::new("snapshot", "S", "a part of a snapshot"),
         Body::Lag { .. } | Body::Received { .. } | Body::Digest { .. } => {
-            plain("routine", "", "a check of health")
+            routine("a check of health")
         }
     }
 }

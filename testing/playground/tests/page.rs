@@ -323,7 +323,7 @@ fn webassembly_is_small_and_has_the_native_traces() {
         .expect("this test needs the target wasm32-unknown-unknown; run 'cargo playground test'");
     let mut pages = Vec::from_iter(Page::all());
     let [native, wasm] = &mut pages[..] else { panic!("there are two engines") };
-    let bugs = Vec::from_iter(quorate_sim::broken_rules());
+    let bugs = Vec::from_iter(quorate_playground::broken_rules());
     let mut compared = 0;
     for seed in 0..110 {
         let bug = bugs.get(seed % 20).map(|name| format!("&break={name}")).unwrap_or_default();

@@ -3,6 +3,8 @@
 //! To test your own state machine, call [`simulate`]. For a state machine of bytes, or for checks
 //! of your own, implement [`Workload`] and call [`check()`].
 
+#[doc(hidden)]
+pub mod manual;
 pub mod workload;
 
 mod backups;
@@ -23,8 +25,6 @@ pub use checkers::{Checker, history};
 pub use faults::membership::ChangeKind;
 pub use runner::batch::{Batch, Finished, SeedFailure, Summary};
 pub use runner::marks::{Mark, Marks};
-#[doc(hidden)]
-pub use runner::playground::{Playground, Rule, broken_rules, describe_panic};
 pub use runner::shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
 pub use runner::{Failure, Outcome, divergence, record, run, run_traced, run_workload};
 pub use schedule::fault::{Action, Fault, Kind};

@@ -40,7 +40,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
     ("e2e", &[]),
     ("embedding", &[]),
     ("cluster", &["client", "proto", "tls"]),
-    ("playground", &["sim"]),
+    ("playground", &["sim", "raft", "log", "replica", "state", "proto"]),
     ("faults", &["sim", "proto", "cluster", "tls"]),
 ];
 

@@ -81,7 +81,10 @@ pub(super) fn impure(tree: &Tree) -> Vec<Finding> {
         let below = |name: &str| {
             ["crates", "testing"].iter().any(|top| path.starts_with(&format!("{top}/{name}/")))
         };
-        PURE.iter().any(|name| below(name))
+        // The playground's engine is deterministic, but its server and its browser tests are not.
+        let is_engine = path.starts_with("testing/playground/src/");
+
+        (is_engine || PURE.iter().any(|name| below(name)))
             && !EXEMPT.contains(&path)
             && !path.contains("/benches/")
             && !path.starts_with("testing/sim/cli/")

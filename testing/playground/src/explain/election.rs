@@ -3,7 +3,7 @@
 use quorate_raft::{CampaignCause, Event as Core, Message, NodeId, Refusal, StepDownCause};
 use quorate_replica::{Body, PeerMessage};
 
-use super::{Level, Narrator, Rule};
+use super::{Level, Narrator, Rule, Sentence};
 
 impl Narrator<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "`on_log_event` explains other events")]
@@ -130,7 +130,7 @@ impl Narrator<'_> {
     /// Returns whether the message is from a candidate whose log is older than this member's.
     fn is_candidate_behind(&self) -> bool {
         let Some(Body::Raft(Message::Vote { last, .. } | Message::PreVote { last })) =
-            self.message.map(|it| &it.body)
+            self.message.map(|message| &message.body)
         else {
             return false;
         };
@@ -138,9 +138,11 @@ impl Narrator<'_> {
     }
 
     fn on_vote(&mut self, candidate: NodeId, is_same_term: bool) {
-        let (name, is_behind) = (candidate.value(), self.is_candidate_behind());
+        let name = candidate.value();
+        let is_behind = self.is_candidate_behind();
         let earlier = self.before.voted_for.filter(|_| is_same_term);
-        let is_sent = self.sent().any(|it| matches!(it, Message::VoteReply { .. }));
+        let is_sent = self.sent().any(|sent| matches!(sent, Message::VoteReply { .. }));
+
         match earlier {
             _ if is_behind => {
                 step!(self, Warning, UpToDate, "votes for n{name}, although its own log is newer")
@@ -173,6 +175,7 @@ impl Narrator<'_> {
 
     fn on_refusal(&mut self, what: &str, candidate: NodeId, reason: Refusal) {
         let start = format!("refuses n{} its {what}, because", candidate.value());
+
         match reason {
             Refusal::LogBehind { theirs, ours } if theirs.term < ours.term => {
                 step!(

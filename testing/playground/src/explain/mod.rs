@@ -4,41 +4,12 @@
 //! rule, the sentence therefore reports the wrong decision as such.
 
 use quorate_raft::{Event as Core, Index, Message, NodeId, Raft, Status, VoteResult};
-use quorate_replica::{Body, Notice, PeerMessage};
+use quorate_replica::{Body, PeerMessage};
+use quorate_sim::Request;
+use quorate_sim::manual::{Event, Observation, Process, Time, slot_of};
 use serde::Serialize;
 
-use super::{Rule, Run};
-use crate::workload::Request;
-use crate::world::{Event, Time, slot_of};
-
-/// Something that happened during an event, and that the state afterwards does not show.
-#[derive(Debug)]
-pub(crate) enum Observation {
-    Core(Core),
-    Sent(PeerMessage),
-    /// An answer to a client.
-    Answered {
-        attempt: usize,
-    },
-    /// The following answer is the saved reply to an earlier attempt.
-    Repeated,
-    SnapshotTaken(Index),
-    DirectoryReplaced(NodeId),
-    ChangeRejected(String),
-    Other,
-}
-
-impl Observation {
-    pub(crate) const fn of_notice(notice: &Notice) -> Self {
-        if let Notice::Taken { last_included, .. } = notice {
-            Self::SnapshotTaken(last_included.index)
-        } else if let Notice::Replaced { member } = notice {
-            Self::DirectoryReplaced(*member)
-        } else {
-            Self::Other
-        }
-    }
-}
+use crate::{Rule, Run};
 
 /// The importance of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -70,16 +41,45 @@ pub(super) struct Step {
 pub(super) struct Before {
     member: Option<usize>,
     input: Input,
-    state: Option<(Status, Index)>,
+    /// The state, unless the member was down.
+    state: Option<State>,
+}
+
+struct State {
+    status: Status,
+    applied_index: Index,
+}
+
+impl State {
+    fn of(process: Process<'_>) -> Self {
+        Self { status: process.raft.status(), applied_index: process.applied_index }
+    }
 }
 
 enum Input {
     Message(PeerMessage),
+    /// An attempt at a client operation.
     Request(usize),
     Synced,
     /// An event outside of the members, with its explanation.
-    Explained(Level, String, Rule),
+    Explained(Sentence),
     Other,
+}
+
+/// A step without its time and its member.
+struct Sentence {
+    level: Level,
+    text: String,
+    rule: Rule,
+}
+
+/// The circumstances of an answer to the client.
+struct Answered {
+    is_read: bool,
+    /// True for the saved reply to an earlier attempt.
+    is_repeated: bool,
+    /// True if the member answers in the event in which it receives a request.
+    is_immediate: bool,
 }
 
 /// The sentences about one member in one event. Each begins with the member's name.
@@ -88,14 +88,14 @@ struct Narrator<'a> {
     before: &'a Status,
     message: Option<&'a PeerMessage>,
     observations: &'a [Observation],
-    steps: Vec<(Level, String, Rule)>,
+    sentences: Vec<Sentence>,
 }
 
 /// Adds a sentence to a [`Narrator`].
 macro_rules! step {
     ($narrator:expr, $level:ident, $rule:ident, $($text:tt)+) => {{
         let text = format!("n{} {}.", $narrator.raft.id().value(), format_args!($($text)+));
-        $narrator.steps.push((Level::$level, text, Rule::$rule));
+        $narrator.sentences.push(Sentence { level: Level::$level, text, rule: Rule::$rule });
     }};
 }
 
@@ -103,105 +103,145 @@ mod election;
 mod replication;
 
 impl Run {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the state explains the other events")]
+    /// Records the input of an event and the state of its member, which the event will consume.
     pub(super) fn before(&self, event: &Event) -> Before {
         let member = event.member();
-        let replica = member.and_then(|slot| self.world.members[slot].replica.as_ref());
-        let state = replica.map(|it| (it.raft().status(), it.applied().index));
+        let state = member.and_then(|slot| self.simulation.process(slot)).map(State::of);
+
+        // The event of a paused member is only postponed.
+        let is_paused = member.is_some_and(|slot| self.simulation.is_paused(slot));
+        let input = if is_paused { Input::Other } else { self.input(event) };
+        Before { member, input, state }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the state explains the other events")]
+    fn input(&self, event: &Event) -> Input {
         let is_interactive = self.setup.is_interactive();
-        let input = match *event {
-            _ if member.is_some_and(|slot| self.is_paused(slot)) => Input::Other,
+        match *event {
             Event::Arrive { ref message, .. } => Input::Message(message.clone()),
             Event::Request { attempt, .. } if is_interactive => Input::Request(attempt),
             Event::Synced { .. } => Input::Synced,
             Event::Fault { number } => {
-                let text = format!(
-                    "The simulator injects {:?}.",
-                    self.world.schedule.faults[number].action
-                );
-                Input::Explained(Level::Action, text, Rule::Faults)
+                let action = &self.simulation.schedule().faults[number].action;
+                let text = format!("The simulator injects {action:?}.");
+                Input::Explained(Sentence { level: Level::Action, text, rule: Rule::Faults })
             }
             Event::Decommission { member } => {
                 let text = format!("n{} is switched off, because it was removed.", member + 1);
-                Input::Explained(Level::Normal, text, Rule::Joint)
+                Input::Explained(Sentence { level: Level::Normal, text, rule: Rule::Joint })
             }
             Event::Answer { attempt } if is_interactive => {
-                let text =
-                    format!("The client receives the answer to “{}”.", self.request(attempt));
-                Input::Explained(Level::Key, text, Rule::Propose)
+                let request = self.attempt_text(attempt);
+                let text = format!("The client receives the answer to “{request}”.");
+                Input::Explained(Sentence { level: Level::Key, text, rule: Rule::Propose })
             }
             _ => Input::Other,
-        };
-        Before { member, input, state }
-    }
-
-    fn request(&self, attempt: usize) -> String {
-        self.requests[self.world.clients.operation_of(attempt)].join(" ")
+        }
     }
 
     /// Explains the event that has just been processed.
-    pub(super) fn explain(&mut self, Before { member, input, state }: Before) {
-        let observations = self.world.observations.replace(Vec::new()).unwrap_or_default();
-        if let Input::Explained(level, text, rule) = input {
+    pub(super) fn explain(&mut self, before: Before, observations: &[Observation]) {
+        let Before { member, input, state } = before;
+        if let Input::Explained(Sentence { level, text, rule }) = input {
             return self.note(level, member, text, rule);
         }
+
         let Some(slot) = member else { return };
-        let Some(replica) = &self.world.members[slot].replica else {
-            let (level, what) = match input {
-                Input::Message(it) => {
-                    (Level::Routine, format!("a message from n{}", it.from.value()))
-                }
-                Input::Request(attempt) => (Level::Normal, format!("“{}”", self.request(attempt))),
-                Input::Synced | Input::Explained(..) | Input::Other => return,
-            };
-            let text = format!("n{} never receives {what}, because it is down.", slot + 1);
-            return self.note(level, member, text, Rule::Faults);
+        let Some(process) = self.simulation.process(slot) else {
+            return self.explain_loss(slot, &input);
         };
-        let (raft, applied) = (replica.raft(), replica.applied().index);
-        let is_starting = state.is_none();
-        let (before, applied_before) = state.unwrap_or_else(|| (raft.status(), applied));
-        let message = if let Input::Message(message) = &input { Some(message) } else { None };
-        let (observations, steps) = (&observations[..], Vec::new());
-        let mut narrator = Narrator { raft, before: &before, message, observations, steps };
-        if is_starting {
-            narrator.on_start();
+
+        let is_elected = process.raft.is_leader()
+            && state.as_ref().is_some_and(|state| state.status.role != process.raft.role());
+        let sentences = self.narrate(process, state, &input, observations);
+
+        if is_elected {
+            self.elections.push(self.now());
         }
-        match input {
-            Input::Request(attempt) => {
-                narrator.on_request(self.is_read(attempt), &self.request(attempt))
-            }
-            Input::Synced => narrator.on_synced(),
-            Input::Message(_) | Input::Explained(..) | Input::Other => {}
-        }
-        narrator.on_observations();
-        narrator.on_progress(applied_before, applied);
-        for (position, observation) in observations.iter().enumerate() {
-            if let (Observation::Answered { attempt }, true) =
-                (observation, self.setup.is_interactive())
-            {
-                let is_repeated =
-                    matches!(observations[..position].last(), Some(Observation::Repeated));
-                let is_immediate = matches!(input, Input::Request(_));
-                narrator.on_answer(
-                    &self.request(*attempt),
-                    [self.is_read(*attempt), is_repeated, is_immediate],
-                );
-            }
-        }
-        if narrator.steps.is_empty() {
-            narrator.on_routine();
-        }
-        if raft.is_leader() && before.role != raft.role() {
-            self.elections.push(self.world.now);
-        }
-        for (level, text, rule) in narrator.steps {
+        for Sentence { level, text, rule } in sentences {
             self.note(level, member, text, rule);
         }
     }
 
+    /// Explains the input of a member that is down.
+    fn explain_loss(&mut self, slot: usize, input: &Input) {
+        let (level, lost) = match input {
+            Input::Message(message) => {
+                (Level::Routine, format!("a message from n{}", message.from.value()))
+            }
+            Input::Request(attempt) => {
+                (Level::Normal, format!("“{}”", self.attempt_text(*attempt)))
+            }
+            Input::Synced | Input::Explained(_) | Input::Other => return,
+        };
+
+        let text = format!("n{} never receives {lost}, because it is down.", slot + 1);
+        self.note(level, Some(slot), text, Rule::Faults);
+    }
+
+    /// Returns the sentences about a running member. Without `before`, it has just started.
+    fn narrate(
+        &self,
+        process: Process<'_>,
+        before: Option<State>,
+        input: &Input,
+        observations: &[Observation],
+    ) -> Vec<Sentence> {
+        let is_starting = before.is_none();
+        let before = before.unwrap_or_else(|| State::of(process));
+        let mut narrator = Narrator {
+            raft: process.raft,
+            before: &before.status,
+            message: if let Input::Message(message) = input { Some(message) } else { None },
+            observations,
+            sentences: Vec::new(),
+        };
+
+        if is_starting {
+            narrator.on_start();
+        }
+        match *input {
+            Input::Request(attempt) => {
+                narrator.on_request(self.is_read(attempt), &self.attempt_text(attempt));
+            }
+            Input::Synced => narrator.on_synced(),
+            Input::Message(_) | Input::Explained(_) | Input::Other => {}
+        }
+
+        narrator.on_observations();
+        narrator.on_received();
+        narrator.on_progress(before.applied_index, process.applied_index);
+        if self.setup.is_interactive() {
+            self.narrate_answers(&mut narrator, input);
+        }
+
+        if narrator.sentences.is_empty() {
+            narrator.on_routine();
+        }
+        narrator.sentences
+    }
+
+    fn narrate_answers(&self, narrator: &mut Narrator<'_>, input: &Input) {
+        let observations = narrator.observations;
+        for (position, observation) in observations.iter().enumerate() {
+            let Observation::Answered { attempt } = *observation else { continue };
+            let answered = Answered {
+                is_read: self.is_read(attempt),
+                is_repeated: matches!(observations[..position].last(), Some(Observation::Repeated)),
+                is_immediate: matches!(input, Input::Request(_)),
+            };
+            narrator.on_answer(&self.attempt_text(attempt), answered);
+        }
+    }
+
+    /// Returns the text of the operation to which an attempt belongs.
+    pub(super) fn attempt_text(&self, attempt: usize) -> String {
+        self.request_text(self.simulation.operation_of(attempt))
+    }
+
     fn is_read(&self, attempt: usize) -> bool {
-        let clients = &self.world.clients;
-        matches!(clients.request_of(clients.operation_of(attempt)), Request::Query(_))
+        let operation = self.simulation.operation(self.simulation.operation_of(attempt));
+        matches!(operation.request, Request::Query(_))
     }
 }
 
@@ -218,7 +258,9 @@ impl Narrator<'_> {
     }
 
     fn on_start(&mut self) {
-        let (term, last) = (self.raft.term(), self.raft.last().index);
+        let term = self.raft.term();
+        let last = self.raft.last().index;
+
         if last == Index::ZERO {
             step!(self, Normal, Persist, "starts as a follower with an empty log");
         } else {
@@ -233,10 +275,12 @@ impl Narrator<'_> {
     }
 
     fn on_request(&mut self, is_read: bool, request: &str) {
-        let is_answered =
-            self.observations.iter().any(|it| matches!(it, Observation::Answered { .. }));
+        let is_answer = |seen: &Observation| matches!(seen, Observation::Answered { .. });
+        if self.observations.iter().any(is_answer) {
+            return;
+        }
+
         match (self.raft.leader().map(NodeId::value), self.raft.is_leader()) {
-            _ if is_answered => {}
             (None, _) => {
                 step!(self, Normal, Forward, "holds “{request}”, because it knows no leader")
             }
@@ -279,18 +323,26 @@ impl Narrator<'_> {
     }
 
     fn on_synced(&mut self) {
-        let (before, durable) = (self.before.durable_index, self.raft.durable_index());
-        let has_sent = |is_wanted: fn(&Message) -> bool| self.sent().any(is_wanted);
-        if has_sent(|it| matches!(it, Message::Vote { .. })) {
+        let before = self.before.durable_index;
+        let durable = self.raft.durable_index();
+
+        let has_requested_votes = self.sent().any(|sent| matches!(sent, Message::Vote { .. }));
+        let has_voted = self
+            .sent()
+            .any(|sent| matches!(sent, Message::VoteReply { granted: VoteResult::Granted }));
+        let has_acknowledged =
+            self.sent().any(|sent| matches!(sent, Message::AppendAccepted { .. }));
+
+        if has_requested_votes {
             step!(
                 self,
                 Normal,
                 Persist,
                 "requests votes, because its term and its own vote are now synced"
             );
-        } else if has_sent(|it| matches!(it, Message::VoteReply { granted: VoteResult::Granted })) {
+        } else if has_voted {
             step!(self, Normal, Persist, "sends its vote, because the vote is now synced");
-        } else if before < durable && has_sent(|it| matches!(it, Message::AppendAccepted { .. })) {
+        } else if before < durable && has_acknowledged {
             step!(
                 self,
                 Normal,
@@ -303,7 +355,7 @@ impl Narrator<'_> {
         }
     }
 
-    /// Explains the core's decisions, and then the message that has caused them.
+    /// Explains the core's decisions, and the member's notices.
     fn on_observations(&mut self) {
         for observation in self.observations {
             match observation {
@@ -335,14 +387,22 @@ impl Narrator<'_> {
                 | Observation::Other => {}
             }
         }
-        let is_ignored = |it: &Observation| {
+    }
+
+    /// Explains the received message, unless a decision of the core has explained its rejection.
+    fn on_received(&mut self) {
+        let Some(PeerMessage { from, to, body, .. }) = self.message else { return };
+
+        let is_rejection = |seen: &Observation| {
             matches!(
-                it,
+                seen,
                 Observation::Core(Core::MessageIgnored { .. } | Core::AppendRejected { .. })
             )
         };
-        let message = self.message.filter(|_| !self.observations.iter().any(is_ignored));
-        let Some(PeerMessage { from, to, body, .. }) = message else { return };
+        if self.observations.iter().any(is_rejection) {
+            return;
+        }
+
         if 0 < to.directory() && *to != self.raft.id() {
             return step!(
                 self,
@@ -351,6 +411,7 @@ impl Narrator<'_> {
                 "ignores a message that is meant for its lost disk"
             );
         }
+
         let sender = from.value();
         match body {
             Body::Append(append) => self.on_append(sender, append),
@@ -378,8 +439,10 @@ impl Narrator<'_> {
         }
     }
 
-    fn on_answer(&mut self, request: &str, [is_read, is_repeated, is_immediate]: [bool; 3]) {
+    fn on_answer(&mut self, request: &str, answered: Answered) {
+        let Answered { is_read, is_repeated, is_immediate } = answered;
         let is_sole_voter = self.raft.membership().is_quorum(|id| id == self.raft.id());
+
         if is_read && is_immediate && !is_sole_voter {
             step!(
                 self,
@@ -409,8 +472,10 @@ impl Narrator<'_> {
 
     fn on_routine(&mut self) {
         let has_sent = |is_wanted: fn(&Message) -> bool| self.sent().any(is_wanted);
-        match self.message.map(|it| (it.from.value(), self.raft.leader().map(NodeId::value))) {
-            Some((sender, leader)) if Some(sender) == leader => {
+        let leader = self.raft.leader().map(NodeId::value);
+
+        match self.message.map(|message| message.from.value()) {
+            Some(sender) if Some(sender) == leader => {
                 step!(
                     self,
                     Routine,
@@ -418,16 +483,16 @@ impl Narrator<'_> {
                     "restarts its election timer, because it has heard from the leader n{sender}"
                 );
             }
-            Some((sender, _)) if self.raft.is_leader() => {
+            Some(sender) if self.raft.is_leader() => {
                 step!(self, Routine, CheckQuorum, "notes that it can still reach n{sender}");
             }
-            Some((sender, _)) => step!(
+            Some(sender) => step!(
                 self,
                 Routine,
                 Faults,
                 "receives a message from n{sender}, which changes nothing"
             ),
-            None if has_sent(|it| matches!(it, Message::Heartbeat { .. })) => {
+            None if has_sent(|sent| matches!(sent, Message::Heartbeat { .. })) => {
                 step!(
                     self,
                     Routine,
@@ -435,7 +500,7 @@ impl Narrator<'_> {
                     "sends a heartbeat, so that no follower starts an election"
                 );
             }
-            None if has_sent(|it| matches!(it, Message::PreVote { .. })) => {
+            None if has_sent(|sent| matches!(sent, Message::PreVote { .. })) => {
                 step!(self, Routine, PreVote, "asks for pre-votes again, because it has too few");
             }
             None => {}
@@ -454,14 +519,18 @@ fn range(before: Index, last: Index) -> String {
 
 /// Lists members, as in `n1 n2 n3`.
 pub(super) fn list(members: impl Iterator<Item = NodeId>) -> String {
-    Vec::from_iter(members.map(|id| format!("n{}", slot_of(id.value()) + 1))).join(" ")
+    let names: Vec<_> = members.map(|id| format!("n{}", slot_of(id.value()) + 1)).collect();
+    names.join(" ")
 }
 
 /// Gives the members in a checker's message their names in the playground.
 pub(super) fn named(message: &str) -> String {
     let mut parts = message.split("member ");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, part| {
-        text + if part.starts_with(|it: char| it.is_ascii_digit()) { "n" } else { "member " } + part
-    })
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_number = part.starts_with(|first: char| first.is_ascii_digit());
+        text += if is_number { "n" } else { "member " };
+        text += part;
+    }
+    text
 }

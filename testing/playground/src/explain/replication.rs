@@ -5,7 +5,7 @@ use quorate_raft::{
 };
 use quorate_replica::Append;
 
-use super::{Level, Narrator, Rule, list, range};
+use super::{Level, Narrator, Rule, Sentence, list, range};
 
 impl Narrator<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "`on_election` explains other events")]
@@ -49,7 +49,9 @@ impl Narrator<'_> {
             }
             Core::MembershipChanged { index } if self.raft.is_leader() && Index::new(1) < index => {
                 let Membership { incoming, outgoing, .. } = self.raft.membership();
-                let [new, old] = [incoming, outgoing].map(|voters| list(voters.iter().copied()));
+                let new = list(incoming.iter().copied());
+                let old = list(outgoing.iter().copied());
+
                 if outgoing.is_empty() {
                     step!(
                         self,
@@ -94,10 +96,12 @@ impl Narrator<'_> {
         if self.raft.last() != last || self.before.last == last {
             return;
         }
+
         let entries = range(previous.index, last.index);
         let durable = self.raft.durable_index();
         let acknowledgement = Message::AppendAccepted { match_index: last.index };
-        let is_early = |it: &Message| durable < last.index && *it == acknowledgement;
+        let is_early = |sent: &Message| durable < last.index && *sent == acknowledgement;
+
         if self.raft.term_at(previous.index).is_some_and(|term| term != previous.term) {
             step!(
                 self,
@@ -122,7 +126,9 @@ impl Narrator<'_> {
         reason = "other messages cause events or are routine"
     )]
     pub(super) fn on_message(&mut self, sender: u64, message: &Message) {
-        let (raft, is_unchanged) = (self.raft, self.before.role == self.raft.role());
+        let raft = self.raft;
+        let is_unchanged = self.before.role == raft.role();
+
         match *message {
             Message::VoteReply { granted: VoteResult::Granted }
                 if is_unchanged && !raft.is_leader() =>
@@ -137,27 +143,7 @@ impl Narrator<'_> {
             Message::AppendAccepted { match_index: index }
                 if raft.is_leader() && self.before.commit_index < index =>
             {
-                let has = |id| raft.match_index(id).unwrap_or(raft.durable_index()) >= index;
-                let term = raft.term_at(index).unwrap_or_default();
-                if raft.commit_index() < index
-                    && term < raft.term()
-                    && raft.membership().is_quorum(has)
-                {
-                    step!(
-                        self,
-                        Key,
-                        OwnTerm,
-                        "does not commit entry {index}, although a majority has it, because it is \
-                         from the earlier term {term}"
-                    );
-                } else {
-                    step!(
-                        self,
-                        Normal,
-                        Match,
-                        "learns that n{sender} has synced the log up to entry {index}"
-                    );
-                }
+                self.on_accepted(sender, index);
             }
             Message::AppendRejected { .. } if raft.is_leader() => {
                 step!(
@@ -171,44 +157,82 @@ impl Narrator<'_> {
         }
     }
 
+    /// Explains the acknowledgement of an entry that was not committed before this event.
+    fn on_accepted(&mut self, sender: u64, index: Index) {
+        let raft = self.raft;
+        let term = raft.term_at(index).unwrap_or_default();
+        let has_entry = |id| raft.match_index(id).unwrap_or(raft.durable_index()) >= index;
+        let is_old_and_uncommitted = raft.commit_index() < index && term < raft.term();
+
+        if is_old_and_uncommitted && raft.membership().is_quorum(has_entry) {
+            step!(
+                self,
+                Key,
+                OwnTerm,
+                "does not commit entry {index}, although a majority has it, because it is from the \
+                 earlier term {term}"
+            );
+        } else {
+            step!(
+                self,
+                Normal,
+                Match,
+                "learns that n{sender} has synced the log up to entry {index}"
+            );
+        }
+    }
+
     /// Explains a rise of the commit index or the applied index.
     pub(super) fn on_progress(&mut self, applied_before: Index, applied: Index) {
-        let (before, commit) = (self.before.commit_index, self.raft.commit_index());
-        let term = self.raft.term_at(commit).unwrap_or_default();
+        // An installed snapshot raises both, and has its own sentence.
         if self.before.base < self.raft.base() && applied_before < self.raft.base().index {
             return;
         }
-        if before < commit {
-            let entries = range(before, commit);
-            if !self.raft.is_leader() {
-                step!(
-                    self,
-                    Normal,
-                    Commit,
-                    "learns from the leader that the cluster has committed {entries}"
-                );
-            } else if term < self.raft.term() {
-                step!(
-                    self,
-                    Warning,
-                    OwnTerm,
-                    "commits {entries} by counting copies, although it is from the earlier term \
-                     {term}"
-                );
-            } else {
-                step!(
-                    self,
-                    Key,
-                    Commit,
-                    "commits {entries}, because a majority has synced entry {commit} of its own \
-                     term"
-                );
-            }
+
+        if self.before.commit_index < self.raft.commit_index() {
+            self.on_committed();
         }
+        if applied_before < applied {
+            self.on_applied(applied_before, applied);
+        }
+    }
+
+    fn on_committed(&mut self) {
+        let commit = self.raft.commit_index();
+        let term = self.raft.term_at(commit).unwrap_or_default();
+        let entries = range(self.before.commit_index, commit);
+
+        if !self.raft.is_leader() {
+            step!(
+                self,
+                Normal,
+                Commit,
+                "learns from the leader that the cluster has committed {entries}"
+            );
+        } else if term < self.raft.term() {
+            step!(
+                self,
+                Warning,
+                OwnTerm,
+                "commits {entries} by counting copies, although it is from the earlier term {term}"
+            );
+        } else {
+            step!(
+                self,
+                Key,
+                Commit,
+                "commits {entries}, because a majority has synced entry {commit} of its own term"
+            );
+        }
+    }
+
+    fn on_applied(&mut self, applied_before: Index, applied: Index) {
+        let commit = self.raft.commit_index();
         let entries = range(applied_before, applied);
-        if applied_before < applied && commit < applied {
+
+        if commit < applied {
             step!(self, Warning, Apply, "applies {entries}, although it is not committed");
-        } else if applied_before < applied && before == commit {
+        } else if self.before.commit_index == commit {
             step!(
                 self,
                 Normal,
@@ -216,9 +240,8 @@ impl Narrator<'_> {
                 "applies {entries} to its state machine, because the cluster has committed up to \
                  there"
             );
-        } else if let Some((_, text, _)) =
-            self.steps.last_mut().filter(|_| applied_before < applied)
-        {
+        } else if let Some(Sentence { text, .. }) = self.sentences.last_mut() {
+            // The sentence about the commit continues before its full stop.
             text.insert_str(text.len() - 1, ", and applies up to there");
         }
     }

@@ -37,32 +37,37 @@ const ELECTION: &[Stage] = &[
          first.",
         &[
             Do("stop.1"),
-            Until(|it| it.n(2).role != "follower" || it.n(3).role != "follower"),
-            Until(|it| it.n(2).role == "pre-candidate" && it.n(3).role == "follower"),
+            Until(|view| view.n(2).role != "follower" || view.n(3).role != "follower"),
+            Until(|view| view.n(2).role == "pre-candidate" && view.n(3).role == "follower"),
         ],
     ),
     stage(
         "n2 first asks whether n3 would vote for it. n3 agrees, and two of three are a majority. \
          n2 becomes a candidate, and begins term 2. A term is a numbered period with at most one \
          leader.",
-        &[Until(|it| it.n(2).role == "candidate" && it.n(2).term == 2)],
+        &[Until(|view| view.n(2).role == "candidate" && view.n(2).term == 2)],
     ),
     stage(
         "n2 votes for itself, and requests the other votes. Each member has one vote in each \
          term. It syncs that vote to its disk before it answers, so that no crash can make it \
          forget.",
-        &[Until(|it| it.all(|n| n.vote == Some(2) && n.term == 2) && it.n(2).role == "candidate")],
+        &[Until(|view| {
+            view.all(|member| member.vote == Some(2) && member.term == 2)
+                && view.n(2).role == "candidate"
+        })],
     ),
     stage(
         "With the votes of a majority, n2 is the leader. Two majorities always share a member, \
          and that member has only one vote. So nobody else can win term 2.",
-        &[Until(|it| it.n(2).is_leader() && it.n(2).term == 2)],
+        &[Until(|view| view.n(2).is_leader() && view.n(2).term == 2)],
     ),
     stage(
         "n1 returns. It learns that term 2 has begun, and follows the new leader.",
         &[
             Do("start.1"),
-            Until(|it| it.n(1).role == "follower" && it.n(1).term == 2 && it.n(1).applied == 3),
+            Until(|view| {
+                view.n(1).role == "follower" && view.n(1).term == 2 && view.n(1).applied == 3
+            }),
         ],
     ),
 ];
@@ -72,13 +77,13 @@ const REPLICATION: &[Stage] = &[
         "Each member has a log: a numbered list of entries. The client asks the leader n1 to set \
          x to 1. n1 appends that command as entry 3. The dashed border shows that the entry is \
          only in memory.",
-        &[Do("ask.1.put.x.1"), Until(|it| it.n(1).last == 3)],
+        &[Do("ask.1.put.x.1"), Until(|view| view.n(1).last == 3)],
     ),
     stage(
         "n1 sends the entry to its followers, and syncs it to its own disk. Each follower also \
          syncs it, and only then acknowledges it. A solid border shows that an entry survives a \
          power cut.",
-        &[Until(|it| it.n(2).durable == 3 || it.n(3).durable == 3)],
+        &[Until(|view| view.n(2).durable == 3 || view.n(3).durable == 3)],
     ),
     stage(
         "With the first acknowledgement, a majority has the entry, so n1 commits it. A committed \
@@ -89,7 +94,7 @@ const REPLICATION: &[Stage] = &[
     stage(
         "The followers learn of the commit, and apply the entry too. All members apply the same \
          entries in the same order, so all have the same data.",
-        &[Until(|it| it.all(|n| n.applied == 3) && it.is_calm())],
+        &[Until(|view| view.all(|member| member.applied == 3) && view.is_calm())],
     ),
     stage(
         "A majority is enough. n3 stops, and the client sends a second command, now to the \
@@ -103,28 +108,28 @@ const CRASH: &[Stage] = &[
         "n4 and n5 stop. The other three are still a majority of five, so they commit x=1.",
         &[
             Do("stop.4 stop.5 ask.1.put.x.1"),
-            Until(|it| it.all(|n| n.applied == 3) && it.is_calm()),
+            Until(|view| view.all(|member| member.applied == 3) && view.is_calm()),
         ],
     ),
     stage(
         "The leader loses power, and the timers run down. n2 and n3 support each other, but two \
          of five are no majority. The cluster waits.",
-        &[Do("power.1"), Until(|it| it.all(|n| n.role == "pre-candidate")), Wait(60)],
+        &[Do("power.1"), Until(|view| view.all(|member| member.role == "pre-candidate")), Wait(60)],
     ),
     stage(
         "n4 and n5 return without x=1. Nobody supports a candidate whose log is older than their \
          own. An older log ends in an earlier term or, as here, in the same term but sooner. Each \
          majority includes n2 or n3, so only one of those can win.",
-        &[Do("start.4 start.5"), Until(|it| it.members.iter().any(Member::is_leader))],
+        &[Do("start.4 start.5"), Until(|view| view.members.iter().any(Member::is_leader))],
     ),
     stage(
         "The new leader appends an empty entry for its term, and sends n4 and n5 what they lack. \
          Each term has its own colour. x=1 has survived the crash.",
-        &[Until(|it| it.all(|n| n.applied == 4))],
+        &[Until(|view| view.all(|member| member.applied == 4))],
     ),
     stage(
         "n1 returns. It hears of the new term, follows the new leader, and catches up.",
-        &[Do("start.1"), Until(|it| it.n(1).applied == 4)],
+        &[Do("start.1"), Until(|view| view.n(1).applied == 4)],
     ),
 ];
 
@@ -133,12 +138,15 @@ const PARTITION: &[Stage] = &[
         "The network splits: n1 and n2 cannot reach the other three. The client sends x=1 to the \
          leader n1. Only two of five members store it, so it is not committed, and the client \
          gets no answer.",
-        &[Do("partition.1.2 ask.1.put.x.1"), Until(|it| it.n(2).durable == 3 && it.is_calm())],
+        &[
+            Do("partition.1.2 ask.1.put.x.1"),
+            Until(|view| view.n(2).durable == 3 && view.is_calm()),
+        ],
     ),
     stage(
         "n1 hears from no majority, so it steps down. The other three are a majority, and elect \
          n3 for term 2.",
-        &[Until(|it| it.n(3).is_leader() && it.n(3).applied == 3 && !it.n(1).is_leader())],
+        &[Until(|view| view.n(3).is_leader() && view.n(3).applied == 3 && !view.n(1).is_leader())],
     ),
     stage(
         "The larger side commits y=2. The logs now disagree about entry 3: it is from term 1 on \
@@ -150,20 +158,22 @@ const PARTITION: &[Stage] = &[
          breaks no promise, because it was never committed.",
         &[
             Do("heal"),
-            Until(|it| it.all(|n| n.entries.get(2).is_some_and(|entry| entry.term == 2))),
+            Until(|view| {
+                view.all(|member| member.entries.get(2).is_some_and(|entry| entry.term == 2))
+            }),
         ],
     ),
     stage(
         "n1 still has the client's request, and forwards it to the new leader. x=1 is committed \
          as a new entry, and all logs are equal again.",
-        &[Until(|it| it.all(|n| n.applied == 5) && it.is_calm())],
+        &[Until(|view| view.all(|member| member.applied == 5) && view.is_calm())],
     ),
 ];
 
 const RECOVERY: &[Stage] = &[
     stage(
         "The leader sends x=1 to n3. The dashed border shows that n3 has it only in memory.",
-        &[Do("ask.1.put.x.1"), Until(|it| it.n(3).last == 3 && it.n(3).durable == 2)],
+        &[Do("ask.1.put.x.1"), Until(|view| view.n(3).last == 3 && view.n(3).durable == 2)],
     ),
     stage(
         "n3 loses power, and with it that entry. It has not acknowledged the entry, so nobody \
@@ -173,19 +183,24 @@ const RECOVERY: &[Stage] = &[
     stage(
         "n3 starts again, and reads its term, its vote and its log from its disk. The leader \
          finds the last entry that both have, and sends the rest.",
-        &[Do("start.3"), Until(|it| it.n(3).applied == 4 && it.is_calm())],
+        &[Do("start.3"), Until(|view| view.n(3).applied == 4 && view.is_calm())],
     ),
     stage(
         "Now n3 loses its whole disk. It has forgotten its vote and its acknowledgements, so it \
          must not vote. It rejoins as a learner, and the leader sends it the whole log again. The \
          list of voters still names the lost n3.",
-        &[Do("wipe.3 start.3"), Until(|it| it.n(3).role == "learner" && 5 <= it.n(3).applied)],
+        &[
+            Do("wipe.3 start.3"),
+            Until(|view| view.n(3).role == "learner" && 5 <= view.n(3).applied),
+        ],
     ),
     stage(
         "Once n3 has caught up, it replaces the lost n3 as a voter. The entry “joint” lists the \
          old and the new voters, and the last “config” only the new ones.",
-        &[Until(|it| {
-            it.n(3).role == "follower" && it.voters[1].is_empty() && it.n(3).applied == it.n(1).last
+        &[Until(|view| {
+            view.n(3).role == "follower"
+                && view.voters[1].is_empty()
+                && view.n(3).applied == view.n(1).last
         })],
     ),
 ];
@@ -198,22 +213,28 @@ const RETRY: &[Stage] = &[
             Do("ask.1.create.q"),
             Until(View::is_answered),
             Do("ask.1.send.q.pay"),
-            Until(|it| it.n(2).last == 4 && it.n(3).last == 4 && it.n(1).commit == 3),
+            Until(|view| view.n(2).last == 4 && view.n(3).last == 4 && view.n(1).commit == 3),
         ],
     ),
     stage(
         "The leader loses power before it answers. The new leader n2 has the entry, and commits \
          it. The message is in the queue, but the client cannot know that.",
-        &[Do("power.1"), Until(|it| it.n(2).is_leader() && it.all(|n| n.applied == 5))],
+        &[
+            Do("power.1"),
+            Until(|view| view.n(2).is_leader() && view.all(|member| member.applied == 5)),
+        ],
     ),
     stage(
         "The client sends its request again, with the same id. The log now has the command twice.",
-        &[Do("retry.2.1"), Until(|it| it.all(|n| n.last == 6))],
+        &[Do("retry.2.1"), Until(|view| view.all(|member| member.last == 6))],
     ),
     stage(
         "The state machine knows that id. It returns the saved reply, and does not execute the \
          command again. The queue has the message once.",
-        &[Until(|it| it.is_answered() && it.all(|n| n.applied == 6 && n.data == ["q:[pay]"]))],
+        &[Until(|view| {
+            view.is_answered()
+                && view.all(|member| member.applied == 6 && member.data == ["q:[pay]"])
+        })],
     ),
 ];
 
@@ -223,7 +244,7 @@ const SNAPSHOTS: &[Stage] = &[
          the data is still one value.",
         &[
             Do("stop.3 ask.1.put.x.1 ask.1.put.x.2 ask.1.put.x.3"),
-            Until(|it| it.all(|n| n.applied == 5) && it.is_calm()),
+            Until(|view| view.all(|member| member.applied == 5) && view.is_calm()),
         ],
     ),
     stage(
@@ -231,7 +252,9 @@ const SNAPSHOTS: &[Stage] = &[
          file gets damaged.",
         &[
             Do("snapshot.1 snapshot.2"),
-            Until(|it| it.steps.iter().filter(|step| step.text.contains("has saved")).count() == 2),
+            Until(|view| {
+                view.steps.iter().filter(|step| step.text.contains("has saved")).count() == 2
+            }),
         ],
     ),
     stage(
@@ -239,21 +262,21 @@ const SNAPSHOTS: &[Stage] = &[
          entries that both of them cover.",
         &[
             Do("ask.1.put.x.4"),
-            Until(|it| it.all(|n| n.applied == 6)),
+            Until(|view| view.all(|member| member.applied == 6)),
             Do("snapshot.1 snapshot.2"),
-            Until(|it| it.all(|n| 2 < n.base)),
+            Until(|view| view.all(|member| 2 < member.base)),
         ],
     ),
     stage(
         "n3 returns, and needs entries that no longer exist. The leader offers its snapshot \
          instead, and n3 fetches it in parts.",
-        &[Do("start.3"), Until(|it| it.n(3).applied == 6 && it.n(3).base == 6)],
+        &[Do("start.3"), Until(|view| view.n(3).applied == 6 && view.n(3).base == 6)],
     ),
     stage(
         "n3 has x=4 without the four commands. Later entries follow the snapshot as usual.",
         &[
             Do("ask.1.put.y.5"),
-            Until(|it| it.is_answered() && it.all(|n| n.data == ["x=4", "y=5"])),
+            Until(|view| view.is_answered() && view.all(|member| member.data == ["x=4", "y=5"])),
         ],
     ),
 ];
@@ -264,8 +287,8 @@ const MEMBERSHIP: &[Stage] = &[
          receives the log, but has no vote. A slow newcomer therefore cannot delay a commit.",
         &[
             Do("add"),
-            Until(|it| {
-                it.n(4).role == "learner" && it.n(4).applied == it.n(1).last && it.is_calm()
+            Until(|view| {
+                view.n(4).role == "learner" && view.n(4).applied == view.n(1).last && view.is_calm()
             }),
             Wait(300),
             Until(View::is_calm),
@@ -275,22 +298,27 @@ const MEMBERSHIP: &[Stage] = &[
         "n4 is to become a voter. Members learn of a change at different times, so the old and \
          the new voters could elect two leaders. The leader therefore first appends a joint \
          membership. It needs a majority of both groups.",
-        &[Do("promote.4"), Until(|it| !it.voters[1].is_empty() && it.n(2).last == it.n(1).last)],
+        &[
+            Do("promote.4"),
+            Until(|view| !view.voters[1].is_empty() && view.n(2).last == view.n(1).last),
+        ],
     ),
     stage(
         "Once the joint entry is committed, the old voters can no longer decide on their own. The \
          leader appends the new membership, and the cluster has four voters.",
-        &[Until(|it| it.voters[1].is_empty() && it.n(4).applied == it.n(1).last && it.is_calm())],
+        &[Until(|view| {
+            view.voters[1].is_empty() && view.n(4).applied == view.n(1).last && view.is_calm()
+        })],
     ),
     stage(
         "A removal uses the same two steps, and works even for the leader. n1 commits a \
          membership without itself, and asks another member to lead.",
         &[
             Do("remove.1"),
-            Until(|it| {
-                it.members
-                    .iter()
-                    .any(|n| n.number != 1 && Member::is_leader(n) && n.commit == n.last)
+            Until(|view| {
+                view.members.iter().any(|member| {
+                    member.number != 1 && member.is_leader() && member.commit == member.last
+                })
             }),
         ],
     ),
@@ -305,15 +333,17 @@ const OLD_ENTRY: &[Stage] = &[
          for a log whose last entry is at least as new as its own. n5 ends in term 2, but n3 and \
          n4 in term 1. So n5 could still win, and replace x=1.",
         &[
-            Until(|it| it.n(3).durable == 3 && it.n(4).durable == 3),
-            Until(|it| it.steps.iter().any(|step| step.text.contains("does not commit entry 3"))),
-            Until(|it| it.n(3).last == 3 && it.n(4).last == 3),
+            Until(|view| view.n(3).durable == 3 && view.n(4).durable == 3),
+            Until(|view| {
+                view.steps.iter().any(|step| step.text.contains("does not commit entry 3"))
+            }),
+            Until(|view| view.n(3).last == 3 && view.n(4).last == 3),
         ],
     ),
     stage(
         "A majority also stores entry 4, from the leader's own term 3. n1 commits it, and x=1 \
          with it. Only now does the client receive OK.",
-        &[Until(|it| it.is_answered() && it.all(|n| n.applied == 4))],
+        &[Until(|view| view.is_answered() && view.all(|member| member.applied == 4))],
     ),
     stage(
         "n1 stops, and n5 returns and asks for support. Any two majorities share a member, so n5 \
@@ -321,12 +351,12 @@ const OLD_ENTRY: &[Stage] = &[
          and can never win without x=1.",
         &[
             Do("stop.1 heal start.5"),
-            Until(|it| it.steps.iter().any(|step| step.text.contains("ends in term 3, not 2"))),
+            Until(|view| view.steps.iter().any(|step| step.text.contains("ends in term 3, not 2"))),
         ],
     ),
     stage(
         "Another member wins, and replaces entry 3 of n5 with x=1. To see a committed write get \
          lost, choose “Break a rule”.",
-        &[Until(|it| it.all(|n| n.applied == 5))],
+        &[Until(|view| view.all(|member| member.applied == 5))],
     ),
 ];

@@ -1,8 +1,9 @@
 //! The runs that break one rule each, with a planted bug from `testing/mutants`.
 
+use quorate_sim::Checker::{self, *};
+
 use super::Move::{self, Do, Until, Wait};
 use super::{Script, Stage, View, stage};
-use crate::checkers::Checker::{self, *};
 
 const fn broken(
     name: &'static str,
@@ -37,7 +38,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     broken("read-without-quorum", "Read without a majority", 3, Linearizability, STALE_READ),
 ];
 
-const VIOLATION: Move = Until(|it| it.is_over);
+const VIOLATION: Move = Until(|view| view.is_over);
 
 /// The first stages of Figure 8, which a lesson continues in the safe way.
 pub(super) const MINORITY_STORES: Stage = stage(
@@ -46,7 +47,7 @@ pub(super) const MINORITY_STORES: Stage = stage(
      n1 leads term 1, and reaches only n2. Both store x=1 as entry 3. Two of five are no majority.",
     &[
         Do("partition.1.2 cut.3.4 cut.4.3 ask.1.put.x.1"),
-        Until(|it| it.n(2).durable == 3 && it.is_calm()),
+        Until(|view| view.n(2).durable == 3 && view.is_calm()),
     ],
 );
 
@@ -55,9 +56,9 @@ pub(super) const RIVAL_STORES: Stage = stage(
      itself. Each new leader appends an empty entry, so n5 gets a different entry 3. n5 stops \
      before it sends that entry, but keeps it on its disk.",
     &[
-        Until(|it| it.n(5).is_leader() && it.n(5).term == 2),
+        Until(|view| view.n(5).is_leader() && view.n(5).term == 2),
         Do("stop.5 isolate.5"),
-        Until(|it| !it.n(1).is_leader()),
+        Until(|view| !view.n(1).is_leader()),
     ],
 );
 
@@ -65,7 +66,7 @@ pub(super) const LEADER_RETURNS: Stage = stage(
     "n1 gets its links back, wins term 3, and sends its empty entry 4. n3 and n4 will reject it, \
      because they need entry 3 first. Entry 3 of n5 is struck out, because it differs from the \
      leader's. But n5 is down, so that entry stays.",
-    &[Do("reconnect.1"), Until(|it| it.n(1).is_leader() && it.n(1).term == 3)],
+    &[Do("reconnect.1"), Until(|view| view.n(1).is_leader() && view.n(1).term == 3)],
 );
 
 const OLD_TERM: &[Stage] = &[
@@ -76,7 +77,7 @@ const OLD_TERM: &[Stage] = &[
         "n1 sends entry 3 to n3 and n4. The copies keep term 1. Four of five have x=1. With the \
          rule broken, n1 commits it, and the client receives OK. The network splits before n3 and \
          n4 get entry 4.",
-        &[Until(|it| it.n(1).commit == 3), Do("partition.1.2"), Until(View::is_answered)],
+        &[Until(|view| view.n(1).commit == 3), Do("partition.1.2"), Until(View::is_answered)],
     )
     .or_kept(
         "n1 sends entry 3 to n3 and n4. Four of five have x=1. But the copies keep term 1, so n1 \
@@ -88,7 +89,7 @@ const OLD_TERM: &[Stage] = &[
          candidate with an older log. It compares the last entries: first their terms, then their \
          positions. n5 ends in term 2, but n3 and n4 in term 1. So they cannot refuse n5, although \
          it lacks x=1.",
-        &[Do("reconnect.5 partition.1.2 start.5"), Until(|it| it.n(5).role == "candidate")],
+        &[Do("reconnect.5 partition.1.2 start.5"), Until(|view| view.n(5).role == "candidate")],
     ),
     stage(
         "n5 wins without x=1, and will replace the struck-out entries. The client received OK, but \
@@ -107,7 +108,10 @@ const EARLY_ACK: &[Stage] = &[
     stage(
         "A follower must sync an entry to its disk before it acknowledges it. Here, n3 is cut \
          off, and the client sends x=1. n2 acknowledges the entry while it is only in memory.",
-        &[Do("isolate.3 ask.1.put.x.1"), Until(|it| it.n(2).last == 3 && it.n(2).durable == 2)],
+        &[
+            Do("isolate.3 ask.1.put.x.1"),
+            Until(|view| view.n(2).last == 3 && view.n(2).durable == 2),
+        ],
     )
     .or_kept(
         "A follower must sync an entry to its disk before it acknowledges it. Here, n3 is cut \
@@ -139,7 +143,9 @@ const RIVALS: Stage = stage(
      run out together, so both become candidates for term 2. The vote of n1 decides.",
     &[
         Do("cut.2.3 cut.3.2 stop.1 start.1 timeout.2 timeout.3"),
-        Until(|it| it.n(2).role == "candidate" && it.n(3).role == "candidate" && it.n(1).term == 1),
+        Until(|view| {
+            view.n(2).role == "candidate" && view.n(3).role == "candidate" && view.n(1).term == 1
+        }),
     ],
 );
 
@@ -148,7 +154,9 @@ const EARLY_VOTE: &[Stage] = &[
     stage(
         "A member must sync its vote to its disk before it sends it. With the rule broken, n1 \
          sends its vote to n2 at once.",
-        &[Until(|it| it.n(1).term == 2 && it.n(1).vote == Some(2) && it.n(3).role == "candidate")],
+        &[Until(|view| {
+            view.n(1).term == 2 && view.n(1).vote == Some(2) && view.n(3).role == "candidate"
+        })],
     )
     .or_kept("n1 votes for n2. It holds its answer back until its disk has synced that vote."),
     stage(
@@ -168,9 +176,9 @@ const SECOND_VOTE: &[Stage] = &[
     stage(
         "A member has one vote in each term. n1 gives it to n2.",
         &[
-            Until(|it| it.n(1).term == 2 && it.n(1).vote == Some(2) && it.has_no_warning()),
+            Until(|view| view.n(1).term == 2 && view.n(1).vote == Some(2) && view.has_no_warning()),
             Do("cut.3.1"),
-            Until(|it| it.n(2).is_leader()),
+            Until(|view| view.n(2).is_leader()),
             Do("cut.2.1"),
         ],
     ),
@@ -189,7 +197,10 @@ const SECOND_VOTE: &[Stage] = &[
 const OLDER_LOG: &[Stage] = &[
     stage(
         "n3 is cut off. n1 and n2 commit x=1, and the client receives OK.",
-        &[Do("isolate.3 ask.1.put.x.1"), Until(|it| it.is_answered() && it.n(2).applied == 3)],
+        &[
+            Do("isolate.3 ask.1.put.x.1"),
+            Until(|view| view.is_answered() && view.n(2).applied == 3),
+        ],
     ),
     stage(
         "n1 stops, and n3 asks n2 for support. A member must refuse a candidate whose log is \
@@ -197,8 +208,8 @@ const OLDER_LOG: &[Stage] = &[
          but sooner. With the rule broken, n2 agrees.",
         &[
             Do("stop.1 heal"),
-            Until(|it| {
-                it.n(3).role == "candidate" && it.n(3).term == 2 && it.n(2).role == "follower"
+            Until(|view| {
+                view.n(3).role == "candidate" && view.n(3).term == 2 && view.n(2).role == "follower"
             }),
         ],
     )
@@ -212,7 +223,8 @@ const OLDER_LOG: &[Stage] = &[
 ];
 
 /// The condition that n2 has replaced the isolated n1.
-const REPLACED: Move = Until(|it| it.n(2).is_leader() && it.n(2).term == 2 && it.n(2).commit == 3);
+const REPLACED: Move =
+    Until(|view| view.n(2).is_leader() && view.n(2).term == 2 && view.n(2).commit == 3);
 
 const UNCHECKED: &[Stage] = &[
     stage(
@@ -224,7 +236,7 @@ const UNCHECKED: &[Stage] = &[
         "n2 restarts, and n3 is elected for term 3. It appends entry 4.",
         &[
             Do("stop.2 start.2 timeout.3"),
-            Until(|it| it.n(3).is_leader() && it.n(3).term == 3 && it.n(3).commit == 4),
+            Until(|view| view.n(3).is_leader() && view.n(3).term == 3 && view.n(3).commit == 4),
         ],
     ),
     stage(
@@ -266,13 +278,13 @@ const STALE_READ: &[Stage] = &[
         "The cluster commits x=1. Then the leader n1 freezes, and loses its links.",
         &[
             Do("ask.1.put.x.1"),
-            Until(|it| it.all(|n| n.applied == 3) && it.is_calm()),
+            Until(|view| view.all(|member| member.applied == 3) && view.is_calm()),
             Do("pause.1 isolate.1"),
         ],
     ),
     stage(
         "The others elect n2, and commit x=2. The client receives OK. n1 notices nothing.",
-        &[Until(|it| it.n(2).is_leader()), Do("ask.2.put.x.2"), Until(View::is_answered)],
+        &[Until(|view| view.n(2).is_leader()), Do("ask.2.put.x.2"), Until(View::is_answered)],
     ),
     stage(
         "n1 resumes, and still believes that it leads. The client asks it for x. Before a read, a \

@@ -6,15 +6,15 @@
 mod basics;
 mod broken;
 
+use quorate_sim::Checker;
+use quorate_sim::manual::{SECOND, Time};
 use serde::Serialize;
 
-use super::explain::Level;
-use super::link::{Cluster, Setup};
-use super::view::{Member, View};
-use super::{Run, select};
-use crate::checkers::Checker;
-use crate::world::{SECOND, Time};
-use Move::{Do, Until, Wait};
+use self::Move::{Do, Until, Wait};
+use crate::explain::Level;
+use crate::link::{Cluster, Setup};
+use crate::view::{Member, View};
+use crate::{Run, select};
 
 /// The number of seeds that a script may try.
 const SEEDS_MAX: u64 = 200;
@@ -65,19 +65,22 @@ impl Stage {
 const PRELUDE: &[Move] = &[
     Wait(21),
     Do("timeout.1"),
-    Until(|it| it.members.iter().any(Member::is_leader)),
-    Until(|it| it.n(1).is_leader() && it.n(1).term == 1 && it.all(|n| n.applied == 2)),
+    Until(|view| view.members.iter().any(Member::is_leader)),
+    Until(|view| {
+        view.n(1).is_leader() && view.n(1).term == 1 && view.all(|member| member.applied == 2)
+    }),
     Until(View::is_calm),
 ];
 
 impl View {
     fn n(&self, number: usize) -> &Member {
-        self.members.iter().find(|it| it.number == number).expect("a script names its members")
+        let found = self.members.iter().find(|member| member.number == number);
+        found.expect("a script names its members")
     }
 
     /// Returns whether a condition holds for all running members.
     fn all(&self, holds: fn(&Member) -> bool) -> bool {
-        self.members.iter().filter(|it| it.role != "down").all(holds)
+        self.members.iter().filter(|member| member.role != "down").all(holds)
     }
 
     fn is_calm(&self) -> bool {
@@ -89,7 +92,7 @@ impl View {
     }
 
     fn is_answered(&self) -> bool {
-        self.requests.last().is_some_and(|it| it.answer.is_some())
+        self.requests.last().is_some_and(|call| call.answer.is_some())
     }
 }
 
@@ -124,6 +127,13 @@ pub(super) struct RecordedStage {
     pub(super) end: Time,
 }
 
+/// The move at which a script has failed. The prelude is stage 0.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct FailedMove {
+    stage: usize,
+    position: usize,
+}
+
 fn scripts() -> impl Iterator<Item = &'static Script> {
     basics::SCRIPTS.iter().chain(broken::SCRIPTS)
 }
@@ -141,14 +151,17 @@ pub(super) fn record(name: &str) -> Result<Recorded, String> {
     let script = scripts().find(|script| script.name == name);
     let script = script.ok_or_else(|| format!("There is no lesson “{name:.40}”."))?;
     select(script.violates.map(|_| script.name))?;
-    let mut furthest = (0, 0);
+
+    let mut furthest = FailedMove::default();
     for seed in 1..=SEEDS_MAX {
         match script.play(seed) {
             Ok(recorded) => return Ok(recorded),
-            Err(position) => furthest = furthest.max(position),
+            Err(failed) => furthest = furthest.max(failed),
         }
     }
-    Err(format!("No seed plays {name} past move {} of stage {}.", furthest.1, furthest.0))
+
+    let FailedMove { stage, position } = furthest;
+    Err(format!("No seed plays {name} past move {position} of stage {stage}."))
 }
 
 impl Script {
@@ -156,27 +169,34 @@ impl Script {
         Heading { name: self.name, title: self.title, violates: self.violates.map(Checker::name) }
     }
 
-    /// Plays the script. The error has the numbers of the stage and the move that failed.
-    fn play(&self, seed: u64) -> Result<Recorded, (usize, usize)> {
-        let (members, bug) = (self.members, self.violates.map(|_| self.name.to_owned()));
+    /// Plays the script with one seed.
+    fn play(&self, seed: u64) -> Result<Recorded, FailedMove> {
+        let members = self.members;
+        let bug = self.violates.map(|_| self.name.to_owned());
         let mut run = Run::new(Setup { seed, cluster: Cluster::Interactive { members }, bug });
+
         let mut actions = Vec::new();
-        run.play(PRELUDE, &mut actions).map_err(|position| (0, position))?;
-        let (start, mut stages) = (run.world.now, Vec::new());
-        for (number, Stage { text, kept, moves }) in (1..).zip(self.stages) {
+        run.play(PRELUDE, &mut actions).map_err(|position| FailedMove { stage: 0, position })?;
+        let start = run.now();
+
+        let mut stages = Vec::new();
+        for (stage, Stage { text, kept, moves }) in (1..).zip(self.stages) {
             // The view at the end of a stage must not include the actions of the next one.
-            run.advance(run.world.now + 1);
-            run.play(moves, &mut actions).map_err(|position| (number, position))?;
+            run.advance(run.now() + 1);
+            run.play(moves, &mut actions).map_err(|position| FailedMove { stage, position })?;
+
             let epilogue = if run.is_over() { EPILOGUE } else { 0 };
             stages.push(RecordedStage {
                 text,
                 kept: kept.unwrap_or(text),
-                end: run.world.now + epilogue,
+                end: run.now() + epilogue,
             });
         }
+
         if run.violation.map(|violation| violation.checker) != self.violates {
-            return Err((self.stages.len() + 1, 0));
+            return Err(FailedMove { stage: self.stages.len() + 1, position: 0 });
         }
+
         let link = format!("seed={seed}&members={members}&do={}", actions.join("~"));
         Ok(Recorded { heading: self.heading(), link, start, stages })
     }
@@ -186,26 +206,33 @@ impl Run {
     /// Makes the moves, and appends their actions. The error is the position of the failed move.
     fn play(&mut self, moves: &[Move], actions: &mut Vec<String>) -> Result<(), usize> {
         for (position, next) in moves.iter().enumerate() {
-            let end = self.world.now + WAIT_MAX;
+            if self.is_over() {
+                return Err(position);
+            }
+
             match *next {
-                _ if self.is_over() => return Err(position),
                 Do(texts) => {
                     for text in texts.split(' ') {
-                        actions.push(format!("{}.{text}", self.world.now));
+                        actions.push(format!("{}.{text}", self.now()));
                         self.act(text.parse().expect("a script has valid actions"));
                     }
                 }
-                Wait(millis) => self.advance(self.world.now + 1000 * millis),
-                Until(holds) => {
-                    while !holds(&self.view()) {
-                        if self.is_over() || end < self.next_time() {
-                            return Err(position);
-                        }
-                        self.advance(self.next_time());
-                    }
-                }
+                Wait(millis) => self.advance(self.now() + 1000 * millis),
+                Until(holds) => self.advance_until(holds).ok_or(position)?,
             }
         }
         Ok(())
+    }
+
+    /// Advances until a condition holds. Returns `None` if the run or [`WAIT_MAX`] ends first.
+    fn advance_until(&mut self, holds: fn(&View) -> bool) -> Option<()> {
+        let end = self.now() + WAIT_MAX;
+        while !holds(&self.view()) {
+            if self.is_over() || end < self.next_time() {
+                return None;
+            }
+            self.advance(self.next_time());
+        }
+        Some(())
     }
 }

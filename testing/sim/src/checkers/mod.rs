@@ -98,9 +98,11 @@ impl fmt::Display for Checker {
 
 /// The panic payload with which a checker fails a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Violation {
-    pub(crate) checker: Checker,
-    pub(crate) message: String,
+pub struct Violation {
+    /// The checker that has failed.
+    pub checker: Checker,
+    /// A description of the violation.
+    pub message: String,
 }
 
 /// Fails the run.
@@ -115,7 +117,7 @@ thread_local! {
 
 /// Runs `work`, and returns its violations. Most checkers then let the run continue, so that it
 /// can show the consequences of a violation.
-pub(crate) fn collect(work: impl FnOnce()) -> Vec<Violation> {
+pub fn collect(work: impl FnOnce()) -> Vec<Violation> {
     /// A guard that ends the collection, even after a panic.
     struct End;
 

@@ -9,10 +9,9 @@ use quorate_replica::{Availability, Notice};
 
 use crate::checkers::{Checker, Party, Promises, Timers, ensure, violated};
 use crate::runner::Mark;
-use crate::runner::playground::Observation;
 use crate::schedule::{Action, Fault, Rates, Schedule};
 use crate::workload::Workload;
-use crate::world::{Event, Health, INSPECT_INTERVAL, World, setup};
+use crate::world::{Event, Health, INSPECT_INTERVAL, Observation, World, setup};
 
 /// The lag, in entries, above which a member is considered far behind.
 const FAR_BEHIND: u64 = 300;

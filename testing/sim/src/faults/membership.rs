@@ -16,10 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkers::{ChangeRequest, ensure, has_number};
 use crate::runner::Mark;
-use crate::runner::playground::Observation;
 use crate::schedule::{Action, Random};
 use crate::workload::Workload;
-use crate::world::{Crash, Event, Health, Time, World, id, slot_of};
+use crate::world::{Crash, Event, Health, Observation, Time, World, id, slot_of};
 
 /// The maximum number of voters that the operator requests.
 const VOTERS_MAX: usize = 7;

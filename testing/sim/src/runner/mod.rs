@@ -2,7 +2,6 @@
 
 pub(crate) mod batch;
 pub(crate) mod marks;
-pub(crate) mod playground;
 pub(crate) mod shrink;
 pub(crate) mod trace;
 
@@ -188,7 +187,8 @@ fn install_panic_hook() {
     });
 }
 
-fn classify_panic(payload: &(dyn Any + Send)) -> (Checker, String) {
+/// Returns the checker that has caused a panic, and its message.
+pub fn classify_panic(payload: &(dyn Any + Send)) -> (Checker, String) {
     if let Some(Violation { checker, message }) = payload.downcast_ref() {
         return (*checker, message.clone());
     }

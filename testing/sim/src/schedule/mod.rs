@@ -22,10 +22,10 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub(crate) const VERSION: u32 = 11;
+pub const VERSION: u32 = 11;
 
 /// The maximum number of initial members.
-pub(crate) const MEMBERS_MAX: usize = 7;
+pub const MEMBERS_MAX: usize = 7;
 
 /// The maximum number of members added during a run.
 const SPARES_MAX: usize = 8;

@@ -12,7 +12,8 @@ pub(crate) const MILLION: u32 = 1_000_000;
 
 impl Random {
     /// Creates the random stream that `seed` and the number `stream` identify.
-    pub(crate) fn new(seed: u64, stream: u64) -> Self {
+    #[doc(hidden)]
+    pub fn new(seed: u64, stream: u64) -> Self {
         Self(mix(seed ^ mix(stream)))
     }
 

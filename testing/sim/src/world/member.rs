@@ -284,7 +284,7 @@ impl<M: Tested> Member<M> {
 }
 
 /// Returns the id of the member in a slot, without a data directory.
-pub(crate) fn id(member: usize) -> NodeId {
+pub fn id(member: usize) -> NodeId {
     NodeId::new(u64::try_from(member).expect("members are few") + 1)
 }
 

@@ -8,6 +8,7 @@ mod background;
 mod coordination;
 pub(crate) mod member;
 pub(crate) mod network;
+pub(crate) mod observation;
 pub(crate) mod process;
 mod snapshot_io;
 pub(crate) mod state_machine;
@@ -31,7 +32,6 @@ use crate::checkers::{
 use crate::clients::{Clients, limits};
 use crate::coordination::Coordination;
 use crate::faults::{Losses, OldCopies, Operator, Triggers, Upgrades, founders};
-use crate::runner::playground::Observation;
 use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
@@ -40,6 +40,7 @@ pub(crate) use member::{
     CHECKS, Crash, Health, Job, Member, PendingSnapshotJob, Reader, has_timed_snapshots, id, setup,
 };
 pub(crate) use network::{Delivery, Network, SendResult, slot_of};
+pub(crate) use observation::Observation;
 pub(crate) use process::{RESTART, RETRY};
 pub(crate) use snapshot_io::intact_checkpoints;
 pub(crate) use state_machine::{
@@ -85,7 +86,7 @@ pub(crate) struct World<W: Workload> {
     pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
     pub(crate) marks: Marks,
     pub(crate) trace: Trace,
-    /// The observations of the current event, if the playground runs this world.
+    /// The observations of the current event, if the world is under [manual](crate::manual) control.
     pub(crate) observations: Option<Vec<Observation>>,
     /// The frequency of the members' consistency checks.
     pub(crate) checks: CheckPolicy,
@@ -113,8 +114,9 @@ pub(crate) struct World<W: Workload> {
 }
 
 /// An event of the simulation.
+#[doc(hidden)]
 #[derive(Debug)]
-pub(crate) enum Event {
+pub enum Event {
     /// A message arrives at a member. A replayed message has no connection.
     Arrive { message: PeerMessage, connection: Option<u32> },
     /// A member's timer may be due.
@@ -298,7 +300,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Records an observation, if the playground runs this world.
+    /// Records an observation, if the world is under [manual](crate::manual) control.
     pub(crate) fn observe(&mut self, observation: impl FnOnce() -> Observation) {
         if let Some(observations) = &mut self.observations {
             observations.push(observation());
@@ -497,7 +499,7 @@ pub(crate) fn reaches(message: &PeerMessage, id: NodeId) -> bool {
 
 impl Event {
     /// Returns the member at which the event occurs, if any.
-    pub(crate) fn member(&self) -> Option<usize> {
+    pub fn member(&self) -> Option<usize> {
         match self {
             Self::Arrive { message, .. } => Some(slot_of(message.to.value())),
             Self::Timer { member }

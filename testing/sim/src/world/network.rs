@@ -354,7 +354,7 @@ impl Network {
 }
 
 /// Returns the slot of a member: its number minus one.
-pub(crate) fn slot_of(id: u64) -> usize {
+pub fn slot_of(id: u64) -> usize {
     usize::try_from(id - 1).expect("members are few")
 }
 

@@ -10,9 +10,8 @@ use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoi
 
 use crate::checkers::{Checker, Moment, ensure, violated};
 use crate::runner::Mark;
-use crate::runner::playground::Observation;
 use crate::workload::Workload;
-use crate::world::{Event, Health, PendingSnapshotJob, Time, World, setup};
+use crate::world::{Event, Health, Observation, PendingSnapshotJob, Time, World, setup};
 
 /// The maximum time for one step of a checkpoint, in multiples of one log write.
 const WRITE_FACTOR: u64 = 8;

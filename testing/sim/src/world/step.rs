@@ -12,10 +12,10 @@ use crate::checkers::promises::needs_term;
 use crate::checkers::{Checker, Durable, Moment, ensure, violated};
 use crate::clients::Answer;
 use crate::runner::Mark;
-use crate::runner::playground::Observation;
 use crate::workload::{Response, Workload};
 use crate::world::{
-    CommandResponse, Event, Health, Job, RESTART, RETRY, ReplySource, SendResult, World, slot_of,
+    CommandResponse, Event, Health, Job, Observation, RESTART, RETRY, ReplySource, SendResult,
+    World, slot_of,
 };
 
 /// The number of consecutive appends for one peer that no flow control allows.

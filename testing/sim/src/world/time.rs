@@ -10,9 +10,10 @@ use std::time::Duration;
 use quorate_raft::Instant;
 
 /// Simulated time in microseconds since the run began.
-pub(crate) type Time = u64;
+pub type Time = u64;
 
-pub(crate) const SECOND: Time = 1_000_000;
+/// One second of simulated time.
+pub const SECOND: Time = 1_000_000;
 
 /// A queue of events, ordered by time and then by insertion.
 #[derive(Debug)]
@@ -100,7 +101,7 @@ impl<E> Queue<E> {
 }
 
 /// The rate of a correct clock, in thousandths.
-pub(crate) const NORMAL_RATE: u64 = 1000;
+pub const NORMAL_RATE: u64 = 1000;
 
 /// The largest backward jump that `heal_without_jump` leaves uncorrected.
 const CAUGHT_UP_MAX: Time = 5_000_000;

@@ -314,7 +314,7 @@ pub(crate) fn is_quorum(membership: &Membership, is_in: impl Fn(NodeId) -> bool)
 
 /// Returns whether `membership` contains a member with the same number as `member`, ignoring the
 /// data directory.
-pub(crate) fn has_number(membership: &Membership, member: NodeId) -> bool {
+pub fn has_number(membership: &Membership, member: NodeId) -> bool {
     membership.members().any(|id| id.value() == member.value())
 }
 

@@ -70,7 +70,14 @@ pub enum Answer {
     /// An answer from the topics.
     Topics(topics::Answer),
     /// The status of access control, and the alarms by member.
-    Status { is_enabled: bool, revision: u64, alarms: Vec<(u64, Cause)> },
+    Status {
+        /// True if access control is enabled.
+        is_enabled: bool,
+        /// The revision of the users and roles.
+        revision: u64,
+        /// The alarms, each with the id of its member.
+        alarms: Vec<(u64, Cause)>,
+    },
     /// The caller may not read.
     Denied(quorate_auth::Error),
 }
