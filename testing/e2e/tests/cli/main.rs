@@ -13,5 +13,5 @@ mod move_leader;
 mod repl;
 mod reports;
 mod single_member;
-mod unread_responses;
+mod undo;
 mod watch;

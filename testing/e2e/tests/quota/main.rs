@@ -11,3 +11,4 @@ mod memory;
 mod requests;
 mod resident;
 mod responses;
+mod unread_json;

@@ -15,6 +15,7 @@ mod full_disk;
 mod lost_disks;
 mod openapi;
 mod queue;
+mod s3_backup;
 mod sessions;
 mod snapshots;
 

@@ -11,6 +11,7 @@ pub(crate) mod reference;
 pub(crate) mod safety;
 pub(crate) mod sessions;
 pub(crate) mod steady;
+mod timers;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -20,13 +21,13 @@ use crate::runner::named;
 pub(crate) use applied_log::{Applied, AppliedLog, ApplyReport};
 pub(crate) use membership::replies::{Accepted, ChangeRequest};
 pub(crate) use membership::{Key, MembershipChecker, has_number, is_quorum, slots};
-pub(crate) use promises::timers::Timers;
 pub(crate) use promises::{Party, Promises};
 pub(crate) use reference::Reference;
 pub(crate) use safety::recovery::{Moment, Rehearsals};
 pub(crate) use safety::{Durable, SafetyChecker};
 pub(crate) use sessions::{Model, Verdict};
 pub(crate) use steady::{SnapshotRecord, Steady};
+pub(crate) use timers::Timers;
 
 named! {
     /// A property that is checked in every run.

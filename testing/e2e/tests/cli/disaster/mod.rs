@@ -4,7 +4,6 @@ mod archive;
 mod histories;
 mod restore;
 mod survivors;
-mod undo;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! A continuous backup in a directory. `serial/lost_disks/backup.rs` uses S3, and the simulator
-//! combines the faults.
+//! A continuous backup in a directory. `serial/s3_backup.rs` uses S3, and the simulator combines
+//! the faults.
 
 mod clocks;
 mod site;

@@ -7,8 +7,6 @@
 //! `QUORATE_FAULT_ROUNDS=400 cargo test --workspace --test serial lost_disks -- --nocapture` runs
 //! twenty clusters instead of one.
 
-mod backup;
-
 use std::thread::sleep;
 use std::time::Duration;
 

@@ -3,8 +3,6 @@
 //! A broken promise harms the cluster only if further faults follow at the right moment. This
 //! checker fails the run as soon as the message is sent.
 
-pub(super) mod timers;
-
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, Raft, Term, VoteResult};
