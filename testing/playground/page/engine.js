@@ -2,27 +2,18 @@
 
 import { isNative } from "./backend.js";
 
+/** The compiled WebAssembly module, and its instance. The first request creates both. */
 let module;
 let instance;
 
-async function callModule(request) {
-  module ??= await WebAssembly.compile(await (await fetch("engine.wasm")).arrayBuffer());
-  instance ??= await WebAssembly.instantiate(module);
-  const { memory, buffer_resize: resize, buffer_length: length, engine_call: run } = instance.exports;
-  const buffer = (bytes) => {
-    // A resize may replace the memory's buffer, so it must come first.
-    const address = resize(bytes) >>> 0;
-    return new Uint8Array(memory.buffer, address, bytes);
-  };
-  const encoded = new TextEncoder().encode(request);
-  buffer(encoded.length).set(encoded);
+/** Returns the response to a request. It has the field `error` or `panic` if the request failed. */
+export async function call(request) {
   try {
-    run();
-  } catch {
-    // After a panic, the buffer has its description, but the instance is unusable.
-    instance = undefined;
+    return isNative ? await callProgram(request) : await callModule(request);
+  } catch (error) {
+    const advice = isNative ? "Is 'cargo playground' still running?" : "Reload the page.";
+    return { error: `The simulator does not respond (${error.message}). ${advice}` };
   }
-  return JSON.parse(new TextDecoder().decode(buffer(length())));
 }
 
 async function callProgram(request) {
@@ -30,12 +21,37 @@ async function callProgram(request) {
   return response.json();
 }
 
-/** Returns the response to a request. It has the field `error` or `panic` if the request failed. */
-export async function call(request) {
+/** Calls the module. One buffer holds the request, and then the response (`program/wasm.rs`). */
+async function callModule(request) {
+  module ??= await compileModule();
+  instance ??= await WebAssembly.instantiate(module);
+  const { exports } = instance;
+
+  const encoded = new TextEncoder().encode(request);
+  resizeBuffer(exports, encoded.length).set(encoded);
+
   try {
-    return await (isNative ? callProgram : callModule)(request);
-  } catch (error) {
-    const advice = isNative ? "Is 'cargo playground' still running?" : "Reload the page.";
-    return { error: `The simulator does not respond (${error.message}). ${advice}` };
+    exports.engine_call();
+  } catch {
+    // After a panic, the buffer has its description, but the instance is unusable.
+    instance = undefined;
   }
+
+  const response = resizeBuffer(exports, exports.buffer_length());
+  return JSON.parse(new TextDecoder().decode(response));
+}
+
+async function compileModule() {
+  const response = await fetch("engine.wasm");
+  return WebAssembly.compile(await response.arrayBuffer());
+}
+
+/** Sets the length of the module's buffer, and returns its bytes. */
+function resizeBuffer(exports, length) {
+  // A resize may replace the memory's buffer, so it must come first.
+  const signedAddress = exports.buffer_resize(length);
+
+  // JavaScript receives a 32-bit result as a signed number.
+  const address = signedAddress >>> 0;
+  return new Uint8Array(exports.memory.buffer, address, length);
 }
