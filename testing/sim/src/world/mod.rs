@@ -86,7 +86,7 @@ pub(crate) struct World<W: Workload> {
     pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
     pub(crate) marks: Marks,
     pub(crate) trace: Trace,
-    /// The observations of the current event, if the world is under [manual](crate::manual) control.
+    /// The observations of the current event, if the world is under manual control.
     pub(crate) observations: Option<Vec<Observation>>,
     /// The frequency of the members' consistency checks.
     pub(crate) checks: CheckPolicy,
@@ -300,7 +300,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Records an observation, if the world is under [manual](crate::manual) control.
+    /// Records an observation, if the world is under manual control.
     pub(crate) fn observe(&mut self, observation: impl FnOnce() -> Observation) {
         if let Some(observations) = &mut self.observations {
             observations.push(observation());
