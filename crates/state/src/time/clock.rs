@@ -33,10 +33,21 @@ pub struct BootTime {
     pub last_jump: u64,
 }
 
+impl BootTime {
+    /// Returns this time with the jumps that the log has recorded since it was saved.
+    fn after(self, steps: &ClockSteps) -> Offset {
+        let shift_ms = steps.shift_after(self.last_jump).saturating_mul(1000);
+        Offset(self.time_ms.saturating_add(shift_ms))
+    }
+}
+
 /// The cluster's time, as one member knows it. It begins unknown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     shared: Option<Offset>,
+    /// The time from which a jump is measured. For a single member, only a jump moves it, because
+    /// many small steps could otherwise add up unrecorded.
+    baseline: Option<Offset>,
     /// The time after a jump that this member is recording.
     pending: Option<Offset>,
     deviation_ms: i64,
@@ -45,20 +56,31 @@ pub struct Clock {
 impl Clock {
     /// Continues the time of an earlier process, whose monotonic clock was the same as this one's.
     ///
-    /// A single member has no peer that contradicts its wall clock. With this time, the first
-    /// comparison measures a change of that clock during the restart, like any other jump.
+    /// With this time, the first comparison measures a change of the wall clocks during the
+    /// restart, like any other jump.
     #[must_use]
     pub fn resume(saved: BootTime, steps: &ClockSteps) -> Self {
-        // The process may have ended between the commit of a jump and the saving of its time.
-        let shift_ms = steps.shift_after(saved.last_jump).saturating_mul(1000);
-        let shared = Offset(saved.time_ms.saturating_add(shift_ms));
-        Self { shared: Some(shared), ..Self::default() }
+        let time = Some(saved.after(steps));
+        Self { shared: time, baseline: time, ..Self::default() }
     }
 
-    /// Returns the value to save for [`Self::resume`], unless the time is unknown.
+    /// Returns the value that should replace `saved`, for the next [`Self::resume`].
     #[must_use]
-    pub fn boot_time(&self, steps: &ClockSteps) -> Option<BootTime> {
-        Some(BootTime { time_ms: self.shared?.0, last_jump: steps.last_index() })
+    pub fn boot_time(&self, saved: Option<BootTime>, steps: &ClockSteps) -> Option<BootTime> {
+        let time = self.baseline?;
+
+        // A follower may adopt a new time before the log has its jump. If it saved that time, the
+        // next start would add the jump once more.
+        if saved.is_some_and(|saved| !saved.after(steps).agrees_with(time)) {
+            return None;
+        }
+        Some(BootTime { time_ms: time.0, last_jump: steps.last_index() })
+    }
+
+    /// Returns true if this member has a time, even if [`Self::now`] withholds it during a jump.
+    #[must_use]
+    pub fn has_time(&self) -> bool {
+        self.shared.is_some()
     }
 
     /// Returns the cluster's time since 1970, at the local monotonic time `at`. Returns `None`
@@ -89,10 +111,7 @@ impl Clock {
         is_leader: bool,
     ) -> Option<ClockJump> {
         let wall = Offset::of(own.wall, own.at);
-
-        // A single member ignores a small step, because many of them could add up unrecorded.
-        let unchanged = self.shared.filter(|old| members == 1 && old.agrees_with(wall));
-        let agreed = unchanged.or_else(|| agreed_time(wall, peers, members));
+        let agreed = agreed_time(wall, peers, members);
 
         // Without a majority, a peer that knew the time before its clock differed is still right.
         let inherited = peers.iter().find_map(|peer| Some(Offset::of(peer.shared?, peer.at)));
@@ -102,7 +121,7 @@ impl Clock {
         let reference = next.or(only_peer).unwrap_or(wall);
         self.deviation_ms = wall.0.saturating_sub(reference.0);
 
-        if let (Some(old), Some(new)) = (self.shared, next)
+        if let (Some(old), Some(new)) = (self.baseline, next)
             && is_leader
             && !old.agrees_with(new)
         {
@@ -110,7 +129,11 @@ impl Clock {
             let from = old.time(own.at).as_secs();
             return Some(ClockJump { from, to: new.time(own.at).as_secs() });
         }
+
         self.shared = next;
+        if 1 < members || self.baseline.is_none() {
+            self.baseline = next;
+        }
         None
     }
 
@@ -120,6 +143,7 @@ impl Clock {
             && is_applied
         {
             self.shared = Some(new);
+            self.baseline = Some(new);
         }
     }
 }
@@ -200,7 +224,7 @@ mod tests {
         let mut earlier = Clock::default();
         earlier.compare(wall(1000), &[], 1, true);
         let steps = ClockSteps::default();
-        let saved = earlier.boot_time(&steps).unwrap();
+        let saved = earlier.boot_time(None, &steps).unwrap();
 
         for (seconds, expected) in [(1001, None), (1025, Some(ClockJump { from: 1000, to: 1025 }))]
         {
@@ -222,8 +246,28 @@ mod tests {
     #[test]
     fn small_steps_of_a_single_member_add_up_to_a_jump() {
         let mut clock = Clock::default();
-        let jumps = [1000, 1001, 1002, 1003].map(|time| clock.compare(wall(time), &[], 1, true));
-        assert_eq!(jumps, [None, None, None, Some(ClockJump { from: 1000, to: 1003 })]);
+        for time in [1000, 1001, 1002] {
+            assert_eq!(clock.compare(wall(time), &[], 1, true), None);
+            assert_eq!(now(&clock), Some(time));
+        }
+        assert_eq!(
+            clock.compare(wall(1003), &[], 1, true),
+            Some(ClockJump { from: 1000, to: 1003 })
+        );
+    }
+
+    #[test]
+    fn a_follower_saves_a_new_time_only_together_with_its_jump() {
+        let mut steps = ClockSteps::default();
+        let saved = BootTime { time_ms: 1_000_000, last_jump: 0 };
+        let mut clock = Clock::resume(saved, &steps);
+
+        clock.compare(wall(1020), &[wall(1020)], 2, false);
+        assert_eq!(clock.boot_time(Some(saved), &steps), None);
+
+        steps.push(Jump { index: 5, revision: 1, from: 1000, to: 1020, is_measured: true });
+        let expected = BootTime { time_ms: 1_020_000, last_jump: 5 };
+        assert_eq!(clock.boot_time(Some(saved), &steps), Some(expected));
     }
 
     #[test]

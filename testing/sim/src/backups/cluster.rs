@@ -152,12 +152,12 @@ impl Cluster {
         Some(leader)
     }
 
-    /// Restarts a member's process. Only a single member continues its time, as in the server.
+    /// Restarts a member's process. It continues from the time that it has saved.
     pub(super) fn restart(&mut self, world: &World, host: usize) {
         let saved = self.hosts[host].saved;
         self.reboot(world, host);
 
-        if let Some(time) = saved.filter(|_| self.hosts.len() == 1) {
+        if let Some(time) = saved {
             self.hosts[host].saved = saved;
             self.hosts[host].clock = Clock::resume(time, self.state.times().steps());
         }
@@ -251,7 +251,8 @@ impl Cluster {
             // Only the first time of a boot is certain to be saved before the process ends.
             let member = &mut self.hosts[host];
             if member.saved.is_none() || world.one_in(2) {
-                member.saved = member.clock.boot_time(self.state.times().steps());
+                let time = member.clock.boot_time(member.saved, self.state.times().steps());
+                member.saved = time.or(member.saved);
             }
 
             let pause = if own.shared.is_some() { COMPARISON_INTERVAL } else { SECOND };

@@ -89,11 +89,17 @@ impl SharedClock {
         Reading { at: uptime(), wall, shared: self.now() }
     }
 
-    /// Continues the time of the previous run, unless this run has a time or the host has rebooted.
+    /// Returns true if these readings would give a time to a member that has none.
+    fn can_tell_time(&self, peers: &[Reading], members: usize) -> bool {
+        let mut trial = Clock::default();
+        trial.compare(self.read(), peers, members, false);
+        trial.has_time()
+    }
+
+    /// Continues the time of the previous run, unless the host has rebooted.
     fn resume(&self, steps: &ClockSteps) {
-        let has_time = self.clock.borrow().boot_time(steps).is_some();
         let saved = *self.saved.borrow();
-        if !has_time && let Some(saved) = saved {
+        if let Some(saved) = saved {
             self.clock.send_replace(Clock::resume(saved, steps));
         }
     }
@@ -101,13 +107,14 @@ impl SharedClock {
     /// Saves the time for the next run, if it has changed.
     async fn save(&self, steps: &ClockSteps) {
         let Some(file) = self.boot_file.clone() else { return };
-        let Some(time) = self.clock.borrow().boot_time(steps) else { return };
+        let saved = *self.saved.borrow();
+        let Some(time) = self.clock.borrow().boot_time(saved, steps) else { return };
 
         let is_current = |saved: BootTime| {
             saved.last_jump == time.last_jump
                 && saved.time_ms.abs_diff(time.time_ms) < SAVED_CHANGE_MIN_MS
         };
-        if self.saved.borrow().is_some_and(is_current) {
+        if saved.is_some_and(is_current) {
             return;
         }
 
@@ -145,14 +152,17 @@ impl LocalMember {
         }
         let Ok(members) = self.node.members().await else { return };
 
-        // A single member can compare its wall clock only with its own earlier time.
-        if members.len() == 1 {
+        let is_first = !self.clock.clock.borrow().has_time();
+        if is_first {
             let Some(steps) = self.clock_steps().await else { return };
             self.clock.resume(&steps);
         }
-        self.compare_with_peers(&members).await;
 
-        // Any member may be the only one at its next start, as after `--force-new-cluster`.
+        let readings = self.read_peer_clocks(&members, is_first).await;
+        if let Some(jump) = self.compare(&readings, members.len()) {
+            self.record_jump(jump).await;
+        }
+
         if let Some(steps) = self.clock_steps().await {
             self.clock.save(&steps).await;
         }
@@ -163,28 +173,21 @@ impl LocalMember {
         self.node.stale_read(|machine| machine.state.times().steps().clone()).await.ok()
     }
 
-    async fn compare_with_peers(&self, members: &[MemberInfo]) {
+    /// Returns the clocks of the peers that answer in time.
+    async fn read_peer_clocks(&self, members: &[MemberInfo], is_first: bool) -> Vec<Reading> {
         let peers = members.iter().filter(|member| member.id != self.id);
         let mut calls: FuturesUnordered<_> = peers.map(|peer| self.read_clock(peer.id)).collect();
 
-        let is_starting = self.clock.now().is_none();
         let mut readings = Vec::new();
         while let Some(reading) = calls.next().await {
             readings.extend(reading);
 
             // Clients wait for the first comparison, so it must not wait for a peer that is down.
-            if is_starting {
-                // A clock that had no time cannot jump.
-                self.compare(&readings, members.len());
-                if self.clock.now().is_some() {
-                    return;
-                }
+            if is_first && self.clock.can_tell_time(&readings, members.len()) {
+                break;
             }
         }
-
-        if let Some(jump) = self.compare(&readings, members.len()) {
-            self.record_jump(jump).await;
-        }
+        readings
     }
 
     /// Updates the cluster's time from the readings of `peers`. Returns a jump to record, if any.

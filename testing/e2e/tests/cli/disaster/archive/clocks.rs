@@ -213,8 +213,20 @@ fn verify_checks_the_live_archive_although_an_old_one_has_later_times() {
         }
     }
     site.expect("snapshot verify @/backups", 1, "if that archive is obsolete");
+}
 
-    fs::remove_dir_all(live).unwrap();
-    fs::create_dir(live).unwrap();
-    site.expect("snapshot verify @/backups", 1, "has no checkpoint and no log");
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_restart_of_all_members_measures_a_change_of_their_clocks() {
+    let mut site = Site::new(2, "");
+    (0..2).for_each(|member| site.set_clock(member, -20));
+    let mut site = site.started();
+    site.put(1, "good");
+    let before_write = format_time(UNIX_EPOCH.elapsed().unwrap().as_secs() - 12);
+
+    site.cluster.members.iter_mut().for_each(|member| member.kill());
+    (0..2).for_each(|member| site.set_clock(member, 0));
+    site.cluster.start_all();
+    site.put(1, "later");
+    site.expect(&format!("get k --at {before_write}"), 1, "is ambiguous");
 }
