@@ -93,10 +93,8 @@ impl<T> Branch<'_, T> {
 pub(super) struct Found<'a, T> {
     /// One or more branches. The one with the latest entry is last.
     pub(super) branches: Vec<Branch<'a, T>>,
-    /// The notes about archives with other keys.
+    /// The notes about archives that were left out.
     pub(super) notes: Vec<String>,
-    /// The notes about archives with this key, but without any content.
-    pub(super) empty: Vec<String>,
 }
 
 /// All objects of an archive.
@@ -128,8 +126,7 @@ impl Tree {
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Returns the branch that a restore uses.
     pub(super) fn only_branch(&self, source: &Source) -> Result<Branch<'a, T>, Error> {
-        let Found { mut branches, mut notes, empty } = self.find(source)?;
-        notes.extend(empty);
+        let Found { mut branches, notes } = self.find(source)?;
 
         // Even an archive that this reader cannot restore may be the current one. The other one
         // would then give an obsolete state.
@@ -160,7 +157,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             None => self.archive_names()?,
         };
 
-        let mut found = Found { branches: Vec::new(), notes: Vec::new(), empty: Vec::new() };
+        let mut found = Found { branches: Vec::new(), notes: Vec::new() };
         for name in names {
             if let Some(mismatch) = self.key_mismatch(&name) {
                 found.notes.push(format!("{url}/{name} {mismatch}"));
@@ -170,15 +167,14 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             let archive = Archive::new(self.target, self.key, name);
             let branches = self.branches(&archive, source.term)?;
             if branches.is_empty() {
-                found.empty.push(format!("{} has no checkpoint and no log", archive.url()));
+                found.notes.push(format!("{} has no checkpoint and no log", archive.url()));
             }
             found.branches.extend(branches);
         }
 
         if found.branches.is_empty() {
             let none = || format!("{url} has no archive; use the members' --backup-url");
-            let cause = found.empty.pop().or(found.notes.pop());
-            return Err(Error::new(cause.unwrap_or_else(none)));
+            return Err(Error::new(found.notes.pop().unwrap_or_else(none)));
         }
         found.branches.sort_by_key(|it| (it.end.time, it.end.revision, it.end.index));
         Ok(found)

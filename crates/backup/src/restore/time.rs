@@ -14,6 +14,22 @@ use crate::{Error, Target};
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Reproduces the state at the start of the second `time`.
     pub(super) fn replay_time(&self, branch: &Branch<'a, T>, time: u64) -> Result<Replay, Error> {
+        let replay = self.replay_recorded_time(branch, time)?;
+
+        // A later correction of the clock would put this result in doubt.
+        if branch.end.index < branch.last_index() {
+            return Err(Error::new(format!(
+                "its end is damaged, and may have recorded a jump of the clock. If the clock was \
+                 right, {} selects {}; pass that revision",
+                format_time(time),
+                replay.point()
+            )));
+        }
+        Ok(replay)
+    }
+
+    /// Reproduces the state at `time`, by the times and the jumps in the intact objects.
+    fn replay_recorded_time(&self, branch: &Branch<'a, T>, time: u64) -> Result<Replay, Error> {
         let Some(first) = branch.checkpoints.first() else {
             return Err(Error::new("no point can be restored"));
         };

@@ -64,7 +64,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// # Errors
     /// Fails if the target fails, or has no archive. The archive's faults are part of the result.
     pub fn verify(&self, source: &Source, now: u64) -> Result<Verified, Error> {
-        let Found { mut branches, mut notes, empty } = self.find(source)?;
+        let Found { mut branches, mut notes } = self.find(source)?;
 
         let has_known_age = |branch: &Branch<'a, T>| {
             !branch.is_unreadable() && branch.end.time <= Some(now.saturating_add(SKEW_MAX))
@@ -73,17 +73,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let latest = branches.remove(position);
         let mut result = self.verify_branch(&latest)?;
 
-        let advice = "if that archive is obsolete, delete it";
-        result.errors.extend(empty.iter().map(|note| format!("{note}; {advice}")));
-
+        // The latest archive may only seem so because of a fast clock, within that tolerance.
+        let obsolete_before = latest.end.time.map(|time| time.saturating_sub(SKEW_MAX));
         for other in &branches {
-            // One wrong clock can reverse the times, so the revisions must show the same order.
-            if has_known_age(other) && other.end.revision <= latest.end.revision {
+            if has_known_age(other) && other.end.time < obsolete_before {
                 notes.push(format!("{}; it is older, and not verified", other.describe()));
                 continue;
             }
 
-            notes.push(format!("{}; its age is unknown, so it is verified too", other.describe()));
+            notes.push(format!("{}; it may be in use, so it is verified too", other.describe()));
+            let advice = "if that archive is obsolete, delete it";
             let errors = self.verify_branch(other)?.errors.into_iter();
             result.errors.extend(errors.map(|error| format!("{}: {error}; {advice}", other.url)));
         }

@@ -29,8 +29,8 @@ const ORIGIN: Duration = Duration::from_secs(1_735_689_600);
 /// The highest floor, which the clock reaches in 2167. JavaScript is exact up to twice as much.
 pub const REVISION_FLOOR_MAX: i64 = 1 << 52;
 
-/// The step by which a floor moves ahead of the clock, in microseconds. It is almost 13 days.
-const PERIOD: i64 = 1 << 40;
+/// The step by which a floor moves ahead of the clock, in microseconds. It is almost five hours.
+const PERIOD: i64 = 1 << 34;
 
 /// Returns the bump for a cluster that starts at a time since 1970. `revision_max` is the highest
 /// revision that the restore has seen in any archive.
