@@ -14,26 +14,24 @@ use x509_parser::parse_x509_crl;
 use crate::trust::algorithms;
 use crate::{Certificate, Error};
 
+/// The size from which a file is refused, so that a wrong path cannot exhaust the memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The initial size of the buffer, which holds a usual file.
+const USUAL_FILE_BYTES: usize = 4096;
 
 /// The result of reading a file once.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Contents {
     pub(crate) path: PathBuf,
+    /// The bytes, or the reason for which they cannot be read.
     bytes: Result<Vec<u8>, String>,
 }
 
 impl Contents {
+    /// Reads a file. An error is reported only once the contents are parsed.
     pub(crate) fn read(path: &Path) -> Self {
-        let mut bytes = Vec::with_capacity(4096);
-        let read =
-            File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-        let bytes = match read {
-            Ok(length) if (length as u64) < FILE_BYTES_MAX => Ok(bytes),
-            Ok(_) => Err("the file is too large; check the path".to_owned()),
-            Err(error) => Err(format!("cannot read the file: {error}; check its path and owner")),
-        };
-        Self { path: path.to_owned(), bytes }
+        Self { path: path.to_owned(), bytes: read_bounded(path) }
     }
 
     /// Returns at least one certificate.
@@ -44,11 +42,17 @@ impl Contents {
     /// Returns the certificates of a CA file, of which at least one is usable.
     pub(crate) fn authorities(&self) -> Result<Vec<Certificate>, Error> {
         let roots = self.certificates_in(&self.relabelled("CERTIFICATE")?)?;
-        let defects = roots.iter().filter_map(|root| Some(self.refusal(root, &root.defect()?)));
-        let mut defects = Vec::from_iter(defects);
+
+        let mut defects = Vec::new();
+        for root in &roots {
+            if let Some(defect) = root.defect() {
+                defects.push(self.refusal(root, &defect));
+            }
+        }
         if defects.len() == roots.len() {
             return Err(defects.swap_remove(0));
         }
+
         for error in defects {
             tracing::warn!(%error, "a CA is not trusted");
         }
@@ -60,6 +64,7 @@ impl Contents {
         if sections.is_empty() {
             return Err(self.error("the file has no certificate; use a certificate in PEM format"));
         }
+
         let parsed: Result<_, _> = sections.iter().map(|der| Certificate::parse(der)).collect();
         parsed
             .map_err(|error| self.error(&format!("a certificate is invalid ({error}); replace it")))
@@ -67,23 +72,28 @@ impl Contents {
 
     /// Returns the first key. As in etcd, the format depends on the contents, not on the label.
     pub(crate) fn key(&self) -> Result<PrivateKeyDer<'static>, Error> {
-        let key = PrivateKeyDer::from_pem_slice(&self.relabelled("PRIVATE KEY")?).ok();
-        key.and_then(|key| key.secret_der().to_vec().try_into().ok()).ok_or_else(|| {
-            self.error("the file has no usable private key; use a PEM key without a passphrase")
-        })
+        let unusable =
+            || self.error("the file has no usable private key; use a PEM key without a passphrase");
+
+        let pem = self.relabelled("PRIVATE KEY")?;
+        let section = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| unusable())?;
+        PrivateKeyDer::try_from(section.secret_der().to_vec()).map_err(|_| unusable())
     }
 
     /// Returns the serial numbers in all revocation lists.
     pub(crate) fn revoked_serials(&self) -> Result<Vec<Vec<u8>>, Error> {
         let mut lists = self.sections::<CertificateRevocationListDer<'_>>(self.bytes()?)?;
         if lists.is_empty() {
+            // A file without PEM sections is one list in DER.
             lists.push(self.bytes()?.to_vec().into());
         }
+
         let mut serials = Vec::new();
         for der in &lists {
             let Ok(([], list)) = parse_x509_crl(der) else {
                 return Err(self.error("the revocation list is invalid; use a CRL in PEM or DER"));
             };
+
             let revoked = list.iter_revoked_certificates();
             serials.extend(revoked.map(|revoked| revoked.serial().to_bytes_be()));
         }
@@ -92,14 +102,22 @@ impl Contents {
 
     /// Returns the contents, in which each PEM label with the suffix `label` is reduced to it.
     fn relabelled(&self, label: &str) -> Result<Vec<u8>, Error> {
-        let (text, end) = (String::from_utf8_lossy(self.bytes()?), format!(" {label}-----"));
-        let lines = text.split(['\r', '\n']).map(|line| match line.trim_end().split_once(' ') {
-            Some((start @ ("-----BEGIN" | "-----END"), _)) if line.trim_end().ends_with(&end) => {
-                format!("{start}{end}\n")
+        let text = String::from_utf8_lossy(self.bytes()?);
+        let suffix = format!(" {label}-----");
+
+        let mut pem = String::new();
+        for line in text.split(['\r', '\n']) {
+            let trimmed = line.trim_end();
+            match trimmed.split_once(' ') {
+                Some((marker @ ("-----BEGIN" | "-----END"), _)) if trimmed.ends_with(&suffix) => {
+                    pem.push_str(marker);
+                    pem.push_str(&suffix);
+                }
+                _ => pem.push_str(line),
             }
-            _ => format!("{line}\n"),
-        });
-        Ok(String::from_iter(lines).into())
+            pem.push('\n');
+        }
+        Ok(pem.into_bytes())
     }
 
     fn sections<T: PemObject>(&self, pem: &[u8]) -> Result<Vec<T>, Error> {
@@ -120,6 +138,19 @@ impl Contents {
     }
 }
 
+fn read_bounded(path: &Path) -> Result<Vec<u8>, String> {
+    let unreadable = |error| format!("cannot read the file: {error}; check its path and owner");
+
+    let file = File::open(path).map_err(unreadable)?;
+    let mut bytes = Vec::with_capacity(USUAL_FILE_BYTES);
+    let length = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
+
+    if length as u64 >= FILE_BYTES_MAX {
+        return Err("the file is too large; check the path".to_owned());
+    }
+    Ok(bytes)
+}
+
 /// A certificate chain with its key.
 #[derive(Clone)]
 pub(crate) struct Identity {
@@ -129,30 +160,46 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
+    /// Parses a pair of files. Fails if they do not match, or if the first certificate is weak.
     pub(crate) fn parse(cert: &Contents, key: &Contents) -> Result<Self, Error> {
         let chain = cert.certificates()?;
-        for (index, link) in chain.iter().enumerate() {
-            // Nobody checks the signature of a self-signed certificate.
-            let is_issued = link.issuer_der != link.subject_der;
-            let weak_signature = link.signed().defect(algorithms().all).filter(|_| is_issued);
-            let Some(defect) = link.key.defect.clone().or(weak_signature) else { continue };
-            let error = cert.refusal(link, &defect);
-            if index == 0 {
-                return Err(error);
-            }
-            // The other side may find a path without this certificate.
-            tracing::warn!(%error, "an intermediate CA is weak");
+        let leaf = &chain[0];
+        if let Some(defect) = weakness(leaf) {
+            return Err(cert.refusal(leaf, &defect));
         }
+
+        // The other side may find a path without a weak intermediate CA.
+        for intermediate in &chain[1..] {
+            if let Some(defect) = weakness(intermediate) {
+                let error = cert.refusal(intermediate, &defect);
+                tracing::warn!(%error, "an intermediate CA is weak");
+            }
+        }
+
         let signer = any_supported_type(&key.key()?).map_err(|_| {
             key.error("the key is not supported; use ECDSA, Ed25519, or RSA with 2048 to 8192 bits")
         })?;
-        if signer.public_key().is_none_or(|public| *public != *chain[0].key.info) {
+        if signer.public_key().is_none_or(|public| *public != *leaf.key.info) {
             return Err(key.error(&format!(
                 "the key does not match the first certificate in {}; use a matching pair",
                 cert.path.display()
             )));
         }
-        let pair = CertifiedKey::new(chain.iter().map(|link| link.der.clone()).collect(), signer);
-        Ok(Self { chain, key: Arc::new(pair) })
+
+        let chain_der = chain.iter().map(|link| link.der.clone()).collect();
+        Ok(Self { chain, key: Arc::new(CertifiedKey::new(chain_der, signer)) })
     }
+}
+
+/// Returns the reason for which the other side would refuse a certificate's key or signature.
+fn weakness(certificate: &Certificate) -> Option<String> {
+    if let Some(defect) = &certificate.key.defect {
+        return Some(defect.clone());
+    }
+
+    // Nobody checks the signature of a self-signed certificate.
+    if certificate.issuer_der == certificate.subject_der {
+        return None;
+    }
+    certificate.signature.defect(algorithms().all)
 }

@@ -1,6 +1,7 @@
 //! The contents of a certificate.
 
-mod der;
+mod extensions;
+mod grammar;
 mod key;
 mod names;
 mod parse;
@@ -13,12 +14,13 @@ use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use self::key::{Key, Signed};
+use self::extensions::Extensions;
+pub(crate) use self::key::UNCOMPRESSED_POINT;
+use self::key::{Key, Signature};
 use self::names::Name;
 pub(crate) use self::names::ip;
 #[cfg(feature = "certs")]
 pub(crate) use self::names::is_hostname;
-use self::parse::Extensions;
 use crate::Error;
 use crate::files::Contents;
 
@@ -32,13 +34,16 @@ pub(crate) const MEMBER_URI: &str = "quorate://member/";
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     pub(crate) der: CertificateDer<'static>,
+    /// The serial number in big-endian order, without leading zeros.
     pub(crate) serial: Vec<u8>,
+    /// The subject for messages, such as `CN=n1`.
     pub(crate) subject: String,
     pub(crate) subject_der: Vec<u8>,
     pub(crate) issuer_der: Vec<u8>,
     pub(crate) not_before: SystemTime,
     pub(crate) has_version_3: bool,
     pub(crate) key: Key,
+    pub(crate) signature: Signature,
     pub(crate) extensions: Extensions,
     not_after: SystemTime,
     common_name: String,
@@ -59,18 +64,21 @@ impl Certificate {
     pub fn member_name(&self) -> Option<&str> {
         self.extensions.names.iter().find_map(|name| match name {
             Name::Uri(uri) => uri.strip_prefix(MEMBER_URI),
-            Name::Dns(_) | Name::Email(_) | Name::Ip(..) => None,
+            Name::Dns(_) | Name::Email(_) | Name::Ip { .. } => None,
         })
     }
 
-    /// Returns the DNS names and the IP addresses.
+    /// Returns the DNS names, followed by the IP addresses.
     pub fn hosts(&self) -> Vec<String> {
-        let hosts = self.extensions.names.iter().filter_map(|name| match name {
-            Name::Dns(name) => Some(name.clone()),
-            Name::Ip(address, _) => Some(address.to_string()),
-            Name::Email(_) | Name::Uri(_) => None,
-        });
-        let mut hosts = Vec::from_iter(hosts);
+        let mut hosts = Vec::new();
+        for name in &self.extensions.names {
+            match name {
+                Name::Dns(domain) => hosts.push(domain.clone()),
+                Name::Ip { address, .. } => hosts.push(address.to_string()),
+                Name::Email(_) | Name::Uri(_) => {}
+            }
+        }
+
         hosts.sort_by_key(|host| ip(host).is_some());
         hosts
     }
@@ -97,13 +105,13 @@ impl Certificate {
 
     /// Returns the reason for which this certificate is refused in every role.
     pub(crate) fn defect(&self) -> Option<String> {
-        let unknown = "has an unsupported critical extension; issue it again without it";
-        let unknown = self.extensions.has_unknown_critical.then(|| unknown.to_owned());
-        self.key.defect.clone().or(unknown)
-    }
-
-    pub(crate) fn signed(&self) -> Signed<'_> {
-        Signed::parse(&self.der).expect("the certificate was parsed before")
+        if let Some(defect) = &self.key.defect {
+            Some(defect.clone())
+        } else if self.extensions.has_unknown_critical {
+            Some("has an unsupported critical extension; issue it again without it".to_owned())
+        } else {
+            None
+        }
     }
 }
 
@@ -129,19 +137,24 @@ pub struct Expiry {
 impl Expiry {
     /// Returns a warning if the certificate has expired, or expires within [`EXPIRY_WARNING`].
     pub fn warning(&self, now: SystemTime) -> Option<String> {
-        (self.not_after <= now + EXPIRY_WARNING).then(|| {
-            let verb = if self.not_after < now { "expired" } else { "expires" };
-            let (file, time) = (self.file.display(), format_time(self.not_after));
-            format!("the certificate '{}' in {file} {verb} at {time}; renew it", self.subject)
-        })
+        if now + EXPIRY_WARNING < self.not_after {
+            return None;
+        }
+
+        let verb = if self.not_after < now { "expired" } else { "expires" };
+        let file = self.file.display();
+        let time = format_time(self.not_after);
+        Some(format!("the certificate '{}' in {file} {verb} at {time}; renew it", self.subject))
     }
 }
 
 /// Formats a date of a certificate as in RFC 3339.
 pub fn format_time(time: SystemTime) -> String {
     let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+
     let date = OffsetDateTime::from_unix_timestamp(seconds.cast_signed()).ok();
-    date.and_then(|date| date.format(&Rfc3339).ok()).unwrap_or_else(|| seconds.to_string())
+    let text = date.and_then(|date| date.format(&Rfc3339).ok());
+    text.unwrap_or_else(|| seconds.to_string())
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {

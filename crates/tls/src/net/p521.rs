@@ -4,6 +4,8 @@ use aws_lc_rs::agreement::{ECDH_P521, PrivateKey, PublicKey, UnparsedPublicKey, 
 use rustls::crypto::{ActiveKeyExchange, GetRandomFailed, SharedSecret, SupportedKxGroup};
 use rustls::{Error, NamedGroup, PeerMisbehaved};
 
+use crate::certificate::UNCOMPRESSED_POINT;
+
 #[derive(Debug)]
 pub(crate) struct P521;
 
@@ -27,10 +29,12 @@ struct Exchange {
 impl ActiveKeyExchange for Exchange {
     fn complete(self: Box<Self>, share: &[u8]) -> Result<SharedSecret, Error> {
         let invalid = Error::from(PeerMisbehaved::InvalidKeyShare);
+
         // TLS allows only uncompressed points. AWS-LC checks that the point is on the curve.
-        if share.first() != Some(&4) {
+        if share.first() != Some(&UNCOMPRESSED_POINT) {
             return Err(invalid);
         }
+
         let share = UnparsedPublicKey::new(&ECDH_P521, share);
         agree(&self.private, share, invalid, |secret| Ok(secret.into()))
     }

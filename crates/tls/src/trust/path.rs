@@ -5,7 +5,6 @@
 //!
 //! This module must accept nothing that Go refuses. `chains.rs` in `testing/e2e` compares the two.
 
-use std::iter;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -29,9 +28,13 @@ pub(super) fn verify(
 ) -> Result<(), Error> {
     let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     verify_link(leaf, remote, now)?;
+
+    // A certificate in the CA file needs no issuer.
     if roots.iter().any(|root| root.der == leaf.der) {
         return Ok(());
     }
+
+    // If all paths fail, a specific reason helps the operator more than an unknown issuer.
     let mut error = CertificateError::UnknownIssuer.into();
     for path in paths(leaf, intermediates, roots)? {
         match verify_path(&path, remote, now) {
@@ -49,88 +52,134 @@ fn paths<'a>(
     intermediates: &'a [Arc<Certificate>],
     roots: &'a [Certificate],
 ) -> Result<Vec<Path<'a>>, Error> {
-    let (mut open, mut complete, mut candidates) = (vec![vec![leaf]], Vec::new(), 0);
-    while let Some(path) = open.pop() {
-        let name = &path[path.len() - 1].issuer_der;
-        let others = intermediates.iter().map(|link| (&**link, false));
-        let issuers = roots.iter().zip(iter::repeat(true)).chain(others);
-        for (issuer, is_root) in issuers.filter(|(issuer, _)| issuer.subject_der == *name) {
+    let mut incomplete = vec![vec![leaf]];
+    let mut complete = Vec::new();
+    let mut candidates = 0;
+
+    while let Some(path) = incomplete.pop() {
+        let issuer_name = &path[path.len() - 1].issuer_der;
+        let has_name = |issuer: &&Certificate| issuer.subject_der == *issuer_name;
+
+        for root in roots.iter().filter(has_name) {
             candidates += 1;
-            if candidates > CANDIDATES_MAX {
-                return Err(unsupported("has too many possible issuers; use a shorter chain"));
-            }
-            if !is_repeated(issuer, &path) {
-                let list = if is_root { &mut complete } else { &mut open };
-                list.push([&path[..], &[issuer]].concat());
-            }
+            complete.extend(extended(&path, root));
+        }
+        for intermediate in intermediates.iter().map(Arc::as_ref).filter(has_name) {
+            candidates += 1;
+            incomplete.extend(extended(&path, intermediate));
+        }
+
+        // The other side chooses the intermediates, and could make the search exponential.
+        if candidates > CANDIDATES_MAX {
+            return Err(unsupported("has too many possible issuers; use a shorter chain"));
         }
     }
+
     Ok(complete)
+}
+
+/// Returns `path` with `issuer` at its end, unless that would form a loop.
+fn extended<'a>(path: &[&'a Certificate], issuer: &'a Certificate) -> Option<Path<'a>> {
+    if is_repeated(issuer, path) { None } else { Some([path, &[issuer]].concat()) }
 }
 
 /// Returns whether `path` already has this subject, key and alternative names, exactly as in Go.
 /// So the search considers every issuer that Go considers, and reaches the limit no later.
 fn is_repeated(issuer: &Certificate, path: &[&Certificate]) -> bool {
-    let own = &issuer.extensions.names_der;
-    path.iter()
-        .filter(|link| link.subject_der == issuer.subject_der && link.key == issuer.key)
-        .map(|link| &link.extensions.names_der)
-        .take_while(|names| names.is_empty() == own.is_empty())
-        .any(|names| names == own)
+    let own_names = &issuer.extensions.names_der;
+    for link in path {
+        if link.subject_der != issuer.subject_der || link.key != issuer.key {
+            continue;
+        }
+
+        // Go ends its search if only one of the two has alternative names.
+        let names = &link.extensions.names_der;
+        if names.is_empty() != own_names.is_empty() {
+            return false;
+        }
+        if names == own_names {
+            return true;
+        }
+    }
+    false
 }
 
 /// Verifies a path from its root downwards, so that a forged path costs only one signature.
 fn verify_path(path: &[&Certificate], remote: Remote, now: SystemTime) -> Result<(), Error> {
     for index in (1..path.len()).rev() {
-        let (issuer, is_root) = (path[index], index == path.len() - 1);
-        let (limits, signed) = (&issuer.extensions, path[index - 1].signed());
-        let refuse = |defect: &str| {
-            Err(unsupported(&format!("depends on the CA '{}', which {defect}", issuer.subject)))
-        };
-        if let Some(defect) = issuer.defect() {
-            return refuse(&defect);
-        }
-        if let Some(defect) = signed.defect(algorithms().all) {
-            let subject = &path[index - 1].subject;
-            return Err(unsupported(&format!("is refused, because '{subject}' {defect}")));
-        }
-        // Older versions have no extensions. They can sign only if the CA file contains them.
-        let is_ca = limits.is_ca || (is_root && !issuer.has_version_3);
-        if !is_ca
-            || limits.forbids_issuing
-            || (is_root && verify_link(issuer, remote, now).is_err())
-            || !signed.is_by(&issuer.key, algorithms().all)
-        {
+        let issuer = path[index];
+        let issued = path[index - 1];
+        let is_root = index == path.len() - 1;
+        verify_algorithms(issuer, issued)?;
+
+        // An unusable root counts as missing, so that the error points to the CA file.
+        let is_unusable_root = is_root && verify_link(issuer, remote, now).is_err();
+        let is_authority = can_issue(issuer, is_root) && !is_unusable_root;
+        if !is_authority || !issued.signature.is_by(&issuer.key, algorithms().all) {
             return Err(CertificateError::UnknownIssuer.into());
         }
         verify_link(issuer, remote, now)?;
-        if limits.path_length.is_some_and(|length| index - 1 > length) {
-            return refuse("allows fewer intermediate CAs; use a shorter chain");
+
+        let intermediates_below = index - 1;
+        if issuer.extensions.path_length.is_some_and(|length| intermediates_below > length) {
+            return Err(refused_ca(issuer, "allows fewer intermediate CAs; use a shorter chain"));
         }
     }
-    verify_constraints(path)
+
+    // These checks can be costly, so they follow the signatures.
+    verify_name_constraints(path)?;
+    verify_policies(path)
 }
 
-/// Verifies name constraints and policies. They can be costly, so they follow the signatures.
-fn verify_constraints(path: &[&Certificate]) -> Result<(), Error> {
+/// Verifies that neither the issuer nor its signature is weak or unsupported.
+fn verify_algorithms(issuer: &Certificate, issued: &Certificate) -> Result<(), Error> {
+    if let Some(defect) = issuer.defect() {
+        return Err(refused_ca(issuer, &defect));
+    }
+    if let Some(defect) = issued.signature.defect(algorithms().all) {
+        return Err(unsupported(&format!("is refused, because '{}' {defect}", issued.subject)));
+    }
+    Ok(())
+}
+
+/// Returns whether a certificate may sign others.
+fn can_issue(issuer: &Certificate, is_root: bool) -> bool {
+    // Older versions have no extensions. They can sign only if the CA file contains them.
+    let is_ca = issuer.extensions.is_ca || (is_root && !issuer.has_version_3);
+    is_ca && !issuer.extensions.forbids_issuing
+}
+
+fn refused_ca(issuer: &Certificate, defect: &str) -> Error {
+    unsupported(&format!("depends on the CA '{}', which {defect}", issuer.subject))
+}
+
+/// Verifies that each CA allows the alternative names of all certificates below it.
+fn verify_name_constraints(path: &[&Certificate]) -> Result<(), Error> {
     for (index, issuer) in path.iter().enumerate() {
+        let Some(constraints) = &issuer.extensions.constraints else { continue };
+
         let mut names = path[..index].iter().flat_map(|link| &link.extensions.names);
-        if let Some(constraints) = &issuer.extensions.constraints
-            && !names.all(|name| constraints.allow(name))
-        {
+        if !names.all(|name| constraints.allow(name)) {
             return Err(unsupported(&format!(
                 "has a name that the constraints of the CA '{}' forbid; remove that name",
                 issuer.subject
             )));
         }
     }
-    // This rule is stricter than the policy tree of RFC 5280, which also follows mappings.
-    let issued = || path[..path.len() - 1].iter().map(|link| &link.extensions);
-    let is_common = |policy| issued().all(|link| link.policies.contains(policy));
-    if issued().any(|link| link.requires_policy)
-        && (issued().any(|link| link.maps_policies)
-            || !path[0].extensions.policies.iter().any(is_common))
-    {
+    Ok(())
+}
+
+/// Verifies that all certificates below the root share a policy, if one of them requires that.
+/// This rule is stricter than the policy tree of RFC 5280, which also follows mappings.
+fn verify_policies(path: &[&Certificate]) -> Result<(), Error> {
+    let issued = &path[..path.len() - 1];
+    if !issued.iter().any(|link| link.extensions.requires_policy) {
+        return Ok(());
+    }
+
+    let has_mappings = issued.iter().any(|link| link.extensions.maps_policies);
+    let is_common = |policy| issued.iter().all(|link| link.extensions.policies.contains(policy));
+    if has_mappings || !path[0].extensions.policies.iter().any(is_common) {
         return Err(unsupported(
             "needs an explicit policy; list one policy in the whole chain, without mappings",
         ));
