@@ -58,14 +58,17 @@ impl TlsConfig {
 
     /// Checks that the settings agree with each other, without reading a file.
     pub fn check(&self) -> Result<(), Error> {
-        let has_names = !self.allowed_cns.is_empty() || !self.allowed_hostnames.is_empty();
-        let problem = if self.cert_file.is_some() != self.key_file.is_some()
-            || self.client_cert_file.is_some() != self.client_key_file.is_some()
-        {
+        let has_half_pair = self.cert_file.is_some() != self.key_file.is_some()
+            || self.client_cert_file.is_some() != self.client_key_file.is_some();
+        let has_common_names = !self.allowed_cns.is_empty();
+        let has_hostnames = !self.allowed_hostnames.is_empty();
+        let needs_ca = self.client_cert_auth || has_common_names || has_hostnames;
+
+        let problem = if has_half_pair {
             "a certificate file and its key file belong together; set both"
-        } else if (self.client_cert_auth || has_names) && self.trusted_ca_file.is_none() {
+        } else if needs_ca && self.trusted_ca_file.is_none() {
             "client certificates cannot be verified without a CA; set the trusted CA file"
-        } else if !self.allowed_cns.is_empty() && !self.allowed_hostnames.is_empty() {
+        } else if has_common_names && has_hostnames {
             "allowed common names and allowed host names exclude each other; set only one list"
         } else if !self.has_version(Version::Tls12) && !self.has_version(Version::Tls13) {
             "the minimum TLS version is above the maximum; change one of them"

@@ -48,10 +48,3 @@ pub use net::url::{Address, Url, is_tls_url};
 pub use tls::Tls;
 #[cfg(feature = "tls")]
 pub use trust::Remote;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex whose value is valid after every statement.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

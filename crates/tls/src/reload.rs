@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::files::{Contents, Identity};
 use crate::tls::{Shared, State};
 use crate::trust::{Remote, Trust};
-use crate::{Certificate, Error, TlsConfig, lock};
+use crate::{Certificate, Error, TlsConfig};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -39,30 +39,42 @@ impl Material {
 /// Files that change together.
 #[derive(Clone, PartialEq, Eq)]
 enum Source {
-    Identity(Contents, Contents),
-    ClientIdentity(Contents, Contents),
+    Identity { cert: Contents, key: Contents },
+    ClientIdentity { cert: Contents, key: Contents },
     Roots(Contents),
     Revocations(Contents),
 }
 
 impl Source {
+    /// Reads all configured files. The order is the same in every call.
     fn read_all(config: &TlsConfig) -> Vec<Self> {
         let read = |path: &Option<PathBuf>| path.as_deref().map(Contents::read);
-        let own = read(&config.cert_file).zip(read(&config.key_file));
-        let client = read(&config.client_cert_file).zip(read(&config.client_key_file));
-        let sources = [
-            read(&config.trusted_ca_file).map(Self::Roots),
-            own.map(|(cert, key)| Self::Identity(cert, key)),
-            client.map(|(cert, key)| Self::ClientIdentity(cert, key)),
-            read(&config.crl_file).map(Self::Revocations),
-        ];
-        sources.into_iter().flatten().collect()
+
+        let mut sources = Vec::new();
+        if let Some(file) = read(&config.trusted_ca_file) {
+            sources.push(Self::Roots(file));
+        }
+        if let Some(cert) = read(&config.cert_file)
+            && let Some(key) = read(&config.key_file)
+        {
+            sources.push(Self::Identity { cert, key });
+        }
+        if let Some(cert) = read(&config.client_cert_file)
+            && let Some(key) = read(&config.client_key_file)
+        {
+            sources.push(Self::ClientIdentity { cert, key });
+        }
+        if let Some(file) = read(&config.crl_file) {
+            sources.push(Self::Revocations(file));
+        }
+        sources
     }
 
+    /// Parses the files, and updates their part of `material`.
     fn apply(&self, material: &mut Material) -> Result<(), Error> {
         match self {
-            Self::Identity(cert, key) => material.identity = Some(Identity::parse(cert, key)?),
-            Self::ClientIdentity(cert, key) => {
+            Self::Identity { cert, key } => material.identity = Some(Identity::parse(cert, key)?),
+            Self::ClientIdentity { cert, key } => {
                 material.client_identity = Some(Identity::parse(cert, key)?);
             }
             Self::Roots(file) => Arc::make_mut(&mut material.trust).roots = file.authorities()?,
@@ -76,8 +88,8 @@ impl Source {
 
     fn path(&self) -> &Path {
         match self {
-            Self::Identity(file, _)
-            | Self::ClientIdentity(file, _)
+            Self::Identity { cert: file, .. }
+            | Self::ClientIdentity { cert: file, .. }
             | Self::Roots(file)
             | Self::Revocations(file) => &file.path,
         }
@@ -93,20 +105,21 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
+    /// Reads the files for the first time. Unlike in a reload, any unusable file is an error.
     pub(crate) fn load(config: Arc<TlsConfig>) -> Result<(Self, Material), Error> {
         config.check()?;
         let sources = Source::read_all(&config);
-        let mut roots = Vec::new();
-        if config.trusted_ca_file.is_none() && !config.insecure_skip_verify {
-            let system = rustls_native_certs::load_native_certs().certs;
-            roots.extend(system.iter().flat_map(|der| Certificate::parse(der)));
-        }
+
+        let needs_system_roots = config.trusted_ca_file.is_none() && !config.insecure_skip_verify;
+        let roots = if needs_system_roots { system_roots() } else { Vec::new() };
         let provider = Arc::new(config.provider()?);
         let trust = Arc::new(Trust { config, provider, roots, revoked: BTreeSet::new() });
+
         let mut material = Material { identity: None, client_identity: None, trust };
         for source in &sources {
             source.apply(&mut material)?;
         }
+
         Ok((Self { seen: sources.clone(), handled: sources }, material))
     }
 
@@ -119,24 +132,37 @@ impl Reloader {
         }
     }
 
+    /// Applies the changes that are stable, and then verifies the open connections.
     pub(crate) fn poll(&mut self, shared: &Shared, now: Instant) {
         let sources = Source::read_all(&shared.config);
-        for ((source, seen), handled) in sources.iter().zip(&self.seen).zip(&mut self.handled) {
-            if source == seen && source != handled {
-                *handled = source.clone();
+        for (index, source) in sources.iter().enumerate() {
+            let is_stable = *source == self.seen[index];
+            if is_stable && *source != self.handled[index] {
+                self.handled[index] = source.clone();
                 reload(source, shared);
             }
         }
         self.seen = sources;
+
+        // Grace periods also end while no file changes.
         shared.sessions.review(&shared.state(), now);
     }
 }
 
+/// Returns the CAs of the operating system, without those that are malformed.
+fn system_roots() -> Vec<Certificate> {
+    let system = rustls_native_certs::load_native_certs().certs;
+    system.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
+}
+
+/// Replaces the state with one that includes `source`, unless its files are unusable.
 fn reload(source: &Source, shared: &Shared) {
     let mut material = shared.state().material.clone();
-    match source.apply(&mut material).and_then(|()| State::new(material)) {
+    let reloaded = source.apply(&mut material).and_then(|()| State::new(material));
+
+    match reloaded {
         Ok(state) => {
-            *lock(&shared.state) = Arc::new(state);
+            *shared.state.lock() = Arc::new(state);
             shared.reloads.fetch_add(1, Ordering::Release);
             tracing::info!(file = %source.path().display(), "reloaded TLS files");
         }

@@ -2,20 +2,21 @@
 
 use std::error::Error as _;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::{future, io, mem};
+use std::{future, io};
 
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tower::Service;
 
 use super::{HTTP1, HTTP2, TLS_REQUIRED, into_stream};
 use crate::error::refusal;
-use crate::{Address, Certificate, Tls, TlsStream, lock};
+use crate::{Address, Certificate, Tls, TlsStream};
 
 /// A connector that uses TLS for `https://` URLs, and clear text for all others.
 #[derive(Clone, Debug)]
@@ -60,7 +61,7 @@ impl Connector {
     /// A refusal can arrive after the handshake, and HTTP/2 may then only report a closed
     /// connection.
     pub fn take_failure(&self) -> Option<String> {
-        lock(&self.failure.0).take()
+        self.failure.take()
     }
 
     /// Opens a connection.
@@ -74,6 +75,7 @@ impl Connector {
         if uri.scheme_str() != Some("https") {
             return Ok(Stream::Clear(socket));
         }
+
         let tls = self.tls.as_ref().ok_or_else(|| {
             refusal("the URL has https://, but TLS is not configured; set the TLS files")
         })?;
@@ -85,14 +87,20 @@ impl Connector {
         if let Some(path) = &self.path {
             return into_stream(UnixStream::connect(&**path).await?);
         }
+
         let mut tcp = self.tcp.clone();
         future::poll_fn(|context| tcp.poll_ready(context)).await.map_err(io::Error::other)?;
-        tcp.call(uri).await.map(TokioIo::into_inner).map_err(|error| {
-            match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
-                Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
-                None => io::Error::other(error),
-            }
-        })
+
+        let error = match tcp.call(uri).await {
+            Ok(stream) => return Ok(stream.into_inner()),
+            Err(error) => error,
+        };
+
+        // The error of hyper hides the kind and the text of its cause.
+        match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+            Some(cause) => Err(io::Error::new(cause.kind(), cause.to_string())),
+            None => Err(io::Error::other(error)),
+        }
     }
 }
 
@@ -116,9 +124,14 @@ impl Service<Uri> for Connector {
 struct Failure(Arc<Mutex<Option<String>>>);
 
 impl Failure {
+    fn take(&self) -> Option<String> {
+        self.0.lock().take()
+    }
+
+    /// Remembers an error if it is a refusal, and not a failure of the network.
     fn record(&self, error: &io::Error) {
         if error.kind() == io::ErrorKind::InvalidData {
-            *lock(&self.0) = Some(error.to_string());
+            *self.0.lock() = Some(error.to_string());
         }
     }
 }
@@ -146,6 +159,18 @@ impl Connection {
         }
     }
 
+    /// Checks the server's first bytes, which begin at `start`, for its refusal of clear text.
+    fn check_first_read(&self, target: &mut ReadBuf<'_>, start: usize) -> io::Result<()> {
+        if &target.filled()[start..] == TLS_REQUIRED {
+            target.set_filled(start);
+            return Err(refusal("the server requires TLS; use https://"));
+        }
+
+        // The server has accepted this connection, so an earlier refusal is obsolete.
+        self.failure.take();
+        Ok(())
+    }
+
     fn write_with<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -164,20 +189,22 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         target: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (this, start) = (self.get_mut(), target.filled().len());
+        let this = self.get_mut();
+        let start = target.filled().len();
         let mut result = ready!(match &mut this.stream {
             Stream::Clear(stream) => Pin::new(stream).poll_read(context, target),
             Stream::Tls(stream) => Pin::new(stream).poll_read(context, target),
         });
-        if !mem::replace(&mut this.has_read, true) && result.is_ok() {
-            if &target.filled()[start..] == TLS_REQUIRED {
-                target.set_filled(start);
-                result = Err(refusal("the server requires TLS; use https://"));
-            } else {
-                *lock(&this.failure.0) = None;
-            }
+
+        if !this.has_read {
+            this.has_read = true;
+            result = result.and_then(|()| this.check_first_read(target, start));
         }
-        Poll::Ready(result.inspect_err(|error| this.failure.record(error)))
+
+        if let Err(error) = &result {
+            this.failure.record(error);
+        }
+        Poll::Ready(result)
     }
 }
 

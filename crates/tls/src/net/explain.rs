@@ -15,12 +15,14 @@ pub(crate) fn explain_io(error: io::Error, remote: &str) -> io::Error {
     }
 }
 
+/// Returns the cause of an error and its fix. `remote` is `client` or `server`.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors keep the text of rustls")]
 pub(crate) fn explain(error: &rustls::Error, remote: &str) -> String {
     use rustls::Error::{
         AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented,
         PeerIncompatible,
     };
+
     match error {
         InvalidCertificate(error) => format!("the {remote}'s certificate {}", defect(error)),
         AlertReceived(alert) => format!("the {remote} {}", complaint(*alert)),
@@ -39,6 +41,7 @@ pub(crate) fn explain(error: &rustls::Error, remote: &str) -> String {
 const INCOMPATIBLE: &str =
     "shares no TLS version or cipher suite with this side; compare the settings of both";
 
+/// Describes the reason for which this side has refused a certificate.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors keep the text of rustls")]
 fn defect(error: &Invalid) -> String {
     match error {
@@ -61,27 +64,31 @@ fn defect(error: &Invalid) -> String {
     }
 }
 
+/// Describes the reason for which the other side has ended a handshake.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other alerts are shown by name")]
 fn complaint(alert: Alert) -> String {
-    let reason = match alert {
-        Alert::CertificateRequired => {
-            return "requires a client certificate; configure a certificate and its key".into();
-        }
-        Alert::ProtocolVersion => return INCOMPATIBLE.into(),
+    let refused = |reason: &str| format!("refused our certificate: {reason}");
+
+    match alert {
+        Alert::ProtocolVersion => INCOMPATIBLE.into(),
         Alert::HandshakeFailure => {
-            return "refused the handshake; check the certificate and the cipher suites".into();
+            "refused the handshake; check the certificate and the cipher suites".into()
         }
-        Alert::CertificateExpired => "it has expired or is not valid yet; renew it",
-        Alert::CertificateRevoked => "it is revoked; issue a new one",
+        Alert::CertificateRequired => {
+            "requires a client certificate; configure a certificate and its key".into()
+        }
+        Alert::CertificateExpired => refused("it has expired or is not valid yet; renew it"),
+        Alert::CertificateRevoked => refused("it is revoked; issue a new one"),
         Alert::UnknownCA | Alert::DecryptError => {
-            "it is not signed by a trusted CA; compare the CA files of both sides"
+            refused("it is not signed by a trusted CA; compare the CA files of both sides")
         }
-        Alert::UnsupportedCertificate => "it has the wrong extended key usage; use another one",
-        Alert::AccessDenied => "it has no allowed name; use another one",
+        Alert::UnsupportedCertificate => {
+            refused("it has the wrong extended key usage; use another one")
+        }
+        Alert::AccessDenied => refused("it has no allowed name; use another one"),
         Alert::BadCertificate | Alert::CertificateUnknown => {
-            "check its CA, names, dates and algorithms"
+            refused("check its CA, names, dates and algorithms")
         }
-        _ => return format!("ended the connection with the TLS alert {alert:?}"),
-    };
-    format!("refused our certificate: {reason}")
+        _ => format!("ended the connection with the TLS alert {alert:?}"),
+    }
 }

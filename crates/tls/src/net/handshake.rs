@@ -39,32 +39,10 @@ impl Tls {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let first = timeout_at(deadline, io.read_u8()).await.map_err(|_| timed_out())??;
+        let first_byte = timeout_at(deadline, io.read_u8()).await.map_err(|_| timed_out())??;
+
         // The box keeps this future small while the client is silent.
-        Box::pin(async move {
-            if first != HANDSHAKE_RECORD {
-                linger(io, TLS_REQUIRED).await;
-                return Err(refusal(
-                    "the client sent clear text to a TLS port; it must use https://",
-                ));
-            }
-            let state = self.0.state();
-            let config = state.server.clone().ok_or_else(|| {
-                refusal("a TLS server needs a certificate; set a certificate file and a key file")
-            })?;
-            let handshake = TlsAcceptor::from(config)
-                .accept_with(Socket::accepted(io, vec![first]), |tls| {
-                    tls.set_buffer_limit(Some(SEND_BYTES_MAX))
-                });
-            match timeout_at(deadline, handshake.into_fallible()).await.map_err(|_| timed_out())? {
-                Ok(stream) => self.open(stream.into(), state, Remote::Client),
-                Err((error, socket)) => {
-                    linger(socket.io, &[]).await;
-                    Err(explain_io(error, Remote::Client.name()))
-                }
-            }
-        })
-        .await
+        Box::pin(self.accept_after(first_byte, io, deadline)).await
     }
 
     /// Performs the client's handshake for HTTP/2. In TLS 1.3, the server verifies the client
@@ -88,11 +66,13 @@ impl Tls {
     pub fn verify_client(&self, file: &Path) -> Result<(), Error> {
         let chain = Contents::read(file).certificates()?;
         let chain: Vec<_> = chain.into_iter().map(Arc::new).collect();
+
         let trust = self.0.state().material.trust.clone();
         let verified = trust.verify(&chain, Remote::Client, UnixTime::now());
         verified.map_err(|error| Error::file(file, explain(&error, "client")))
     }
 
+    /// Performs the client's handshake, and offers the ALPN name `protocol`.
     pub(super) async fn connect_for<IO: AsyncRead + AsyncWrite + Unpin>(
         &self,
         protocol: &[u8],
@@ -100,14 +80,13 @@ impl Tls {
         io: IO,
     ) -> io::Result<TlsStream<IO>> {
         let state = self.0.state();
-        let (config, name) = state.client_for(host);
-        let handshake = TlsConnector::from(config)
+        let handshake = TlsConnector::from(Arc::new(state.client_for(host)))
             .with_alpn(vec![protocol.to_vec()])
-            .connect(name, Socket::new(io, Vec::new()));
-        let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
+            .connect(state.server_name_for(host), Socket::new(io, Vec::new()));
+
         match timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await.map_err(|_| timed_out())? {
             Ok(stream) => self.open(stream.into(), state, Remote::Server),
-            Err(error) if closed.contains(&error.kind()) => Err(io::Error::new(
+            Err(error) if is_closed(&error) => Err(io::Error::new(
                 error.kind(),
                 "the server closed the connection in the TLS handshake; check that it uses TLS",
             )),
@@ -115,6 +94,38 @@ impl Tls {
         }
     }
 
+    /// Continues the server's handshake after the client's first byte.
+    async fn accept_after<IO: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        first_byte: u8,
+        io: IO,
+        deadline: Instant,
+    ) -> io::Result<TlsStream<IO>> {
+        if first_byte != HANDSHAKE_RECORD {
+            linger(io, TLS_REQUIRED).await;
+            return Err(refusal("the client sent clear text to a TLS port; it must use https://"));
+        }
+
+        let state = self.0.state();
+        let config = state.server.clone().ok_or_else(|| {
+            refusal("a TLS server needs a certificate; set a certificate file and a key file")
+        })?;
+
+        let socket = Socket::accepted(io, vec![first_byte]);
+        let handshake = TlsAcceptor::from(config)
+            .accept_with(socket, |connection| connection.set_buffer_limit(Some(SEND_BYTES_MAX)));
+
+        match timeout_at(deadline, handshake.into_fallible()).await.map_err(|_| timed_out())? {
+            Ok(stream) => self.open(stream.into(), state, Remote::Client),
+            Err((error, socket)) => {
+                // rustls has already sent its alert.
+                linger(socket.io, &[]).await;
+                Err(explain_io(error, Remote::Client.name()))
+            }
+        }
+    }
+
+    /// Registers a connection whose handshake with `state` is complete, so that reloads reach it.
     fn open<IO>(
         &self,
         mut inner: Inner<IO>,
@@ -123,14 +134,20 @@ impl Tls {
     ) -> io::Result<TlsStream<IO>> {
         let refused = |error| refusal(explain(&error, remote.name()));
         let (socket, connection) = inner.get_mut();
-        (socket.handshake_bytes, socket.records) = (None, None);
+        socket.finish_handshake();
+
+        // A certificate that was not verified identifies nobody.
         let is_verified = remote == Remote::Client || !self.config().insecure_skip_verify;
-        let chain = connection.peer_certificates().filter(|_| is_verified).unwrap_or_default();
-        let chain = parse_chain(chain).map_err(refused)?;
+        let chain = match connection.peer_certificates() {
+            Some(chain) if is_verified => parse_chain(chain).map_err(refused)?,
+            Some(_) | None => Vec::new(),
+        };
+
         // The other side may have stalled the handshake until after a reload.
         if self.0.state().material.trust.is_revoked(&chain) {
             return Err(refused(rustls::CertificateError::Revoked.into()));
         }
+
         let session = self.0.sessions.add(state, remote, chain);
         Ok(TlsStream { inner: Box::new(inner), session, _tls: self.clone() })
     }
@@ -144,8 +161,13 @@ async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, response: &[u8]) {
         io.shutdown().await?;
         copy(&mut io.take(LINGER_BYTES_MAX), &mut sink()).await
     };
+
     // The caller reports the original error.
     drop(timeout(LINGER_TIMEOUT, drain).await);
+}
+
+fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
 }
 
 fn timed_out() -> io::Error {

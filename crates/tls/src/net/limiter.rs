@@ -4,11 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-
-use crate::lock;
 
 /// A limit on pending handshakes. If it is reached, a new connection evicts the oldest one of the
 /// address that has the most. A flood therefore cannot lock out a client at another address.
@@ -24,9 +23,18 @@ struct Pending {
 }
 
 impl Pending {
+    fn count(&self) -> usize {
+        self.signals.values().map(BTreeMap::len).sum()
+    }
+
+    /// Evicts the oldest connection of the address that has the most.
     fn evict(&mut self) {
-        let sources = self.signals.values_mut();
-        let busiest = sources.max_by_key(|own| (own.len(), Reverse(own.keys().next().copied())));
+        // Among equally busy addresses, the one with the oldest connection loses.
+        let busiest = self.signals.values_mut().max_by_key(|permits| {
+            let oldest_id = permits.keys().next().copied();
+            (permits.len(), Reverse(oldest_id))
+        });
+
         if let Some((_, oldest)) = busiest.and_then(BTreeMap::pop_first) {
             oldest.close();
         }
@@ -41,12 +49,15 @@ impl Limiter {
 
     /// Counts a connection until its permit is dropped or evicted.
     pub fn admit_from(&self, source: IpAddr) -> Permit {
-        let mut pending = lock(&self.0);
-        if pending.count_max <= pending.signals.values().map(BTreeMap::len).sum() {
+        let mut pending = self.0.lock();
+        if pending.count() >= pending.count_max {
             pending.evict();
         }
-        let (id, signal) = (pending.next_id, Arc::new(Semaphore::new(0)));
+
+        let id = pending.next_id;
         pending.next_id += 1;
+
+        let signal = Arc::new(Semaphore::new(0));
         pending.signals.entry(source).or_default().insert(id, signal.clone());
         Permit { limiter: self.clone(), source, id, signal }
     }
@@ -82,12 +93,12 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let signals = &mut lock(&self.limiter.0).signals;
-        if let Some(own) = signals.get_mut(&self.source) {
-            own.remove(&self.id);
-            if own.is_empty() {
-                signals.remove(&self.source);
-            }
+        let mut pending = self.limiter.0.lock();
+        let Some(permits) = pending.signals.get_mut(&self.source) else { return };
+
+        permits.remove(&self.id);
+        if permits.is_empty() {
+            pending.signals.remove(&self.source);
         }
     }
 }
@@ -100,10 +111,11 @@ mod tests {
     fn a_flood_evicts_only_its_own_connections() {
         let limiter = Limiter::new(3);
         let permits = [1, 2, 2, 2, 2].map(|host| limiter.admit_from([127, 0, 0, host].into()));
+
         assert_eq!(
             permits.map(|permit| permit.signal.is_closed()),
             [false, true, true, false, false]
         );
-        assert!(lock(&limiter.0).signals.is_empty());
+        assert!(limiter.0.lock().signals.is_empty());
     }
 }

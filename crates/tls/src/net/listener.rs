@@ -29,8 +29,14 @@ pub struct Listener(Arc<Bound>);
 #[derive(Debug)]
 struct Bound {
     socket: Socket,
-    /// The path and the inode of a Unix socket.
-    file: Option<(PathBuf, u64)>,
+    file: Option<SocketFile>,
+}
+
+/// The file of a Unix socket.
+#[derive(Debug)]
+struct SocketFile {
+    path: PathBuf,
+    inode: u64,
 }
 
 impl Listener {
@@ -53,6 +59,7 @@ impl Listener {
     pub fn incoming(self) -> io::Result<Incoming> {
         self.0.socket.set_nonblocking(true)?;
         let socket = OwnedFd::from(self.0.socket.try_clone()?);
+
         let socket = match self.0.file {
             None => Registered::Tcp(TcpListener::from_std(socket.into())?),
             Some(_) => Registered::Unix(UnixListener::from_std(socket.into())?),
@@ -70,7 +77,7 @@ impl From<std::net::TcpListener> for Listener {
 impl Drop for Bound {
     fn drop(&mut self) {
         // Another process may have replaced the file.
-        if let Some((path, inode)) = &self.file
+        if let Some(SocketFile { path, inode }) = &self.file
             && fs::symlink_metadata(path).is_ok_and(|found| found.ino() == *inode)
         {
             fs::remove_file(path).ok();
@@ -82,6 +89,7 @@ impl Drop for Bound {
 #[derive(Debug)]
 pub struct Incoming {
     socket: Registered,
+    /// A handle that keeps the file of a Unix socket.
     _listener: Listener,
 }
 
@@ -94,17 +102,25 @@ enum Registered {
 impl Incoming {
     /// Accepts a connection. On a Unix socket, the stream has no addresses and no TCP options.
     pub async fn accept(&self) -> io::Result<(TcpStream, RemoteAddress)> {
-        let (stream, address) = match &self.socket {
-            Registered::Tcp(listener) => listener.accept().await?,
-            Registered::Unix(listener) => {
-                let stream = into_stream(listener.accept().await?.0)?;
-                let number = UNIX_CONNECTIONS.fetch_add(1, Ordering::Relaxed) + 1;
-                return Ok((stream, RemoteAddress::Unix(number)));
+        match &self.socket {
+            Registered::Tcp(listener) => {
+                let (stream, address) = listener.accept().await?;
+
+                // If the connection has already failed, its first read reports that.
+                stream.set_nodelay(true).ok();
+
+                // A socket for both families reports IPv4 callers with mapped addresses.
+                let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+                Ok((stream, RemoteAddress::Tcp(address)))
             }
-        };
-        // If the connection has already failed, its first read reports that.
-        stream.set_nodelay(true).ok();
-        Ok((stream, RemoteAddress::Tcp((address.ip().to_canonical(), address.port()).into())))
+            Registered::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                let stream = into_stream(stream)?;
+
+                let number = UNIX_CONNECTIONS.fetch_add(1, Ordering::Relaxed) + 1;
+                Ok((stream, RemoteAddress::Unix(number)))
+            }
+        }
     }
 }
 
@@ -141,18 +157,21 @@ impl fmt::Display for RemoteAddress {
 fn bind_tcp(host: &str, port: u16) -> io::Result<Socket> {
     let mut addresses: Vec<_> = format!("{host}:{port}").to_socket_addrs()?.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
+
     // As in etcd, 0.0.0.0 includes IPv6 if the host supports it.
     if let [address] = addresses[..]
         && address.ip().is_unspecified()
     {
         addresses.insert(0, (Ipv6Addr::UNSPECIFIED, port).into());
     }
+
     let mut failure = ErrorKind::AddrNotAvailable.into();
     for address in addresses {
         match listen(&address.into()) {
+            Ok(socket) => return Ok(socket),
             // If the port is in use, another address would divide the clients between two servers.
-            Err(error) if error.kind() != ErrorKind::AddrInUse => failure = error,
-            result => return result,
+            Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(error),
+            Err(error) => failure = error,
         }
     }
     Err(failure)
@@ -161,22 +180,34 @@ fn bind_tcp(host: &str, port: u16) -> io::Result<Socket> {
 /// Listens at a path. Replaces a socket that nobody serves, or an empty file.
 fn bind_unix(path: &str) -> io::Result<Bound> {
     let address = SockAddr::unix(path)?;
+
     if let Ok(found) = fs::symlink_metadata(path) {
+        let is_empty_file = found.is_file() && found.len() == 0;
         if found.file_type().is_socket() {
-            let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-            probe.set_nonblocking(true)?;
-            match probe.connect(&address) {
-                Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
-                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-                Ok(()) | Err(_) => return Err(ErrorKind::AddrInUse.into()),
-            }
-        } else if !found.is_file() || 0 < found.len() {
+            check_abandoned(&address)?;
+        } else if !is_empty_file {
             return Err(io::Error::other("the path exists, and is not a socket"));
         }
         fs::remove_file(path)?;
     }
+
     let socket = listen(&address)?;
-    Ok(Bound { socket, file: Some((path.into(), fs::symlink_metadata(path)?.ino())) })
+    let file = SocketFile { path: path.into(), inode: fs::symlink_metadata(path)?.ino() };
+    Ok(Bound { socket, file: Some(file) })
+}
+
+/// Fails if a process still listens at a Unix socket.
+fn check_abandoned(address: &SockAddr) -> io::Result<()> {
+    // A blocking probe would hang if the listener's queue is full.
+    let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    probe.set_nonblocking(true)?;
+
+    match probe.connect(address) {
+        Ok(()) => Err(ErrorKind::AddrInUse.into()),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(ErrorKind::AddrInUse.into()),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 fn listen(address: &SockAddr) -> io::Result<Socket> {
@@ -184,6 +215,7 @@ fn listen(address: &SockAddr) -> io::Result<Socket> {
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
+
     socket.set_reuse_address(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)?;
@@ -201,15 +233,18 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("s");
         let bind = || Listener::bind(Address::Unix(path.to_str().unwrap()));
+
         drop(UnixListener::bind(&path).unwrap());
         let first = bind().unwrap();
         assert_eq!(bind().unwrap_err().kind(), ErrorKind::AddrInUse);
         UnixStream::connect(&path).expect("the refused attempt has left the file");
+
         fs::remove_file(&path).unwrap();
         fs::write(&path, "data").unwrap();
         drop(first);
         assert!(bind().unwrap_err().to_string().contains("is not a socket"));
         assert_eq!(fs::read(&path).unwrap(), b"data");
+
         fs::write(&path, "").unwrap();
         drop(bind().unwrap());
         assert!(!path.exists());
@@ -222,6 +257,9 @@ mod tests {
         let listener = Listener::bind(Address::Unix(path.to_str().unwrap())).unwrap();
         let _callers = [(); 2].map(|()| UnixStream::connect(&path).unwrap());
         let incoming = listener.incoming().unwrap();
-        assert_ne!(incoming.accept().await.unwrap().1, incoming.accept().await.unwrap().1);
+
+        let (_, first) = incoming.accept().await.unwrap();
+        let (_, second) = incoming.accept().await.unwrap();
+        assert_ne!(first, second);
     }
 }

@@ -21,12 +21,23 @@ const READ_AHEAD_BYTES: usize = 64 << 10;
 pub(super) struct Socket<IO> {
     pub(super) io: IO,
     /// The remaining bytes for the handshake, until it is complete.
-    pub(super) handshake_bytes: Option<usize>,
+    handshake_bytes: Option<usize>,
     /// The filter for the server name, during a server's handshake.
-    pub(super) records: Option<Records>,
+    records: Option<Records>,
+    /// The bytes that were read ahead.
     buffer: Vec<u8>,
+    /// The number of bytes in `buffer` that rustls has received.
     consumed: usize,
+    /// True if the last read suggests that more bytes are waiting.
     is_busy: bool,
+}
+
+impl<IO> Socket<IO> {
+    /// Removes the limit and the filter of the handshake.
+    pub(super) fn finish_handshake(&mut self) {
+        self.handshake_bytes = None;
+        self.records = None;
+    }
 }
 
 impl<IO: Unpin> Socket<IO> {
@@ -52,6 +63,62 @@ impl<IO: Unpin> Socket<IO> {
     }
 }
 
+impl<IO: AsyncRead + Unpin> Socket<IO> {
+    /// Reads into `target` without a buffer. All reads of a handshake take this way.
+    fn poll_read_directly(
+        &mut self,
+        context: &mut Context<'_>,
+        target: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.handshake_bytes == Some(0) {
+            let reason = "the TLS handshake is too large; use a shorter certificate chain";
+            return Poll::Ready(Err(refusal(reason)));
+        }
+
+        let start = target.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(context, target))?;
+        let received = &mut target.filled_mut()[start..];
+
+        if let Some(records) = &mut self.records {
+            records.swap(received);
+        }
+        match &mut self.handshake_bytes {
+            Some(remaining) => *remaining = remaining.saturating_sub(received.len()),
+            None => self.is_busy = target.remaining() == 0,
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Reads into a new buffer. The connection stays busy if more than `wanted` bytes arrive.
+    fn poll_read_ahead(
+        &mut self,
+        context: &mut Context<'_>,
+        wanted: usize,
+    ) -> Poll<io::Result<()>> {
+        // If this read is pending, the connection is idle, and the next one allocates nothing.
+        self.is_busy = false;
+
+        let mut buffer = Vec::with_capacity(READ_AHEAD_BYTES);
+        ready!(pin!(self.io.read_buf(&mut buffer)).poll(context))?;
+
+        self.is_busy = buffer.len() > wanted;
+        self.buffer = buffer;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Moves bytes from the buffer to `target`, and frees the buffer after its last byte.
+    fn copy_buffered(&mut self, target: &mut ReadBuf<'_>) {
+        let end = self.buffer.len().min(self.consumed + target.remaining());
+        target.put_slice(&self.buffer[self.consumed..end]);
+        self.consumed = end;
+
+        if self.consumed == self.buffer.len() {
+            self.buffer = Vec::new();
+            self.consumed = 0;
+        }
+    }
+}
+
 impl<IO: AsyncRead + Unpin> AsyncRead for Socket<IO> {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -59,34 +126,14 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Socket<IO> {
         target: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.buffer.is_empty() && this.is_busy {
-            this.is_busy = false;
-            let mut buffer = Vec::with_capacity(READ_AHEAD_BYTES);
-            ready!(pin!(this.io.read_buf(&mut buffer)).poll(context))?;
-            this.is_busy = buffer.len() > target.remaining();
-            this.buffer = buffer;
-        } else if this.buffer.is_empty() {
-            if this.handshake_bytes == Some(0) {
-                let reason = "the TLS handshake is too large; use a shorter certificate chain";
-                return Poll::Ready(Err(refusal(reason)));
+        if this.buffer.is_empty() {
+            if !this.is_busy {
+                return this.poll_read_directly(context, target);
             }
-            let (start, capacity) = (target.filled().len(), target.remaining());
-            ready!(Pin::new(&mut this.io).poll_read(context, target))?;
-            if let Some(records) = &mut this.records {
-                records.swap(&mut target.filled_mut()[start..]);
-            }
-            match &mut this.handshake_bytes {
-                Some(bytes) => *bytes = bytes.saturating_sub(capacity - target.remaining()),
-                None => this.is_busy = target.remaining() == 0,
-            }
-            return Poll::Ready(Ok(()));
+            ready!(this.poll_read_ahead(context, target.remaining()))?;
         }
-        let end = this.buffer.len().min(this.consumed + target.remaining());
-        target.put_slice(&this.buffer[this.consumed..end]);
-        this.consumed = end;
-        if end == this.buffer.len() {
-            (this.buffer, this.consumed) = (Vec::new(), 0);
-        }
+
+        this.copy_buffered(target);
         Poll::Ready(Ok(()))
     }
 }

@@ -36,7 +36,8 @@ impl<IO> TlsStream<IO> {
 
     /// Returns whether both sides chose HTTP/2 in the handshake.
     pub fn is_http2(&self) -> bool {
-        self.inner.get_ref().1.alpn_protocol() == Some(HTTP2)
+        let (_, connection) = self.inner.get_ref();
+        connection.alpn_protocol() == Some(HTTP2)
     }
 
     /// Returns a future that completes if the connection depends on a CA that is being replaced.
@@ -44,7 +45,9 @@ impl<IO> TlsStream<IO> {
     pub fn outdated(&self) -> impl Future<Output = ()> + Send + 'static + use<IO> {
         let mut receiver = self.session.is_outdated.subscribe();
         async move {
-            if receiver.wait_for(|is_outdated| *is_outdated).await.is_err() {
+            let has_ended = receiver.wait_for(|is_outdated| *is_outdated).await.is_err();
+            if has_ended {
+                // A connection that has ended never becomes outdated.
                 future::pending::<()>().await;
             }
         }
@@ -75,7 +78,12 @@ fn while_open<T>(
         }
         waker.register(context.waker());
     }
-    session.close_reason.get().map_or(Poll::Pending, |reason| Poll::Ready(Err(refusal(reason))))
+
+    // The second look catches a close that came before the waker was registered.
+    match session.close_reason.get() {
+        Some(reason) => Poll::Ready(Err(refusal(reason))),
+        None => Poll::Pending,
+    }
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<IO> {
@@ -86,6 +94,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<IO> {
     ) -> Poll<io::Result<()>> {
         let Self { inner, session, .. } = self.get_mut();
         let read = |context: &mut Context<'_>| Pin::new(inner).poll_read(context, target);
+
         while_open(session, &session.reader, context, read).map(|result| match result {
             // Many programs close without a TLS alert. HTTP detects truncated messages by itself.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),

@@ -1,5 +1,7 @@
 //! The URLs of listeners and members, in etcd's spellings.
 
+const NO_SCHEME: &str = "it does not begin with https:// or http://";
+
 /// A valid URL.
 ///
 /// TCP has the form `http://host:port`. A Unix socket has the form `unix:///absolute/path`,
@@ -25,17 +27,12 @@ impl<'a> Url<'a> {
     /// Parses a URL, and ignores trailing slashes. The error is a clause with the reason.
     pub fn parse(text: &'a str) -> Result<Self, &'static str> {
         let address = match text.split_once(':') {
-            Some(("unix" | "unixs", rest)) => {
-                let path = rest.strip_prefix("//").unwrap_or(rest).trim_end_matches('/');
-                if path.is_empty() || path.contains(char::is_control) {
-                    return Err("it has no valid path of a socket");
-                }
-                Address::Unix(path)
+            Some(("unix" | "unixs", rest)) => parse_unix(rest)?,
+            Some(("http" | "https", rest)) => {
+                let address = rest.strip_prefix("//").ok_or(NO_SCHEME)?;
+                parse_tcp(address.trim_end_matches('/'))?
             }
-            Some(("http" | "https", rest)) if rest.starts_with("//") => {
-                parse_tcp(rest[2..].trim_end_matches('/'))?
-            }
-            Some(_) | None => return Err("it does not begin with https:// or http://"),
+            Some(_) | None => return Err(NO_SCHEME),
         };
         Ok(Self { is_tls: is_tls_url(text), address })
     }
@@ -45,12 +42,7 @@ impl<'a> Url<'a> {
     pub fn host(&self) -> &'a str {
         match self.address {
             Address::Tcp(host, _) => host.trim_matches(['[', ']']),
-            Address::Unix(path) => {
-                let name = path.rsplit_once('/').map_or(path, |(_, name)| name);
-                let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
-                let is_host = |it: char| it.is_ascii_alphanumeric() || ".-_".contains(it);
-                if !host.is_empty() && host.chars().all(is_host) { host } else { "localhost" }
-            }
+            Address::Unix(path) => socket_host(path),
         }
     }
 
@@ -69,6 +61,22 @@ pub fn is_tls_url(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("unixs:")
 }
 
+fn socket_host(path: &str) -> &str {
+    let file_name = path.rsplit_once('/').map_or(path, |(_, name)| name);
+    let host = file_name.rsplit_once(':').map_or(file_name, |(host, _)| host);
+
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || ".-_".contains(letter);
+    if !host.is_empty() && host.chars().all(is_allowed) { host } else { "localhost" }
+}
+
+fn parse_unix(address: &str) -> Result<Address<'_>, &'static str> {
+    let path = address.strip_prefix("//").unwrap_or(address).trim_end_matches('/');
+    if path.is_empty() || path.contains(char::is_control) {
+        return Err("it has no valid path of a socket");
+    }
+    Ok(Address::Unix(path))
+}
+
 fn parse_tcp(address: &str) -> Result<Address<'_>, &'static str> {
     let (host, port) = address.rsplit_once(':').ok_or("it has no port")?;
     if host.is_empty() {
@@ -80,10 +88,14 @@ fn parse_tcp(address: &str) -> Result<Address<'_>, &'static str> {
     if host.contains(char::is_whitespace) {
         return Err("it contains whitespace");
     }
-    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
+
+    let has_brackets = host.starts_with('[') && host.ends_with(']');
+    if host.contains(':') && !has_brackets {
         return Err("its IPv6 address is not in brackets");
     }
-    Ok(Address::Tcp(host, port.parse().map_err(|_| "its port is not a number from 0 to 65535")?))
+
+    let port = port.parse().map_err(|_| "its port is not a number from 0 to 65535")?;
+    Ok(Address::Tcp(host, port))
 }
 
 #[cfg(test)]
@@ -101,8 +113,10 @@ mod tests {
             ("unixs:d/127.0.0.1:1", Address::Unix("d/127.0.0.1:1"), "https://127.0.0.1"),
         ] {
             let url = Url::parse(text).unwrap();
-            assert_eq!((url.address, &*url.http_url()), (address, http_url), "{text}");
+            assert_eq!(url.address, address, "{text}");
+            assert_eq!(url.http_url(), http_url, "{text}");
         }
+
         for bad in ["unix:", "unix://", "unix:///", "unix:a\0", "http:h:1", "http://", "h:1"] {
             assert!(Url::parse(bad).is_err(), "{bad}");
         }

@@ -29,6 +29,9 @@ const ISSUED: &str = "issued";
 const REVOKED: &str = "revoked";
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
+/// The longest common name that RFC 5280 allows.
+const NAME_BYTES_MAX: usize = 64;
+
 /// The CAs of a cluster, and a folder for each member and client. Changes exclude each other, even
 /// across processes. `rotation.rs` has the methods for the CAs.
 #[derive(Clone, Debug)]
@@ -49,6 +52,18 @@ pub struct Listing {
     pub is_revoked: bool,
 }
 
+/// A certificate in a folder, which this directory has issued and not revoked.
+pub(super) struct Active {
+    pub(super) usage: Usage,
+    pub(super) listing: Listing,
+}
+
+/// A member or client that has a certificate for this usage in its folder.
+struct Holder {
+    name: String,
+    usage: Usage,
+}
+
 impl Directory {
     /// Creates the CAs, the members with their hosts, and the client [`ROOT`]. The directory must
     /// be missing or empty.
@@ -57,14 +72,9 @@ impl Directory {
         members: &[(String, Vec<String>)],
         lifetime: Duration,
     ) -> Result<Self, Error> {
-        let mut names = BTreeSet::from([ROOT]);
-        for (name, hosts) in members {
-            check_name(name)?;
-            Subject::peer(name, hosts).params(Validity::from_now(lifetime))?;
-            if !names.insert(name) {
-                return Err(Error::Invalid(format!("the name '{name}' is in use; choose another")));
-            }
-        }
+        // An invalid member must not leave a partial directory behind.
+        check_members(members, lifetime)?;
+
         let directory = Self { path: path.as_ref().to_owned() };
         disk::create_folder(&directory.path)?;
         if !disk::list(&directory.path)?.is_empty() {
@@ -72,12 +82,14 @@ impl Directory {
                 `quorate certs add-member`";
             return Err(Error::file(&directory.path, problem));
         }
+
         disk::create_filled(&directory.ca(), |ca| {
             disk::create_folder(&ca.join(ISSUED))?;
             disk::create_folder(&ca.join(REVOKED))?;
             create_authorities(&ca.join("1"))?;
             disk::write(&ca.join("current"), "1\n", disk::PUBLIC)
         })?;
+
         for (name, hosts) in members {
             directory.add_member(name, hosts, lifetime)?;
         }
@@ -92,6 +104,8 @@ impl Directory {
             let problem = "the directory has no CA; check the path, or run `quorate certs create`";
             return Err(Error::file(&directory.path, problem));
         }
+
+        // A damaged directory is reported now, and not in the middle of a change.
         directory.current()?;
         Ok(directory)
     }
@@ -111,6 +125,7 @@ impl Directory {
     ) -> Result<(), Error> {
         let mut server = Subject::server(name, hosts);
         server.hosts.extend(LOOPBACK.map(String::from));
+
         let peer = Subject::peer(name, if hosts.is_empty() { &server.hosts } else { hosts });
         self.add(name, &[server, peer], lifetime)
     }
@@ -124,24 +139,33 @@ impl Directory {
     /// stay the same, each pair of files matches at every moment.
     pub fn renew(&self, names: &[String], lifetime: Duration, new_keys: bool) -> Result<(), Error> {
         let _lock = self.lock()?;
-        let mut active = self.active()?;
+        let active = self.active()?;
+
         for name in names {
-            if !active.iter().any(|(_, listing)| listing.name == *name) {
+            if !active.iter().any(|certificate| certificate.listing.name == *name) {
                 let problem = "the name is unknown or revoked; run `quorate certs show`";
                 return Err(Error::file(&self.folder(name), problem));
             }
         }
-        active.retain(|(_, listing)| names.is_empty() || names.contains(&listing.name));
-        active.iter().try_for_each(|(usage, old)| self.reissue(*usage, old, lifetime, new_keys))
+
+        for certificate in &active {
+            if names.is_empty() || names.contains(&certificate.listing.name) {
+                self.reissue(certificate, lifetime, new_keys)?;
+            }
+        }
+        Ok(())
     }
 
     /// Revokes every certificate that `name` has ever had, and updates the lists in all folders.
     pub fn revoke(&self, name: &str) -> Result<(), Error> {
         let _lock = self.lock()?;
         let has_name = |certificate: &Certificate| certificate.common_name() == Some(name);
+
         for certificate in self.records(ISSUED)?.into_iter().filter(has_name) {
             disk::rename(&self.record(ISSUED, &certificate), &self.record(REVOKED, &certificate))?;
         }
+
+        // Earlier revocations count too, so that an interrupted one can be repeated.
         if !self.records(REVOKED)?.iter().any(has_name) {
             let problem = format!("no certificate has the name '{name}'; run `quorate certs show`");
             return Err(Error::file(&self.path, problem));
@@ -153,13 +177,14 @@ impl Directory {
     pub fn list(&self) -> Result<Vec<Listing>, Error> {
         let _lock = self.lock()?;
         let mut listings = Vec::new();
+
         for folder in self.authority_folders()? {
             for port in [Port::Client, Port::Peer] {
                 listings.push(self.listing(CA, port.file(&folder, "ca.crt"))?);
             }
         }
-        for (name, usage) in self.holders()? {
-            listings.push(self.listing(&name, usage.files(&self.folder(&name)).0)?);
+        for Holder { name, usage } in self.holders()? {
+            listings.push(self.listing(&name, usage.cert_file(&self.folder(&name)))?);
         }
         Ok(listings)
     }
@@ -173,37 +198,45 @@ impl Directory {
     }
 
     /// Returns the certificates in folders that this directory has issued and not revoked.
-    pub(super) fn active(&self) -> Result<Vec<(Usage, Listing)>, Error> {
+    pub(super) fn active(&self) -> Result<Vec<Active>, Error> {
         let mut active = Vec::new();
-        for (name, usage) in self.holders()? {
-            let listing = self.listing(&name, usage.files(&self.folder(&name)).0)?;
+        for Holder { name, usage } in self.holders()? {
+            let listing = self.listing(&name, usage.cert_file(&self.folder(&name)))?;
             if listing.is_revoked {
                 continue;
             }
+
             // A renewal must not sign names that somebody has put into a folder.
             let recorded = Certificate::read(&self.record(ISSUED, &listing.certificate));
-            if recorded.as_ref() != Ok(&listing.certificate)
-                || listing.certificate.common_name() != Some(&name)
-            {
+            let is_recorded = recorded.as_ref() == Ok(&listing.certificate);
+            if !is_recorded || listing.certificate.common_name() != Some(&name) {
                 let problem =
                     "the certificate was not issued for this folder; move the folder away";
                 return Err(Error::file(&listing.file, problem));
             }
-            active.push((usage, listing));
+
+            active.push(Active { usage, listing });
         }
         Ok(active)
     }
 
+    /// Replaces a certificate with one for the same names, from the current CA.
     pub(super) fn reissue(
         &self,
-        usage: Usage,
-        old: &Listing,
+        active: &Active,
         lifetime: Duration,
         new_keys: bool,
     ) -> Result<(), Error> {
+        let usage = active.usage;
+        let old = &active.listing;
         let folder = self.folder(&old.name);
-        let (cert_file, key_file) = usage.files(&folder);
-        let key = if new_keys { new_key()? } else { Issued::read(&cert_file, &key_file)?.key()? };
+
+        let key = if new_keys {
+            new_key()?
+        } else {
+            Issued::read(&usage.cert_file(&folder), &usage.key_file(&folder))?.key()?
+        };
+
         let subject = Subject {
             common_name: old.name.clone(),
             hosts: old.certificate.hosts(),
@@ -216,7 +249,7 @@ impl Directory {
     /// Writes the trusted CAs and the revocation lists into all folders.
     pub(super) fn publish(&self) -> Result<(), Error> {
         let revoked = self.records(REVOKED)?;
-        for (name, usage) in self.holders()? {
+        for Holder { name, usage } in self.holders()? {
             self.write_trust(&self.folder(&name), usage.port(), &revoked)?;
         }
         Ok(())
@@ -227,28 +260,32 @@ impl Directory {
         check_name(name)?;
         let _lock = self.lock()?;
         let revoked = self.records(REVOKED)?;
+
         let fill = |folder: &Path| {
-            subjects.iter().try_for_each(|subject| {
+            for subject in subjects {
                 self.issue(folder, subject, lifetime, &new_key()?)?;
-                self.write_trust(folder, subject.usage.port(), &revoked)
-            })
+                self.write_trust(folder, subject.usage.port(), &revoked)?;
+            }
+            Ok(())
         };
+
         let folder = self.folder(name);
-        let is_revoked = |subject: &Subject| {
-            self.listing(name, subject.usage.files(&folder).0).is_ok_and(|old| old.is_revoked)
-        };
         if !folder.exists() {
-            disk::create_filled(&folder, fill)
-        } else if subjects.iter().any(is_revoked) {
-            fill(&folder)
-        } else {
-            Err(Error::file(
-                &folder,
-                "it exists; choose another name, or run `quorate certs renew`",
-            ))
+            return disk::create_filled(&folder, fill);
         }
+
+        let has_revoked_certificate = subjects.iter().any(|subject| {
+            let existing = self.listing(name, subject.usage.cert_file(&folder));
+            existing.is_ok_and(|listing| listing.is_revoked)
+        });
+        if !has_revoked_certificate {
+            let problem = "it exists; choose another name, or run `quorate certs renew`";
+            return Err(Error::file(&folder, problem));
+        }
+        fill(&folder)
     }
 
+    /// Signs a certificate with the current CA, and writes it into `folder` with its key.
     fn issue(
         &self,
         folder: &Path,
@@ -257,29 +294,38 @@ impl Directory {
         key: &KeyPair,
     ) -> Result<(), Error> {
         let authority = self.authority(subject.usage.port())?;
-        let mut validity = Validity::from_now(lifetime);
-        validity.not_after = validity.not_after.min(authority.0.certificate.not_after());
-        if authority.0.certificate.not_after() < SystemTime::now() {
-            return Err(Error::file(
-                &self.ca(),
-                "the CA has expired; run `quorate certs rotate-ca`",
-            ));
+        let ca_expiry = authority.issued.certificate.not_after();
+        if ca_expiry < SystemTime::now() {
+            let problem = "the CA has expired; run `quorate certs rotate-ca`";
+            return Err(Error::file(&self.ca(), problem));
         }
+
+        // A certificate is useless after the expiry of its CA.
+        let mut validity = Validity::from_now(lifetime);
+        validity.not_after = validity.not_after.min(ca_expiry);
         let issued = authority.sign(subject, validity, key)?;
+
+        // The record comes first, so that every certificate in a folder can be revoked.
         disk::write(&self.record(ISSUED, &issued.certificate), &issued.cert_pem, disk::PUBLIC)?;
-        let (cert_file, key_file) = subject.usage.files(folder);
-        issued.write(&cert_file, &key_file)
+        issued.write(&subject.usage.cert_file(folder), &subject.usage.key_file(folder))
     }
 
-    fn holders(&self) -> Result<Vec<(String, Usage)>, Error> {
-        let names = disk::list(&self.path)?.into_iter();
-        let all = names.flat_map(|name| Usage::ALL.map(|usage| (name.clone(), usage)));
-        // An unreadable folder is included, so that it causes an error and misses no revocation.
-        let exists = |(name, usage): &(String, Usage)| {
-            let folder = self.folder(name);
-            folder.is_dir() && usage.files(&folder).0.try_exists().unwrap_or(true)
-        };
-        Ok(all.filter(exists).collect())
+    fn holders(&self) -> Result<Vec<Holder>, Error> {
+        let mut holders = Vec::new();
+        for name in disk::list(&self.path)? {
+            let folder = self.folder(&name);
+            if !folder.is_dir() {
+                continue;
+            }
+
+            for usage in Usage::ALL {
+                // An unreadable folder counts, so that it causes an error and misses no revocation.
+                if usage.cert_file(&folder).try_exists().unwrap_or(true) {
+                    holders.push(Holder { name: name.clone(), usage });
+                }
+            }
+        }
+        Ok(holders)
     }
 
     fn listing(&self, name: &str, file: PathBuf) -> Result<Listing, Error> {
@@ -288,6 +334,7 @@ impl Directory {
         Ok(Listing { name: name.to_owned(), file, certificate, is_revoked })
     }
 
+    /// Returns the path of a certificate's copy in the folder [`ISSUED`] or [`REVOKED`].
     fn record(&self, state: &str, certificate: &Certificate) -> PathBuf {
         self.ca().join(state).join(format!("{}.crt", certificate.serial()))
     }
@@ -298,16 +345,32 @@ impl Directory {
     }
 }
 
+/// Checks that the members have distinct and valid names, and valid hosts.
+fn check_members(members: &[(String, Vec<String>)], lifetime: Duration) -> Result<(), Error> {
+    let mut names = BTreeSet::from([ROOT]);
+    for (name, hosts) in members {
+        check_name(name)?;
+        Subject::peer(name, hosts).params(Validity::from_now(lifetime))?;
+
+        let is_new = names.insert(name);
+        if !is_new {
+            return Err(Error::Invalid(format!("the name '{name}' is in use; choose another")));
+        }
+    }
+    Ok(())
+}
+
 /// Checks that a name is safe as a folder, as a common name and in a URI.
 fn check_name(name: &str) -> Result<(), Error> {
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.@:".contains(letter))
-        && name.len() <= 64
-        && !name.eq_ignore_ascii_case(CA);
-    is_valid.then_some(()).ok_or_else(|| {
-        Error::Invalid(format!(
-            "the name '{name}' is invalid or reserved; use at most 64 letters, digits and \
-             '-_.@:', beginning with a letter or digit"
-        ))
-    })
+        && name.len() <= NAME_BYTES_MAX;
+
+    if !is_valid || name.eq_ignore_ascii_case(CA) {
+        return Err(Error::Invalid(format!(
+            "the name '{name}' is invalid or reserved; use at most {NAME_BYTES_MAX} letters, \
+             digits and '-_.@:', beginning with a letter or digit"
+        )));
+    }
+    Ok(())
 }

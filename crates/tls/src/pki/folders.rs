@@ -16,6 +16,7 @@ pub enum Port {
 }
 
 impl Port {
+    /// Returns the path of this port's variant of the file `name`.
     pub(super) fn file(self, folder: &Path, name: &str) -> PathBuf {
         match self {
             Self::Client => folder.join(name),
@@ -34,20 +35,28 @@ impl Usage {
         }
     }
 
-    /// Returns the paths of the certificate and the key.
-    pub(super) fn files(self, folder: &Path) -> (PathBuf, PathBuf) {
-        let stem = folder.join(match self {
+    pub(super) fn cert_file(self, folder: &Path) -> PathBuf {
+        folder.join(self.file_stem()).with_extension("crt")
+    }
+
+    pub(super) fn key_file(self, folder: &Path) -> PathBuf {
+        folder.join(self.file_stem()).with_extension("key")
+    }
+
+    fn file_stem(self) -> &'static str {
+        match self {
             Self::Client => "client",
             Self::Server => "server",
             Self::Peer => "peer",
-        });
-        (stem.with_extension("crt"), stem.with_extension("key"))
+        }
     }
 
     fn config(self, folder: &Path) -> TlsConfig {
-        let ((cert, key), port) = (self.files(folder), self.port());
-        let crl_file = Some(port.file(folder, "crl.pem"));
-        TlsConfig { crl_file, ..TlsConfig::mutual(port.file(folder, "ca.crt"), cert, key) }
+        let ca_file = self.port().file(folder, "ca.crt");
+        let crl_file = self.port().file(folder, "crl.pem");
+
+        let mutual = TlsConfig::mutual(ca_file, self.cert_file(folder), self.key_file(folder));
+        TlsConfig { crl_file: Some(crl_file), ..mutual }
     }
 }
 
@@ -74,15 +83,26 @@ impl TlsConfig {
         hosts: &[impl AsRef<str>],
         lifetime: Duration,
     ) -> Result<Self, Error> {
-        let (cert, key) = (folder.as_ref().join("cert.pem"), folder.as_ref().join("key.pem"));
+        let folder = folder.as_ref();
+        let cert_file = folder.join("cert.pem");
+        let key_file = folder.join("key.pem");
+
         let soon = SystemTime::now() + EXPIRY_WARNING;
-        if !Issued::read(&cert, &key).is_ok_and(|old| soon < old.certificate.not_after()) {
+        let existing = Issued::read(&cert_file, &key_file);
+        let is_usable = existing.is_ok_and(|issued| soon < issued.certificate.not_after());
+
+        if !is_usable {
             let subject = Subject { usage: Usage::Peer, ..Subject::server("quorate", hosts) };
             let issued = Issued::self_signed(&subject.params(Validity::from_now(lifetime))?)?;
-            disk::create_folder(folder.as_ref())?;
-            issued.write(&cert, &key)?;
+            disk::create_folder(folder)?;
+            issued.write(&cert_file, &key_file)?;
         }
-        let (cert_file, key_file) = (Some(cert), Some(key));
-        Ok(Self { cert_file, key_file, insecure_skip_verify: true, ..Self::default() })
+
+        Ok(Self {
+            cert_file: Some(cert_file),
+            key_file: Some(key_file),
+            insecure_skip_verify: true,
+            ..Self::default()
+        })
     }
 }

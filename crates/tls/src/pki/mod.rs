@@ -28,6 +28,9 @@ pub const LIFETIME: Duration = Duration::from_hours(365 * 24);
 /// The lifetime of the CAs of a [`Directory`].
 pub const CA_LIFETIME: Duration = LIFETIME.saturating_mul(10);
 
+/// The longest lifetime, which keeps every date within the four digits of a year.
+const LIFETIME_MAX: Duration = LIFETIME.saturating_mul(1000);
+
 /// The period in which a certificate is valid.
 #[derive(Clone, Copy, Debug)]
 pub struct Validity {
@@ -41,7 +44,8 @@ impl Validity {
     /// Returns a period that ends after `lifetime`, and after at most 1,000 years. It began an hour
     /// ago, because clocks differ.
     pub fn from_now(lifetime: Duration) -> Self {
-        let (now, lifetime) = (SystemTime::now(), lifetime.min(LIFETIME * 1000));
+        let now = SystemTime::now();
+        let lifetime = lifetime.min(LIFETIME_MAX);
         Self { not_before: now - Duration::from_hours(1), not_after: now + lifetime }
     }
 }
@@ -89,19 +93,9 @@ impl Subject {
 
     fn params(&self, validity: Validity) -> Result<CertificateParams, Error> {
         let mut params = params(&self.common_name, validity)?;
+
         for host in &self.hosts {
-            let domain = host.strip_prefix("*.").unwrap_or(host);
-            let is_number = domain.split('.').all(|label| label.parse::<u64>().is_ok());
-            let name = if let Some(address) = ip(host) {
-                SanType::IpAddress(address)
-            } else if is_hostname(domain.strip_suffix('.').unwrap_or(domain)) && !is_number {
-                SanType::DnsName(host.as_str().try_into().map_err(failed)?)
-            } else {
-                return Err(Error::Invalid(format!(
-                    "'{host}' is not a host; use a DNS name or an IP address, without a scheme or \
-                     a port"
-                )));
-            };
+            let name = alternative_name(host)?;
             if !params.subject_alt_names.contains(&name) {
                 params.subject_alt_names.push(name);
             }
@@ -110,6 +104,7 @@ impl Subject {
             let uri = format!("{MEMBER_URI}{member}").try_into().map_err(failed)?;
             params.subject_alt_names.push(SanType::URI(uri));
         }
+
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -120,6 +115,24 @@ impl Subject {
         };
         Ok(params)
     }
+}
+
+/// Returns the subject alternative name for an IP address, a DNS name or a wildcard.
+fn alternative_name(host: &str) -> Result<SanType, Error> {
+    if let Some(address) = ip(host) {
+        return Ok(SanType::IpAddress(address));
+    }
+
+    // A name that has only numbers is a mistyped address.
+    let domain = host.strip_prefix("*.").unwrap_or(host);
+    let is_number = domain.split('.').all(|label| label.parse::<u64>().is_ok());
+    if is_number || !is_hostname(domain.strip_suffix('.').unwrap_or(domain)) {
+        return Err(Error::Invalid(format!(
+            "'{host}' is not a host; use a DNS name or an IP address, without a scheme or a port"
+        )));
+    }
+
+    Ok(SanType::DnsName(host.try_into().map_err(failed)?))
 }
 
 /// A certificate with its key.
@@ -151,9 +164,12 @@ impl Issued {
     }
 
     fn read(cert_file: &Path, key_file: &Path) -> Result<Self, Error> {
-        let mut pair = Identity::parse(&Contents::read(cert_file), &Contents::read(key_file))?;
-        let (cert_pem, key_pem) = (disk::read(cert_file)?, disk::read(key_file)?);
-        Ok(Self { cert_pem, key_pem, certificate: pair.chain.swap_remove(0) })
+        let mut identity = Identity::parse(&Contents::read(cert_file), &Contents::read(key_file))?;
+        Ok(Self {
+            cert_pem: disk::read(cert_file)?,
+            key_pem: disk::read(key_file)?,
+            certificate: identity.chain.swap_remove(0),
+        })
     }
 
     fn key(&self) -> Result<KeyPair, Error> {
@@ -169,20 +185,24 @@ impl fmt::Debug for Issued {
 
 /// A certificate authority with its key.
 #[derive(Clone, Debug)]
-pub struct Authority(Issued);
+pub struct Authority {
+    issued: Issued,
+}
 
 impl Authority {
     /// Creates a CA. Its name gets a random suffix, which distinguishes it from its successors.
     pub fn new(name: &str, validity: Validity) -> Result<Self, Error> {
-        let mut params = params(&format!("{name} {}", hex(&random::<4>()?)), validity)?;
+        let suffix = hex(&random::<4>()?);
+        let mut params = params(&format!("{name} {suffix}"), validity)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Issued::self_signed(&params).map(Self)
+
+        Ok(Self { issued: Issued::self_signed(&params)? })
     }
 
     /// Returns the CA's certificate in PEM format.
     pub fn cert_pem(&self) -> &str {
-        &self.0.cert_pem
+        &self.issued.cert_pem
     }
 
     /// Issues a certificate for a new key.
@@ -199,20 +219,24 @@ impl Authority {
             reason_code: None,
             invalidity_date: None,
         };
+
         let own = revoked.iter().filter(|certificate| self.has_issued(certificate));
         let list = CertificateRevocationListParams {
             this_update: now,
             next_update: now + CA_LIFETIME,
+            // The number must grow with each list, and the time needs no stored counter.
             crl_number: now.unix_timestamp_nanos().to_be_bytes().to_vec().into(),
             issuing_distribution_point: None,
             revoked_certs: own.map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        list.signed_by(&self.issuer()?).and_then(|list| list.pem()).map_err(failed)
+
+        let signed = list.signed_by(&self.issuer()?).map_err(failed)?;
+        signed.pem().map_err(failed)
     }
 
     fn has_issued(&self, certificate: &Certificate) -> bool {
-        certificate.issuer_der == self.0.certificate.subject_der
+        certificate.issuer_der == self.issued.certificate.subject_der
     }
 
     fn sign(&self, subject: &Subject, validity: Validity, key: &KeyPair) -> Result<Issued, Error> {
@@ -221,10 +245,11 @@ impl Authority {
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
-        Issuer::from_ca_cert_der(&self.0.certificate.der, self.0.key()?).map_err(failed)
+        Issuer::from_ca_cert_der(&self.issued.certificate.der, self.issued.key()?).map_err(failed)
     }
 }
 
+/// Returns the fields that every certificate has, with a random serial number.
 fn params(common_name: &str, validity: Validity) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, common_name);

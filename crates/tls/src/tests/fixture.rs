@@ -38,7 +38,8 @@ impl Fixture {
 
     /// Returns settings that trust the client port's CA, and present the files with this stem.
     pub(super) fn presenting(&self, stem: &str) -> TlsConfig {
-        let [cert, key] = ["crt", "key"].map(|suffix| self.path(&format!("{stem}.{suffix}")));
+        let cert = self.path(&format!("{stem}.crt"));
+        let key = self.path(&format!("{stem}.key"));
         TlsConfig::mutual(self.path("root/ca.crt"), cert, key)
     }
 }
@@ -54,6 +55,7 @@ pub(super) async fn connect(server: &Tls, client: &Tls) -> Result<[Stream; 2], [
         let mut stream = client.connect("localhost", far).await?;
         stream.read_u8().await.map(|_| stream)
     };
+
     match tokio::join!(accept, dial) {
         (Ok(server), Ok(client)) => Ok([server, client]),
         (server, client) => Err([server, client].map(|side| side.unwrap_err().to_string())),

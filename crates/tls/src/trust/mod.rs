@@ -18,6 +18,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
+use crate::net::explain::explain;
 use crate::net::server_name;
 use crate::{Certificate, TlsConfig};
 
@@ -48,10 +49,8 @@ impl Remote {
         roots: &[Certificate],
         now: SystemTime,
     ) -> Result<(), crate::Error> {
-        let verified = path::verify(chain, roots, self, now);
-        verified.map_err(|error| {
-            crate::Error::Invalid(crate::net::explain::explain(&error, self.name()))
-        })
+        path::verify(chain, roots, self, now)
+            .map_err(|error| crate::Error::Invalid(explain(&error, self.name())))
     }
 }
 
@@ -61,6 +60,7 @@ pub(crate) struct Trust {
     pub(crate) config: Arc<TlsConfig>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) roots: Vec<Certificate>,
+    /// The serial numbers in all revocation lists since the start.
     pub(crate) revoked: BTreeSet<Vec<u8>>,
 }
 
@@ -80,17 +80,25 @@ impl Trust {
         if self.is_revoked(chain) {
             return Err(CertificateError::Revoked.into());
         }
+
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs());
         path::verify(chain, &self.roots, remote, now)?;
-        let (names, hosts) = (&self.config.allowed_cns, &self.config.allowed_hostnames);
-        let is_allowed = (names.is_empty() && hosts.is_empty())
-            || names.iter().any(|name| leaf.common_name() == Some(name))
-            || hosts.iter().any(|host| leaf.is_valid_for(host));
-        if is_allowed {
-            Ok(())
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
+
+        if !self.has_allowed_name(leaf) {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
         }
+        Ok(())
+    }
+
+    fn has_allowed_name(&self, leaf: &Certificate) -> bool {
+        let names = &self.config.allowed_cns;
+        let hosts = &self.config.allowed_hostnames;
+        if names.is_empty() && hosts.is_empty() {
+            return true;
+        }
+
+        names.iter().any(|name| leaf.common_name() == Some(name))
+            || hosts.iter().any(|host| leaf.is_valid_for(host))
     }
 }
 
@@ -111,15 +119,18 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trust.config.insecure_skip_verify {
-            let chain = parse_chain(iter::once(leaf).chain(intermediates))?;
-            self.trust.verify(&chain, Remote::Server, now)?;
-            if !chain[0].is_valid_for(&self.host) {
-                return Err(unsupported(&format!(
-                    "is not valid for the host {}; add that name to its subject alternative names",
-                    self.host
-                )));
-            }
+        if self.trust.config.insecure_skip_verify {
+            return Ok(ServerCertVerified::assertion());
+        }
+
+        let chain = parse_chain(iter::once(leaf).chain(intermediates))?;
+        self.trust.verify(&chain, Remote::Server, now)?;
+
+        if !chain[0].is_valid_for(&self.host) {
+            return Err(unsupported(&format!(
+                "is not valid for the host {}; add that name to its subject alternative names",
+                self.host
+            )));
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -157,12 +168,18 @@ pub(crate) struct ClientVerifier {
 
 impl ClientVerifier {
     pub(crate) fn new(trust: Arc<Trust>) -> Self {
-        let mut names = BTreeSet::from_iter(trust.roots.iter().map(|root| &root.subject_der));
+        let names: BTreeSet<_> = trust.roots.iter().map(|root| &root.subject_der).collect();
+
+        // Each name follows its length.
+        let list_bytes: usize = names.iter().map(|name| size_of::<u16>() + name.len()).sum();
+
         // A client withholds a certificate whose CA is not in the list, unless the list is empty.
-        if names.iter().map(|name| 2 + name.len()).sum::<usize>() > CA_NAMES_BYTES_MAX {
-            names.clear();
-        }
-        Self { ca_names: names.into_iter().map(|name| name.clone().into()).collect(), trust }
+        let ca_names = if list_bytes <= CA_NAMES_BYTES_MAX {
+            names.into_iter().cloned().map(DistinguishedName::from).collect()
+        } else {
+            Vec::new()
+        };
+        Self { trust, ca_names }
     }
 }
 
@@ -192,6 +209,7 @@ impl ClientCertVerifier for ClientVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        // In TLS 1.2, the client signs the messages themselves, with its server name in them.
         verify_tls12_signature(&server_name::restore(transcript), leaf, signature)
     }
 
@@ -232,11 +250,14 @@ fn verify_tls12_signature(
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let key = parse_signer(leaf)?.key;
-    let scheme = algorithms().mapping.iter().find(|(scheme, _)| *scheme == signature.scheme);
-    if scheme.is_some_and(|(_, choices)| key.verifies(choices, message, signature.signature())) {
-        Ok(HandshakeSignatureValid::assertion())
-    } else {
-        Err(CertificateError::BadSignature.into())
+
+    // In TLS 1.2, a scheme does not name the curve, so it can stand for several algorithms.
+    let mapping = algorithms().mapping.iter().find(|(scheme, _)| *scheme == signature.scheme);
+    match mapping {
+        Some((_, choices)) if key.verifies(choices, message, signature.signature()) => {
+            Ok(HandshakeSignatureValid::assertion())
+        }
+        Some(_) | None => Err(CertificateError::BadSignature.into()),
     }
 }
 
@@ -252,10 +273,13 @@ fn verify_tls13_signature(
 /// Refuses a weak key even if the chain is not verified.
 fn parse_signer(leaf: &[u8]) -> Result<Certificate, Error> {
     let leaf = parse(leaf)?;
-    leaf.key.defect.as_deref().map_or(Ok(()), |defect| Err(unsupported(defect)))?;
+    if let Some(defect) = &leaf.key.defect {
+        return Err(unsupported(defect));
+    }
     Ok(leaf)
 }
 
+/// Returns an error whose text continues the words "the client's certificate".
 fn unsupported(defect: &str) -> Error {
     // The text can contain the names that the other side chose.
     let defect = crate::Error::Invalid(defect.replace(char::is_control, " "));
