@@ -1,6 +1,9 @@
-// Prints random certificate chains with the verdict of crypto/x509, for chains.rs.
+// Prints certificate chains with the verdict of crypto/x509, for chains.rs.
 //
-// Usage: go run chains.go SEED COUNT
+// Usage:
+//
+//	go run chains.go generate SEED COUNT
+//	go run chains.go pkits FOLDER
 //
 // The seed decides everything but the bytes of the ECDSA and RSA keys and signatures.
 package main
@@ -15,12 +18,15 @@ import (
 	secure "crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/asn1"
 	"encoding/hex"
 	"fmt"
+	"io"
 	"math/rand"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -393,8 +399,22 @@ func encode(list ...[]byte) string {
 	return strings.Join(texts, ",")
 }
 
-func main() {
-	random = rand.New(rand.NewSource(int64(must(strconv.Atoi(os.Args[1])))))
+// Prints one chain with its verdict.
+func report(output io.Writer, roots, chain [][]byte, usage x509.ExtKeyUsage, host string) {
+	common, err := verify(roots, chain, usage, host)
+	verdict := "valid"
+	if err != nil {
+		verdict = strconv.Quote(err.Error())
+	} else if isExotic {
+		verdict = "exotic"
+	}
+	fmt.Fprintf(output, "%s\t%s\t%t\t%s\t%s\t%s\t%s\n", theme, verdict,
+		usage == x509.ExtKeyUsageServerAuth, host,
+		encode([]byte(common)), encode(roots...), encode(chain...))
+}
+
+func reportGenerated(output io.Writer, seed, count int) {
+	random = rand.New(rand.NewSource(int64(seed)))
 	curve := func(curve elliptic.Curve) crypto.Signer {
 		return must(ecdsa.GenerateKey(curve, secure.Reader))
 	}
@@ -405,9 +425,7 @@ func main() {
 	slow = []crypto.Signer{curve(elliptic.P384()), curve(elliptic.P521()),
 		must(rsa.GenerateKey(secure.Reader, 2048))}
 	weak = []crypto.Signer{curve(elliptic.P224()), must(rsa.GenerateKey(secure.Reader, 1024))}
-	output := bufio.NewWriter(os.Stdout)
-	defer output.Flush()
-	for range must(strconv.Atoi(os.Args[2])) {
+	for range count {
 		isExotic = false
 		theme = pick("basic", "basic", "usage", "role", "names", "names", "names", "domains",
 			"domains", "host", "host", "policy", "other", "key", "shape", "dates",
@@ -418,15 +436,87 @@ func main() {
 			host = pick(pick(hosts...), pick(hosts[:7]...), pick(hosts[:3]...), pick(addresses...),
 				pick("[::1]", "::ffff:10.0.0.1", "[a.test]", ".a.test"))
 		}
-		common, err := verify(roots, chain, usage, host)
-		verdict := "valid"
-		if err != nil {
-			verdict = strconv.Quote(err.Error())
-		} else if isExotic {
-			verdict = "exotic"
+		report(output, roots, chain, usage, host)
+	}
+}
+
+// A certificate of PKITS, with its names in a form that ignores case, spaces and string types.
+type sample struct {
+	der             []byte
+	issuer, subject string
+}
+
+// Reads the names even of a certificate that crypto/x509 refuses.
+func readSample(path string) sample {
+	var certificate struct {
+		Body struct {
+			Version, Serial, Algorithm asn1.RawValue
+			Issuer                     pkix.RDNSequence
+			Validity                   asn1.RawValue
+			Subject                    pkix.RDNSequence
 		}
-		fmt.Fprintf(output, "%s\t%s\t%t\t%s\t%s\t%s\t%s\n", theme, verdict,
-			usage == x509.ExtKeyUsageServerAuth, host,
-			encode([]byte(common)), encode(roots...), encode(chain...))
+	}
+	der := must(os.ReadFile(path))
+	must(asn1.Unmarshal(der, &certificate))
+
+	fold := func(name pkix.RDNSequence) string {
+		return strings.ToLower(strings.NewReplacer(" ", "", `\`, "").Replace(name.String()))
+	}
+	return sample{der, fold(certificate.Body.Issuer), fold(certificate.Body.Subject)}
+}
+
+// Returns a leaf, followed by all its direct and indirect issuers below the root.
+func chainOf(leaf, root sample, all []sample) (chain [][]byte) {
+	seen := map[string]bool{root.subject: true}
+	for pending := []sample{leaf}; len(pending) > 0; pending = pending[1:] {
+		link := pending[0]
+		chain = append(chain, link.der)
+		if seen[link.issuer] {
+			continue
+		}
+
+		seen[link.issuer] = true
+		for _, issuer := range all {
+			if issuer.subject == link.issuer {
+				pending = append(pending, issuer)
+			}
+		}
+	}
+	return chain
+}
+
+// Reports whether a certificate has a DSA key or requires a policy. quorate is stricter about both.
+func isExoticSample(der []byte) bool {
+	link, err := x509.ParseCertificate(der)
+	if err != nil {
+		return false
+	}
+	requiresPolicy := link.RequireExplicitPolicy > 0 || link.RequireExplicitPolicyZero
+	return requiresPolicy || link.PublicKeyAlgorithm == x509.DSA
+}
+
+// Prints the chain of each certificate in NIST's PKITS.
+func reportPKITS(output io.Writer, folder string) {
+	root := readSample(filepath.Join(folder, "TrustAnchorRootCertificate.crt"))
+	var all []sample
+	for _, path := range must(filepath.Glob(filepath.Join(folder, "*.crt"))) {
+		all = append(all, readSample(path))
+	}
+
+	theme = "pkits"
+	for _, leaf := range all {
+		chain := chainOf(leaf, root, all)
+		isExotic = slices.ContainsFunc(chain, isExoticSample)
+		report(output, [][]byte{root.der}, chain, x509.ExtKeyUsageClientAuth, "")
+	}
+}
+
+func main() {
+	output := bufio.NewWriter(os.Stdout)
+	defer output.Flush()
+	if os.Args[1] == "pkits" {
+		reportPKITS(output, os.Args[2])
+	} else {
+		reportGenerated(output, must(strconv.Atoi(os.Args[2])), must(strconv.Atoi(os.Args[3])))
 	}
 }

@@ -1,7 +1,7 @@
 //! Compares our verifier with Go's on the chains of `chains.go`.
 //!
 //! We must refuse every chain that Go refuses. We must accept every other chain, unless the
-//! generator marks it as exotic. `QUORATE_CHAINS` and `QUORATE_DIFF_SEED` select the chains.
+//! generator marks it as exotic. `QUORATE_CHAINS` and `QUORATE_DIFF_SEED` select random chains.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -35,36 +35,66 @@ fn verify(remote: Remote, host: &str, roots: &str, chain: &str) -> Result<String
     Ok(chain[0].common_name().unwrap_or_default().to_owned())
 }
 
-#[test]
-#[ignore = "needs Go"]
-fn we_accept_the_same_chains_as_go() {
+/// The number of chains with each outcome.
+#[derive(Debug, Default)]
+struct Totals {
+    accepted_by_both: usize,
+    refused_by_both: usize,
+    refused_only_by_us: usize,
+}
+
+/// Compares the verdicts on the chains that the generator prints for these arguments.
+fn compare_with_go(arguments: &[&str]) {
     let need = "Go 1.26 or later; install it from go.dev";
     let version = require_success(Command::new("go").args(["env", "GOVERSION"]), need);
     assert!(version.as_str() >= "go1.26", "this test needs {need}\nfound: {version}");
 
-    let seed = env::var("QUORATE_DIFF_SEED").unwrap_or("1".into());
-    let count = env::var("QUORATE_CHAINS").unwrap_or("3000".into());
     // These flags share the build cache with `compat/run`.
     let mut go = Command::new("go");
-    go.args(["run", "-gcflags=all=-dwarf=false", GENERATOR, &seed, &count]);
+    go.args(["run", "-gcflags=all=-dwarf=false", GENERATOR]).args(arguments);
     let mut go = go.env("CGO_ENABLED", "0").stdout(Stdio::piped()).spawn().unwrap();
-    let (mut totals, mut differences) = (BTreeMap::<_, [usize; 3]>::new(), Vec::new());
+
+    let mut themes = BTreeMap::<_, Totals>::new();
+    let mut differences = Vec::new();
     for line in BufReader::new(go.stdout.take().unwrap()).lines().map(Result::unwrap) {
-        let fields = Vec::from_iter(line.split('\t')).try_into().unwrap();
-        let [theme, verdict, is_server, host, name, roots, chain]: [&str; 7] = fields;
+        let fields: Vec<_> = line.split('\t').collect();
+        let [theme, verdict, is_server, host, name, roots, chain] = fields.try_into().unwrap();
         let remote = if is_server == "true" { Remote::Server } else { Remote::Client };
-        let [accepted, refused, stricter] = totals.entry(theme.to_owned()).or_default();
+
+        let totals = themes.entry(theme.to_owned()).or_default();
         match (verdict, verify(remote, host, roots, chain)) {
-            ("valid" | "exotic", Ok(own)) if own.as_bytes() == decode(name) => *accepted += 1,
-            ("exotic", Err(_)) => *stricter += 1,
-            (_, Err(_)) if verdict != "valid" => *refused += 1,
+            ("valid" | "exotic", Ok(own)) if own.as_bytes() == decode(name) => {
+                totals.accepted_by_both += 1;
+            }
+            ("exotic", Err(_)) => totals.refused_only_by_us += 1,
+            (_, Err(_)) if verdict != "valid" => totals.refused_by_both += 1,
             (_, own) => differences.push(format!("ours: {own:?}; Go's: {line}")),
         }
     }
     assert!(go.wait().unwrap().success());
-    eprintln!("accepted by both, refused by both, and refused only by us: {totals:?}");
+
+    for (theme, totals) in &themes {
+        eprintln!("{theme}: {totals:?}");
+    }
     let examples = differences[..differences.len().min(5)].join("\n");
-    assert!(differences.is_empty(), "seed {seed}: {} differences\n{examples}", differences.len());
-    let has_both = |[accepted, refused, _]: &[usize; 3]| *accepted > 0 && *refused > 0;
-    assert!(!totals.is_empty() && totals.values().all(has_both), "a theme has only one verdict");
+    assert!(differences.is_empty(), "{arguments:?}: {} differences\n{examples}", differences.len());
+
+    let has_both = |totals: &Totals| totals.accepted_by_both > 0 && totals.refused_by_both > 0;
+    assert!(!themes.is_empty() && themes.values().all(has_both), "a theme has only one verdict");
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn generated_chains_have_the_verdicts_of_go() {
+    let seed = env::var("QUORATE_DIFF_SEED").unwrap_or("1".into());
+    let count = env::var("QUORATE_CHAINS").unwrap_or("3000".into());
+    compare_with_go(&["generate", &seed, &count]);
+}
+
+#[test]
+#[ignore = "needs Go and PKITS"]
+fn the_chains_of_pkits_have_the_verdicts_of_go() {
+    let need = "this test needs NIST's PKITS; run 'source .ci/tools && fetch_pkits'";
+    let folder = env::var("QUORATE_TEST_PKITS").expect(need);
+    compare_with_go(&["pkits", &folder]);
 }
