@@ -52,7 +52,8 @@ async fn run() -> Outcome<()> {
             load(&cluster).await?;
             for (which, &(work, clients)) in workloads.iter().enumerate() {
                 let figure = measure(&cluster, work, clients, (WARM_UP, duration)).await?;
-                let (name, ops) = (servers[server].name(), figure.ops);
+                let name = servers[server].name();
+                let ops = figure.ops;
                 print_line(&format!(
                     "round {round}: {name} {} {clients}: {ops:.0}/s",
                     work.name()

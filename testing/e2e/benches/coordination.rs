@@ -136,7 +136,8 @@ async fn fan_out(cluster: &Cluster, duration: Duration) -> Outcome<Figures> {
 
 /// Returns the delay of each event. A put of the key number [`KEYS`] marks the end of the load.
 async fn event_delays(mut responses: Streaming<WatchResponse>) -> Outcome<Vec<Duration>> {
-    let (mut delays, end) = (Vec::new(), key_bytes(KEYS));
+    let mut delays = Vec::new();
+    let end = key_bytes(KEYS);
     while let Some(response) = responses.message().await? {
         for pair in response.events.into_iter().filter_map(|event| event.kv) {
             if pair.key == end {
@@ -166,7 +167,8 @@ async fn idle_memory(server: &Server) -> Outcome<Figures> {
         }
         sleep(SETTLE).await;
         let growth = (cluster.memory()? as f64 - before as f64) / 1e6;
-        let (watches, count) = (streams.len() * per_stream, streams.len());
+        let watches = streams.len() * per_stream;
+        let count = streams.len();
         figures.push((format!("{watches} watches on {count} streams, MB"), vec![growth]));
     }
     Ok(figures)

@@ -85,7 +85,8 @@ async fn measure(server: &Server, pki: &Arc<Pki>) -> Outcome<()> {
     let flags: &[&str] = if is_etcd { &[] } else { &["--snapshot-log-bytes=4194304"] };
     let cluster = Cluster::launch(server, 3, flags, Some(pki)).await?;
     let channels = connect(&cluster.urls, 1).await?;
-    let (mut tasks, mut watchers) = (JoinSet::new(), Vec::new());
+    let mut tasks = JoinSet::new();
+    let mut watchers = Vec::new();
     for (api_server, resource) in (0..API_SERVERS).flat_map(|at| RESOURCES.map(|it| (at, it.0))) {
         let (sender, requests) = mpsc::unbounded_channel();
         let (key, range_end) = prefix(resource);
@@ -103,8 +104,11 @@ async fn measure(server: &Server, pki: &Arc<Pki>) -> Outcome<()> {
 
     let rate = number("BENCH_RATE", 2000)?;
     let count = rate * number("BENCH_SECONDS", 120)?;
-    let (threads, written) = (cluster.thread_seconds()?, cluster.written_bytes()?);
-    let (cpu, begun, mut calls) = (cluster.cpu_seconds()?, Instant::now(), JoinSet::new());
+    let threads = cluster.thread_seconds()?;
+    let written = cluster.written_bytes()?;
+    let cpu = cluster.cpu_seconds()?;
+    let begun = Instant::now();
+    let mut calls = JoinSet::new();
     let mut ticks = interval(Duration::from_secs(1) / u32::try_from(rate)?);
     for _ in 0..count {
         let due = ticks.tick().await;
@@ -114,7 +118,8 @@ async fn measure(server: &Server, pki: &Arc<Pki>) -> Outcome<()> {
             let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
             watchers[below(watchers.len())].send(progress)?;
         } else {
-            let (client, load) = (channels[below(channels.len())].clone(), load.clone());
+            let client = channels[below(channels.len())].clone();
+            let load = load.clone();
             calls.spawn(async move { load.request(client).await.map(|()| due.elapsed()) });
         }
     }
@@ -143,14 +148,18 @@ impl Load {
     /// Sends one transaction, get or request for a page.
     async fn request(&self, channel: Channel) -> Outcome<()> {
         let mut client = KvClient::new(channel);
-        let (mut share, mut kind) = (random() % 100, 0);
+        let mut share = random() % 100;
+        let mut kind = 0;
         while RESOURCES[kind].2 <= share {
-            (share, kind) = (share - RESOURCES[kind].2, kind + 1);
+            share -= RESOURCES[kind].2;
+            kind += 1;
         }
-        let ((resource, bytes, _), object) = (RESOURCES[kind], random() % OBJECTS);
+        let (resource, bytes, _) = RESOURCES[kind];
+        let object = random() % OBJECTS;
         let key = format!("/registry/{resource}/default/object-{object:06}");
         let revision = &self.revisions[usize::try_from(object)? * RESOURCES.len() + kind];
-        let (get, key) = (range(key.clone()), Bytes::from(key));
+        let get = range(key.clone());
+        let key = Bytes::from(key);
         let (write, put_bytes) = match random() % 85 {
             0..57 => {
                 let value = noise(bytes);
@@ -205,8 +214,9 @@ async fn watch(channel: Channel, mut queue: mpsc::UnboundedReceiver<RequestUnion
 
 /// Compacts to the revision of one interval ago, as the API server does.
 async fn compact(channel: Channel, load: Arc<Load>) -> Outcome<()> {
-    let (mut client, mut ticks, mut revision) =
-        (KvClient::new(channel), interval(COMPACTION_INTERVAL), 0);
+    let mut client = KvClient::new(channel);
+    let mut ticks = interval(COMPACTION_INTERVAL);
+    let mut revision = 0;
     loop {
         ticks.tick().await;
         if 0 < revision {

@@ -59,7 +59,8 @@ async fn run() -> Outcome<()> {
 async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) -> Outcome<()> {
     let name = server.name();
     let mut cluster = Cluster::start(server, &[]).await?;
-    let (cpu, begun) = (cluster.cpu_seconds()?, Instant::now());
+    let cpu = cluster.cpu_seconds()?;
+    let begun = Instant::now();
     Fill::ascending(keys).run(&cluster, &[0, 1, 2]).await?;
     let per_key = |seconds: f64| seconds * 1e6 / keys as f64;
     print_line(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;

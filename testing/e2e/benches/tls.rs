@@ -72,7 +72,8 @@ async fn compare_puts(pki: &Arc<Pki>) -> Outcome<()> {
         let secure = Cluster::start_tls(pki, FLAGS).await?;
         let mut ratios: [Vec<f64>; 3] = Default::default();
         for pair in 0..pairs {
-            let (mut order, mut figures) = ([&clear, &secure], Vec::new());
+            let mut order = [&clear, &secure];
+            let mut figures = Vec::new();
             order.rotate_left(usize::from(pair % 2 == 1));
             for cluster in order {
                 let figure = measure(cluster, Work::Put, clients, TURN).await?;
@@ -112,8 +113,11 @@ async fn run_floods(pki: &Arc<Pki>) -> Outcome<()> {
             Ok(())
         };
         let (before, _) = latencies(&cluster, url, quiet()).await?;
-        let (memory, term) = (cluster.memory()?, put_as_new_client(url).await?);
-        let (mut slowest, mut refused, mut sockets) = (0.0, 0, 0);
+        let memory = cluster.memory()?;
+        let term = put_as_new_client(url).await?;
+        let mut slowest = 0.0;
+        let mut refused = 0;
+        let mut sockets = 0;
         let count_sockets = async {
             sleep(duration * 9 / 10).await;
             let process = cluster.members()[leader].process.as_ref().expect("the leader runs");
@@ -124,7 +128,8 @@ async fn run_floods(pki: &Arc<Pki>) -> Outcome<()> {
             let attacks = (0..count).flat_map(move |_| attacks);
             let thread = std::thread::spawn(move || flood(&attacker, attacks, target, duration));
             let (admitted, counted) = tokio::join!(admit_new_clients(url, duration), count_sockets);
-            ((slowest, refused), sockets) = (admitted, counted?);
+            (slowest, refused) = admitted;
+            sockets = counted?;
             tokio::task::spawn_blocking(|| thread.join().map_err(|_| "the flood panicked")?).await?
         };
         let (during, failures) = latencies(&cluster, url, flooded).await?;
@@ -132,7 +137,8 @@ async fn run_floods(pki: &Arc<Pki>) -> Outcome<()> {
         let elections = put_as_new_client(url).await? - term;
         let (after, _) = latencies(&cluster, url, quiet()).await?;
         let cells = [0, 1, 2, 3].map(|part| {
-            let (flooded, quiet) = (during[part], before[part].midpoint(after[part]));
+            let flooded = during[part];
+            let quiet = before[part].midpoint(after[part]);
             format!("{flooded:.2} / {quiet:.2} = {:.2}", flooded / quiet)
         });
         print_line(&format!(
@@ -159,7 +165,9 @@ async fn latencies(
 
 /// Connects one client after another. Returns the slowest one's seconds, and the failures.
 async fn admit_new_clients(url: &str, duration: Duration) -> (f64, u64) {
-    let (end, mut slowest, mut failures) = (Instant::now() + duration, 0.0, 0);
+    let end = Instant::now() + duration;
+    let mut slowest = 0.0;
+    let mut failures = 0;
     while Instant::now() < end {
         let begun = Instant::now();
         failures += u64::from(put_as_new_client(url).await.is_err());

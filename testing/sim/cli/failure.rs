@@ -64,9 +64,11 @@ impl Report {
                 (DETERMINISM, message, None, None)
             }
         };
+
         let replay = replay(batch, seed);
         let run = replay.split(" --trace").next().unwrap_or_default();
         let watch = run.replace("sim run", "playground");
+
         Self { seed, checker, message, at_us, event, replay, watch, shrunk: None }
     }
 
@@ -81,17 +83,21 @@ impl Report {
         let bar = ShrinkBar::new(self.seed, budget);
         let shrunk = shrink(schedule, failure, budget, &mut |progress| bar.on_progress(progress));
         bar.finish();
+
         let Some(left) = shrunk.failure else {
             self.message += "\nthe failure did not reproduce, so the run depends on more than \
                              its seed; use --twice to find the divergence";
             return Ok(());
         };
+
         let name = format!("failure-{}-{}.toml", schedule.profile, self.seed);
         let is_here = directory == Path::new(".");
         let file = if is_here { PathBuf::from(name) } else { directory.join(name) };
         fs::write(&file, shrunk.schedule.to_text())
             .with_context(|| format!("{} cannot be written", file.display()))?;
-        let (faults, runs) = (shrunk.schedule.faults.len(), shrunk.runs);
+
+        let faults = shrunk.schedule.faults.len();
+        let runs = shrunk.runs;
         let description = format!(
             "shrunk from {} and {} events to {} and {}, in {}",
             count_faults(schedule),
@@ -102,6 +108,7 @@ impl Report {
         );
         let play = format!("cargo sim replay {}", file.display());
         self.shrunk = Some(Saved { file, play, faults, event: left.event, description });
+
         Ok(())
     }
 
@@ -112,12 +119,15 @@ impl Report {
             text += &format!(", after {}, at event {event}", seconds(at));
         }
         text += "\n";
+
         text += &indented(&self.message);
         text += &format!("  to run it again: {}\n", self.replay);
         text += &format!("  to watch it:     {}\n", self.watch);
+
         if let Some(Saved { play, description, .. }) = &self.shrunk {
             text += &format!("  {description}\n  to replay that:  {play}\n");
         }
+
         text + "\n"
     }
 
@@ -138,6 +148,7 @@ pub(crate) fn report(
 ) -> Result<Vec<Report>> {
     let mut shrunk: BTreeSet<Checker> = BTreeSet::new();
     let mut reports = Vec::new();
+
     for (seed, trouble) in failures {
         let mut report = Report::new(batch, *seed, trouble);
         if let (SeedFailure::Failed(failure), Some(directory)) = (trouble, directory)
@@ -150,9 +161,11 @@ pub(crate) fn report(
                 return Err(error);
             }
         }
+
         print(&report.text())?;
         reports.push(report);
     }
+
     Ok(reports)
 }
 
@@ -196,7 +209,10 @@ mod tests {
     fn stale() -> (Schedule, Failure) {
         let fails = |seed| {
             let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10_000_000));
-            let (deaf, dumb, late, stopped) = (true, true, false, true);
+            let deaf = true;
+            let dumb = true;
+            let late = false;
+            let stopped = true;
             let cut = Action::CutLeader {
                 inbound: deaf,
                 outbound: dumb,
@@ -207,9 +223,11 @@ mod tests {
             let fault = |what| Fault { at: 4_000_000, action: what };
             let reset = Action::Reset { from: 1, to: 2 };
             schedule.faults = [reset.clone(), cut, reset].map(fault).to_vec();
+
             let failure = run(&schedule).failure?;
             Some((schedule, failure))
         };
+
         (1..).find_map(fails).expect("some seed fails")
     }
 
@@ -218,11 +236,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (schedule, failure) = stale();
         let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
+
         report.shrink(&schedule, &failure, 12, directory.path()).expect("it can be written");
+
         let file = directory.path().join(format!("failure-lease-drift-{}.toml", schedule.seed));
         let kept = Schedule::parse(&fs::read_to_string(&file).expect("it is there"));
         let kept = kept.expect("it can be read");
         assert_eq!(run(&kept).failure.map(|left| left.checker), Some(failure.checker));
+
         let text = report.text();
         for part in [
             format!(
@@ -238,6 +259,7 @@ mod tests {
         ] {
             assert!(text.contains(&part), "{part} is missing in:\n{text}");
         }
+
         let json = serde_json::to_value(&report).expect("it is JSON");
         assert_eq!(json["shrunk"]["file"], file.display().to_string());
         assert_eq!(json["event"], failure.event);
@@ -248,8 +270,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (mut schedule, failure) = stale();
         schedule.faults.clear();
+
         let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         report.shrink(&schedule, &failure, 12, directory.path()).expect("nothing is written");
+
         assert!(report.text().contains("did not reproduce"), "{}", report.text());
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
     }
@@ -260,6 +284,7 @@ mod tests {
         let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/dir"));
         let error = format!("{:#}", error.expect_err("the directory is missing"));
+
         assert!(error.contains("no/such/dir/failure-lease-drift-"), "{error}");
         assert!(error.contains("cannot be written: No such file"), "{error}");
     }
@@ -279,12 +304,14 @@ mod tests {
                 }),
             ),
         ];
+
         let mut printed = String::new();
         let print = |text: &str| {
             printed += text;
             Ok(())
         };
         let reports = report(&batch(), &failures, None, print).expect("printing succeeds");
+
         assert_eq!(
             printed,
             "\

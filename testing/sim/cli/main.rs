@@ -64,6 +64,7 @@ fn main() -> ExitCode {
         Command::Script(script) => script.run(),
         Command::Profiles => print(&profiles::text(), false).map(|()| ExitCode::SUCCESS),
     };
+
     outcome.unwrap_or_else(|error| {
         print_error(&error);
         ExitCode::from(EXIT_USAGE)
@@ -118,6 +119,7 @@ fn print(text: &str, on_stderr: bool) -> Result<()> {
         drop(io::stderr().lock().write_all(text.as_bytes()));
         return Ok(());
     }
+
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

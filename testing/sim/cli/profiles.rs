@@ -24,14 +24,17 @@ pub(crate) fn text() -> String {
     for profile in profiles {
         text += &line(&profile.name(), about(profile));
     }
+
     text += "\nKinds of faults:\n\n";
     for kind in Kind::ALL {
         text += &line(kind.name(), kind.about());
     }
+
     text += "\nCheckers (a run fails at the first violation):\n\n";
     for checker in Checker::ALL {
         text += &line(checker.name(), checker.about());
     }
+
     text
 }
 

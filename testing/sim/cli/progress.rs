@@ -34,6 +34,7 @@ impl BatchBar {
         self.seeds += 1;
         self.simulated += finished.outcome.simulated;
         self.failed += u64::from(finished.failure.is_some());
+
         let Self { seeds, simulated, failed, jobs, .. } = *self;
         let elapsed = self.started.elapsed();
         let each = tenths(seeds.saturating_mul(1_000_000), elapsed, 1);
@@ -85,6 +86,7 @@ fn begin(length: u64, template: &str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
+
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template(template).expect("the template is valid");
     bar.set_style(style.progress_chars("=> "));

@@ -37,12 +37,15 @@ impl Replay {
         let text =
             fs::read_to_string(&self.file).with_context(|| format!("{name} cannot be read"))?;
         let schedule = Schedule::parse(&text).with_context(|| name.to_string())?;
+
         let trace = self.trace.as_deref().map(Trace::to);
         let lines = trace.as_ref().map(Trace::open).transpose()?;
         let every = schedule.recording.as_ref().map_or(0, |recording| recording.every);
         let mut outcome = run_traced(&schedule, lines, every);
+
         let text = text_of(&schedule, &outcome);
         print(&text, matches!(trace, Some(Trace::Stdout)))?;
+
         let traced = check_trace(&mut outcome);
         if outcome.failure.is_some() {
             if let Err(error) = traced {
@@ -50,6 +53,7 @@ impl Replay {
             }
             return Ok(ExitCode::FAILURE);
         }
+
         traced.map(|()| ExitCode::SUCCESS)
     }
 }
@@ -58,16 +62,19 @@ fn text_of(schedule: &Schedule, outcome: &Outcome) -> String {
     let Outcome { failure, hash, events, simulated, .. } = outcome;
     let mut text = match failure {
         Some(failure) => {
-            let (at, event) = (seconds(failure.at), failure.event);
+            let at = seconds(failure.at);
+            let event = failure.event;
             let head = format!("failed: {}, after {at}, at event {event}\n", failure.checker);
             head + &indented(&failure.message)
         }
         None => format!("passed: {}, {}\n", seconds(*simulated), count(*events, "event")),
     };
+
     text += &format!("hash {hash:016x}\n");
     if let Some(recording) = &schedule.recording {
         text += &comparison(recording, outcome);
     }
+
     text
 }
 
@@ -76,6 +83,7 @@ fn comparison(recording: &Recording, outcome: &Outcome) -> String {
     let Some((first, last)) = divergence(recording, &outcome.hashes, outcome.events) else {
         return "the run matches the recording\n".to_owned();
     };
+
     let before = match &*recording.failure {
         "" => "passed".to_owned(),
         failure => format!("failed: {failure}"),
@@ -88,6 +96,7 @@ fn comparison(recording: &Recording, outcome: &Outcome) -> String {
     if outcome.failure.is_none() && !recording.failure.is_empty() {
         text += "it may have passed by chance: rerun the original seed to confirm the fix\n";
     }
+
     text
 }
 
@@ -100,6 +109,7 @@ mod tests {
     fn a_run_is_compared_with_what_was_recorded() {
         let schedule = Schedule::generate(&Profile::Calm, 1, Some(1_000_000));
         let (recorded, outcome) = record(&schedule);
+
         let text = text_of(&recorded, &outcome);
         assert!(text.starts_with("passed: "), "{text}");
         assert!(text.ends_with("\nthe run matches the recording\n"), "{text}");
@@ -108,7 +118,9 @@ mod tests {
         let mut other = recorded.recording.expect("it is recorded");
         other.hashes[1] = "0".repeat(16);
         other.failure = "liveness: two\nlines".to_owned();
-        let (first, last) = (other.every + 1, other.every * 2);
+        let first = other.every + 1;
+        let last = other.every * 2;
+
         let text = comparison(&other, &outcome);
         assert!(text.contains(&format!("diverge between events {first} and {last}\n")), "{text}");
         assert!(text.contains("the recorded run failed: liveness: two\n  lines\n"), "{text}");

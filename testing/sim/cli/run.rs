@@ -98,15 +98,18 @@ impl Run {
             fs::create_dir_all(&self.output)
                 .with_context(|| format!("cannot create --output {}", self.output.display()))?;
         }
+
         let trace = self.trace.as_deref().map(Trace::to);
         let (summary, elapsed, traced) = match &trace {
             Some(trace) => run_one(&batch, trace)?,
             None => self.run_all(&batch),
         };
+
         let on_stderr = self.json || matches!(trace, Some(Trace::Stdout));
         let directory = is_shrinking.then_some(self.output.as_path());
         let reports =
             failure::report(&batch, &summary.failures, directory, |text| print(text, on_stderr))?;
+
         let done = BatchReport {
             batch: &batch,
             summary: &summary,
@@ -119,12 +122,14 @@ impl Run {
         } else {
             print(&done.text(), on_stderr)?;
         }
+
         if !summary.failures.is_empty() {
             if let Err(error) = traced {
                 crate::print_error(&error);
             }
             return Ok(ExitCode::FAILURE);
         }
+
         traced.map(|()| ExitCode::SUCCESS)
     }
 
@@ -133,12 +138,14 @@ impl Run {
             Some(seed) => (seed, 1),
             None => (self.first, self.seeds),
         };
+
         let one = NonZero::<usize>::MIN;
         let jobs = match self.jobs.and_then(|jobs| NonZero::new(usize::from(jobs))) {
             Some(jobs) => jobs,
             None if self.seed.is_some() => one,
             None => available_parallelism().unwrap_or(one),
         };
+
         Batch {
             profile: self.profile,
             first,
@@ -154,6 +161,7 @@ impl Run {
         let jobs = u64::try_from(batch.jobs.get()).unwrap_or(u64::MAX).min(batch.seeds);
         let mut bar = BatchBar::new(batch.seeds, jobs);
         let mut hash = 0;
+
         let mut summary = batch.run(&mut |finished| {
             bar.on_finished(finished);
             hash = finished.outcome.hash;
@@ -164,11 +172,13 @@ impl Run {
             }
             ControlFlow::Continue(())
         });
+
         if self.seed.is_some() {
             // For a single seed, report the run's hash instead of the batch's, so that it matches
             // the output of `replay`.
             summary.hash = hash;
         }
+
         (summary, bar.finish(), Ok(()))
     }
 }
@@ -177,9 +187,11 @@ impl Run {
 fn run_one(batch: &Batch, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
     let schedule = Schedule::generate(&batch.profile, batch.first, batch.duration);
     let lines = trace.open()?;
+
     let started = Instant::now();
     let mut outcome = run_traced(&schedule, Some(lines), 0);
     let elapsed = started.elapsed();
+
     let traced = check_trace(&mut outcome);
     let failures =
         outcome.failure.take().map(|failure| (schedule.seed, SeedFailure::Failed(failure)));
@@ -192,6 +204,7 @@ fn run_one(batch: &Batch, trace: &Trace) -> Result<(Summary, Duration, Result<()
         marks: outcome.marks,
         hash: outcome.hash,
     };
+
     Ok((summary, elapsed, traced))
 }
 

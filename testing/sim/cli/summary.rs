@@ -35,6 +35,7 @@ impl BatchReport<'_> {
         let times = tenths(*simulated, elapsed, jobs);
         let share = if jobs == 1 { "" } else { " per job" };
         let of = if self.is_single { "the run" } else { "all runs" };
+
         let mut text = self.head();
         text += &format!(
             "  simulated    {} in {took} on {}: {times} times real time{share}\n",
@@ -50,10 +51,12 @@ impl BatchReport<'_> {
         let Batch { profile, first, seeds: requested, .. } = self.batch;
         let Summary { seeds, failures, .. } = self.summary;
         let profile = profile.name();
+
         if self.is_single {
             let how = if failures.is_empty() { "passed" } else { "failed" };
             return format!("seed {first} of profile {profile} {how}\n");
         }
+
         let outcome = match failures.len() {
             0 => format!("{} passed", count(*seeds, "seed")),
             number => format!("{number} of {} failed", count(*seeds, "seed")),
@@ -73,14 +76,17 @@ impl BatchReport<'_> {
         let is_relevant = |mark: &Mark| has_locks || !mark.needs_coordination();
         let missing: Vec<_> = self.summary.marks.missing().filter(is_relevant).collect();
         let all = Mark::ALL.iter().copied().filter(is_relevant).count();
+
         let mut text = format!("  situations   {} of {all} covered", all - missing.len());
         if !self.is_single && LISTED_MAX < missing.len() {
             text += "; more seeds cover more, and --json lists them all";
         }
         text.push('\n');
+
         if self.is_single || missing.is_empty() || LISTED_MAX < missing.len() {
             return text;
         }
+
         text += match self.batch.profile {
             Profile::Standard => "warning: these situations were not covered:\n",
             Profile::Mixed
@@ -95,6 +101,7 @@ impl BatchReport<'_> {
         for mark in missing {
             text += &format!("  {}\n", mark.name());
         }
+
         text
     }
 

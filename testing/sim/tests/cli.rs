@@ -56,7 +56,10 @@ fn write(directory: &TempDir, schedule: &Schedule) -> String {
 fn stale() -> (Schedule, Failure) {
     let fails = |seed| {
         let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10_000_000));
-        let (deaf, dumb, late, stopped) = (true, true, false, true);
+        let deaf = true;
+        let dumb = true;
+        let late = false;
+        let stopped = true;
         let what =
             Action::CutLeader { inbound: deaf, outbound: dumb, late, stopped, lasting: 10_000_000 };
         schedule.faults = vec![Fault { at: 4_000_000, action: what }];

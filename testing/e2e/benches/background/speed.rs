@@ -63,7 +63,8 @@ fn report(name: &str, [new, old]: &[Vec<Figure>; 2]) -> Outcome<()> {
     let ratios = |part: fn(&Figure) -> f64| -> Vec<f64> {
         new.iter().zip(old).map(|(new, old)| part(new) / part(old)).collect()
     };
-    let (cpu, ops) = (ratios(|figure| figure.cpu), ratios(|figure| figure.ops));
+    let cpu = ratios(|figure| figure.cpu);
+    let ops = ratios(|figure| figure.ops);
     let [new, old] = [new, old].map(|figures| crate::support::load::median(figures).ops);
     let cells = format!("{name} | {new:.0} | {old:.0} | {} | {}", spread(&cpu), spread(&ops));
     print_check(&cells, "at least 1", Some(median(&ops) >= 1.0))

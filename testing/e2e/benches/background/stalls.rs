@@ -87,7 +87,8 @@ async fn prepare(cluster: &mut Cluster, keys: u64) -> Outcome<([usize; 2], usize
         cluster.wait_for_put(&[member]).await?;
     }
     let leader = cluster.leader().await?;
-    let (follower, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let stopped = (leader + 2) % 3;
     cluster.kill(stopped);
     Fill::ascending(keys).run(cluster, &[leader]).await?;
     Fill::scattered(keys).with_revision_per_key().run(cluster, &[leader]).await?;
@@ -113,7 +114,8 @@ async fn sort_until(channel: Channel, is_finished: &Cell<bool>) -> Outcome<Strin
         sort_target: SortTarget::Mod.into(),
         ..range_all()
     };
-    let (mut successes, mut failures) = (0, 0);
+    let mut successes = 0;
+    let mut failures = 0;
     while !is_finished.get() {
         if client.range(request.clone()).await.is_ok() {
             successes += 1;
@@ -213,7 +215,8 @@ fn report(quorate: &Run, etcd: Option<&Run>) -> Outcome<()> {
         ("max", 1000, None),
     ] {
         let latency = |run: &Run| latency_ms(&run.puts.latencies, per_mille);
-        let (quorate, etcd) = (latency(quorate), etcd.map(latency));
+        let quorate = latency(quorate);
+        let etcd = etcd.map(latency);
         let cells = format!("put {name}, ms | {} | {}", cell(Some(quorate)), cell(etcd));
         let ratio = etcd.map(|etcd| quorate / etcd);
         match limit {

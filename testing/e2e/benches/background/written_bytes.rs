@@ -39,7 +39,8 @@ pub(crate) async fn run(scale: Scale) -> Outcome<()> {
 
 /// Waits until each member has taken `count` more snapshots.
 async fn snapshots(cluster: &Cluster, count: f64) -> Outcome<()> {
-    let (before, begun) = (snapshots_taken(cluster).await?, Instant::now());
+    let before = snapshots_taken(cluster).await?;
+    let begun = Instant::now();
     while begun.elapsed() < DURATION_MAX {
         tokio::time::sleep(POLL_PAUSE).await;
         let taken = snapshots_taken(cluster).await?;

@@ -174,7 +174,8 @@ pub(crate) async fn measure_until(
         running.spawn(closed_loop(channel, work, client as u64, session, (begin, stop.clone())));
     }
     tokio::time::sleep_until(begin.into()).await;
-    let (cpu_before, written_before) = (cluster.cpu_seconds()?, cluster.written_bytes()?);
+    let cpu_before = cluster.cpu_seconds()?;
+    let written_before = cluster.written_bytes()?;
     let threads_before = cluster.thread_seconds()?;
     tokio::select! {
         outcome = finished => outcome?,

@@ -57,7 +57,8 @@ pub(crate) fn age(value: &[u8]) -> Option<Duration> {
 
 /// Returns a put whose value begins with the current time.
 fn stamped_put(key: u64) -> PutRequest {
-    let (request, stamp) = (put(key), EPOCH.elapsed().as_secs_f64().to_le_bytes());
+    let request = put(key);
+    let stamp = EPOCH.elapsed().as_secs_f64().to_le_bytes();
     PutRequest { value: [&stamp, &request.value[stamp.len()..]].concat().into(), ..request }
 }
 

@@ -40,7 +40,8 @@ async fn backups_are_verified_and_not_overwritten() {
     let mut kv =
         KvClient::new(Endpoint::from_shared(url.clone()).unwrap().connect().await.unwrap());
     for number in 0..100 {
-        let (key, value) = (format!("key {number}").into(), vec![7; 1_000].into());
+        let key = format!("key {number}").into();
+        let value = vec![7; 1_000].into();
         kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     }
     let endpoint = url.trim_start_matches("http://");

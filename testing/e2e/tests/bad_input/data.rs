@@ -96,7 +96,8 @@ fn of_a_member_that_runs() {
     let mut cluster = Cluster::start(1);
     settle(&cluster);
     // The second process uses other ports, so that it fails only at the directory lock.
-    let (client, peer) = (ports::free(), ports::free());
+    let client = ports::free();
+    let peer = ports::free();
     let member = &cluster.members[0];
     let before = content(&member.data_dir);
     let mut command = quorate(&["serve", "--name", &member.name]);

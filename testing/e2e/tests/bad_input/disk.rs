@@ -239,7 +239,8 @@ fn that_is_full_during_shutdown() {
         let value = vec![b'v'; 1_400_000];
         let mut writes = JoinSet::new();
         for key in 0..20 {
-            let (client, value) = (client.clone(), value.clone());
+            let client = client.clone();
+            let value = value.clone();
             writes
                 .spawn(async move { client.put(key.to_string(), value, PutOptions::new()).await });
         }

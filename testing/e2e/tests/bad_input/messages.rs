@@ -73,7 +73,8 @@ async fn invalid_enums_strings_and_missing_fields_stop_no_member() {
     // Each message has a key or nothing, and then one field: a number, or an empty or invalid text.
     for method in METHODS.iter().filter(is_prompt) {
         for (start, field) in [(&b""[..], 1), (b"", 2), (b"", 3), (b"\x0a\x01k", 2)] {
-            let (number, text) = (field << 3, field << 3 | 2);
+            let number = field << 3;
+            let text = field << 3 | 2;
             for end in [&[number, 99][..], &[text, 0], &[text, 1, 0xff]] {
                 send(method, &[start, end].concat()).await;
             }

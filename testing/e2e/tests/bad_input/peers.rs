@@ -28,7 +28,8 @@ fn of_two_clusters() {
 fn with_swapped_urls() {
     // Each member listens on the peer port that the other one advertises.
     let mut cluster = Cluster::new(2);
-    let (first, second) = (cluster.members[0].peer_port, cluster.members[1].peer_port);
+    let first = cluster.members[0].peer_port;
+    let second = cluster.members[1].peer_port;
     cluster.members[0].peer_listener_port = second;
     cluster.members[1].peer_listener_port = first;
     for member in &mut cluster.members {

@@ -15,7 +15,8 @@ struct Settings {
 
 impl Settings {
     fn valid() -> Self {
-        let (client, peer) = (ports::free(), ports::free());
+        let client = ports::free();
+        let peer = ports::free();
         let flags = vec![
             ("--name", "n1".into()),
             ("--listen-client-urls", format!("http://127.0.0.1:{client}")),
@@ -264,7 +265,8 @@ fn data_directories_that_are_files() {
     let file = directory.path().join("file");
     fs::write(&file, "precious").unwrap();
     for data_dir in [file.clone(), file.join("below")] {
-        let (client, peer) = (ports::free(), ports::free());
+        let client = ports::free();
+        let peer = ports::free();
         let mut command = quorate(&["serve", "--data-dir"]);
         command.arg(&data_dir);
         command.args(["--listen-client-urls", &format!("http://127.0.0.1:{client}")]);

@@ -141,7 +141,8 @@ async fn answered_calls_on_a_saturated_link_hold_no_memory() {
     for first in (0..4).map(|round| LARGE + round * ROUND) {
         let calls = (first..first + ROUND).flat_map(|call| http2::get(2 * call + 1, b'k'));
         connection.write_all(&calls.collect::<Vec<u8>>()).await.unwrap();
-        let (mut ended, mut answered) = (0, 0);
+        let mut ended = 0;
+        let mut answered = 0;
         while ended < ROUND {
             let header = http2::read_frame(&mut connection).await.unwrap();
             if 2 * LARGE < header.stream {
@@ -164,7 +165,8 @@ async fn unread_frames_do_not_keep_the_buffers_in_which_they_arrived() {
     let member = &cluster.members[0];
     let process = Process::new(member.process.as_ref().unwrap().id().cast_signed()).unwrap();
     let peak_mib = || process.status().unwrap().vmhwm.unwrap() / 1024;
-    let (mut connection, before) = (connect(member.client_port).await, peak_mib());
+    let mut connection = connect(member.client_port).await;
+    let before = peak_mib();
     http2::open(&mut connection).await;
     let no_window = http2::frame(http2::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
     let create = http2::frame(http2::DATA, 0, 1, &[0, 0, 0, 0, 5, 0x0a, 3, 0x0a, 1, b'k']);

@@ -81,7 +81,8 @@ async fn three_members_come_from_one_json_file() {
 /// Starts a single-member cluster from a file. Also returns its client port.
 fn single(timing: &str) -> (TempDir, Process, u16) {
     let dir = tempfile::tempdir().expect("the directory is writable");
-    let (client, peer) = (ports::free(), ports::free());
+    let client = ports::free();
+    let peer = ports::free();
     let file = dir.path().join("cluster.toml");
     let text = format!(
         "[[member]]\nname = 'only'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{client}'\n\

@@ -9,9 +9,11 @@ use tokio::runtime::Runtime;
 
 #[test]
 fn the_exit_status_follows_the_worst_finding() {
-    let (runtime, mut cluster) = (Runtime::new().unwrap(), Cluster::start_slow(3));
+    let runtime = Runtime::new().unwrap();
+    let mut cluster = Cluster::start_slow(3);
     let leader = runtime.block_on(cluster.leader());
-    let (url, name) = (cluster.members[leader].client_url(), cluster.members[leader].name.clone());
+    let url = cluster.members[leader].client_url();
+    let name = cluster.members[leader].name.clone();
     let expect = |line: &str, code, text: &str| {
         let outcome = run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &url])));
         assert!(outcome.code == Some(code) && outcome.stdout.contains(text), "{outcome:?}");
@@ -29,7 +31,8 @@ fn the_exit_status_follows_the_worst_finding() {
     runtime.block_on(async {
         let member = &cluster.members[leader];
         let member_id = member.status().await.unwrap().header.unwrap().member_id;
-        let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+        let action = AlarmAction::Activate.into();
+        let alarm = AlarmType::Nospace.into();
         let request = AlarmRequest { action, member_id, alarm };
         MaintenanceClient::new(member.channel()).alarm(request).await.unwrap();
     });

@@ -25,7 +25,8 @@ async fn count(member: &Member) -> i64 {
 fn added_to(first: &Member) -> Member {
     first.wait_until_ready();
     let mut second = Member::new("n2", first.data_dir.parent().unwrap());
-    let (endpoint, url) = (first.client_url(), second.peer_url());
+    let endpoint = first.client_url();
+    let url = second.peer_url();
     let added = run(&["--endpoints", &endpoint, "member", "add", "n2", "--peer-urls", &url]);
     assert_eq!(added.code, Some(0), "{added:?}");
 

@@ -64,7 +64,8 @@ fn all_members_are_replaced_under_load() {
     let mut scenario = Scenario::begin(11);
     for index in 0..3 {
         let old = &scenario.cluster.members[index];
-        let (old_name, old_port) = (old.name.clone(), old.client_port);
+        let old_name = old.name.clone();
+        let old_port = old.client_port;
         let mut new = newcomer(&format!("n{}", index + 4), old);
         new.flags.push(NO_AUTO_COMPACTION.to_owned());
         add(&scenario.cluster.members, &mut new);
@@ -101,7 +102,8 @@ fn all_members_are_replaced_under_load() {
 fn a_lost_data_directory_is_replaced() {
     let mut cluster = Cluster::start(3);
     let leader = runtime().block_on(cluster.leader());
-    let (index, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let index = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     succeeds(&cluster.members, &["put", "a", "1"]);
     cluster.members[index].kill();
     let data_dir = cluster.members[index].data_dir.clone();
@@ -188,7 +190,8 @@ fn wrong_changes_are_rejected() {
     assert!(error.contains("there is no member 'abc'"), "{error}");
     let error = fails(members, &["member", "promote", "n1"]);
     assert!(error.contains("can only promote a learner member"), "{error}");
-    let (runtime, client) = (runtime(), members[1].client(WAIT_MAX));
+    let runtime = runtime();
+    let client = members[1].client(WAIT_MAX);
     let error = runtime.block_on(client.member_remove(0xabc)).unwrap_err().to_string();
     assert!(error.contains("etcdserver: member not found"), "{error}");
     // Add a learner that never starts.

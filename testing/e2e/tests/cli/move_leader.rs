@@ -5,7 +5,8 @@ use quorate_cluster::{Cluster, Member};
 use tokio::runtime::Builder;
 
 fn move_leader(member: &Member, arguments: &[&str]) -> Outcome {
-    let (url, all) = (member.client_url(), ["move-leader"]);
+    let url = member.client_url();
+    let all = ["move-leader"];
     process::run(&[&all, &["--endpoints", &url][..], arguments].concat())
 }
 

@@ -16,7 +16,8 @@ fn a_lost_quorum_is_in_the_log() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start(3);
     let leader = runtime.block_on(cluster.leader());
-    let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let survivor = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let lost = cluster.members[leader].name.clone();
     let log = cluster.members[survivor].process().stderr.clone();
     log.wait_for(&format!("following {lost}"));
@@ -55,8 +56,8 @@ fn the_supervisor_is_notified_of_readiness_and_shutdown() {
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
     let port = ports::free_pair();
-    let (client, peer) =
-        (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
+    let client = format!("http://127.0.0.1:{port}");
+    let peer = format!("http://127.0.0.1:{}", port + 1);
     let ports = port.to_string();
     for arguments in [
         &["serve", "--listen-client-urls", &client, "--listen-peer-urls", &peer][..],

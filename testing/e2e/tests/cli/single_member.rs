@@ -80,7 +80,8 @@ fn ipv6_is_served_and_wildcards_include_both_families() {
 
     let both = ["[::1]", "127.0.0.1"];
     for (listen, hosts) in [("[::1]", &both[..1]), ("[::]", &both), ("0.0.0.0", &both)] {
-        let (directory, port) = (tempfile::tempdir().unwrap(), ports::free_pair());
+        let directory = tempfile::tempdir().unwrap();
+        let port = ports::free_pair();
         let mut command = quorate(&["serve"]);
         command.arg(format!("--listen-client-urls=http://{listen}:{port}"));
         command.arg(format!("--listen-peer-urls=http://[::1]:{}", port + 1));

@@ -18,7 +18,8 @@ struct Store {
 
 impl Store {
     fn start(flags: &[&str]) -> Self {
-        let (mut cluster, runtime) = (Cluster::new(1), Runtime::new().unwrap());
+        let mut cluster = Cluster::new(1);
+        let runtime = Runtime::new().unwrap();
         cluster.members[0].flags = flags.iter().map(ToString::to_string).collect();
         cluster.start_all();
         let client = runtime.block_on(async { cluster.members[0].client(WAIT_MAX) });
@@ -129,7 +130,8 @@ fn the_time_of_a_mistake_selects_the_state_before_it_even_after_a_restart() {
 #[test]
 fn a_revert_shows_its_changes_and_makes_only_those() {
     let store = Store::start(&[]);
-    let (alive, ended) = (store.lease(), store.lease());
+    let alive = store.lease();
+    let ended = store.lease();
     store.put(&[("a/alive", "1")], alive);
     store.put(&[("a/deleted", "1"), ("a/changed", "1"), ("a/same", "1"), ("b", "1")], 0);
     let mut before = store.all();
@@ -138,7 +140,8 @@ fn a_revert_shows_its_changes_and_makes_only_those() {
     store.succeeds("del a/alive");
     store.succeeds("del a/deleted");
     store.put(&[("a/changed", "2"), ("a/new", "2"), ("a/same", "1"), ("b", "2")], 0);
-    let (after, revert) = (store.all(), format!("revert --prefix a/ --to {to}"));
+    let after = store.all();
+    let revert = format!("revert --prefix a/ --to {to}");
     store.fails(&format!("{revert} --dry-run"), 0, "ignore     a/alive\nignore     a/ended\n");
     let revert = format!("{revert} --with-leased");
 
@@ -189,7 +192,8 @@ fn many_keys_return_from_a_piped_backup_despite_low_limits() {
         store.put(&Vec::from_iter((0..40).map(pair)), 0);
     }
     (0..4).for_each(|number| _ = store.put(&[(format!("a/{number}"), vec![7; 150_000])], 0));
-    let (before, directory) = (store.all(), tempfile::tempdir().unwrap());
+    let before = store.all();
+    let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup");
     let mut save = quorate(&Vec::from_iter(store.line("snapshot save -").split(' ')));
     let saved = save.current_dir(&directory).output().unwrap();
@@ -253,7 +257,8 @@ fn a_revert_saves_the_history_that_its_writes_compact() {
 
 #[test]
 fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
-    let (store, directory) = (Store::start(&[]), tempfile::tempdir().unwrap());
+    let store = Store::start(&[]);
+    let directory = tempfile::tempdir().unwrap();
     assert_eq!(store.succeeds("export"), "[\n]\n");
     store.put(&[(&b"a/"[..], &b""[..]), (b"a/k", b"\"\xc3\xa4\"\n"), (b"a/\xff", b"\xfe")], 0);
     store.put(&[("a/leased", "1")], store.lease());
@@ -272,7 +277,8 @@ fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
     assert!(store.succeeds("export --prefix c").contains(r#""\u009b\u202e.""#));
 
     let file = directory.path().join("keys.json");
-    let (import, before) = (format!("import {} --prefix b/", file.display()), store.all());
+    let import = format!("import {} --prefix b/", file.display());
+    let before = store.all();
     for (text, reason) in [
         (&expected[..expected.len() - 2], "EOF while parsing"),
         (r#"[{"key":"k","value":"1"},{"key":"l"}]"#, "pair 2 needs either value"),
@@ -296,7 +302,8 @@ fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
 
 #[test]
 fn an_import_lists_a_forbidden_key_and_writes_the_others() {
-    let (store, directory) = (Store::start(&[]), tempfile::tempdir().unwrap());
+    let store = Store::start(&[]);
+    let directory = tempfile::tempdir().unwrap();
     for line in [
         "user add root:secret",
         "user add app:secret",

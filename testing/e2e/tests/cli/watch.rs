@@ -28,7 +28,8 @@ fn the_screen_follows_the_death_of_a_leader() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_slow(3);
     let leader = runtime.block_on(cluster.leader());
-    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let queried = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let writer = Writer::start(&runtime, &cluster);
     let endpoint = format!("127.0.0.1:{}", cluster.members[queried].client_port);
     let arguments = ["status", "--watch", "--interval", "100ms", "--endpoints", &endpoint];

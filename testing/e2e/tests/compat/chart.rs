@@ -74,7 +74,8 @@ fn the_values_of_a_parent_chart_have_an_effect() {
          --set global.imageRegistry=mirror,global.defaultStorageClass=fast \
          --set global.imagePullSecrets[0]=first,global.imagePullSecrets[1].name=second",
     );
-    let (members, hook) = (spec(&objects, "StatefulSet"), spec(&objects, "Job"));
+    let members = spec(&objects, "StatefulSet");
+    let hook = spec(&objects, "Job");
     let claim = &members["volumeClaimTemplates"][0]["spec"];
     assert_eq!(claim["storageClassName"].as_str(), Some("fast"));
     for pod in [members, hook].map(|owner| &owner["template"]["spec"]) {
@@ -118,7 +119,8 @@ fn policies_and_monitoring_select_the_members() {
     let objects = render("--values ci/cert-manager-values.yaml");
     let members = &spec(&objects, "StatefulSet")["template"]["metadata"]["labels"];
     assert_ne!(members, &spec(&objects, "Job")["template"]["metadata"]["labels"]);
-    let (policy, monitor) = (spec(&objects, "NetworkPolicy"), spec(&objects, "ServiceMonitor"));
+    let policy = spec(&objects, "NetworkPolicy");
+    let monitor = spec(&objects, "ServiceMonitor");
     assert_eq!(policy["ingress"][0]["ports"][0]["port"].as_i64(), Some(2380));
     for selector in [
         &spec(&objects, "PodDisruptionBudget")["selector"],

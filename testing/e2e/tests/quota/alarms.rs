@@ -37,7 +37,8 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
         let request = Request::new("PUT", "/kv/a?ttl=600").header("Idempotency-Key", key);
         request.body(r#"{"value":1}"#).send(port).unwrap()
     };
-    let (first, lease) = (once("first"), client.lease_grant(600).await.unwrap().id);
+    let first = once("first");
+    let lease = client.lease_grant(600).await.unwrap().id;
     fill(async |_| put(&client).await).await;
     member.process().stderr.wait_for("or raise --quota-backend-bytes");
     member.kill();

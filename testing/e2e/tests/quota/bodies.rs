@@ -67,7 +67,8 @@ async fn the_default_limit_allows_consecutive_ranges_above_64_mib() {
     for key in 0..80 {
         client.put(format!("k{key}"), vec![7; 900_000], PutOptions::new()).await.unwrap();
     }
-    let (key, range_end) = ("k".into(), "l".into());
+    let key = "k".into();
+    let range_end = "l".into();
     let range = RangeRequest { key, range_end, limit: 10_000, ..Default::default() };
     let mut kv = KvClient::new(member.channel()).max_decoding_message_size(usize::MAX);
     for _ in 0..3 {

@@ -47,7 +47,8 @@ struct Load {
 impl Load {
     /// Writes the keys in turn, without retries.
     async fn write(&self, member: &Member) {
-        let (mut client, scale) = (KvClient::new(member.channel()), &self.scale);
+        let mut client = KvClient::new(member.channel());
+        let scale = &self.scale;
         let value = Bytes::from(vec![7; scale.value_bytes]);
         loop {
             self.unseen.acquire().await.unwrap().forget();
@@ -69,7 +70,8 @@ impl Load {
 
     /// Expects one event for each put, in the order of the revisions.
     async fn watch(&self, member: &Member) {
-        let (key, range_end) = ("k".into(), "l".into());
+        let key = "k".into();
+        let range_end = "l".into();
         let create = WatchCreateRequest { key, range_end, start_revision: 2, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut client = WatchClient::new(member.channel()).max_decoding_message_size(usize::MAX);
@@ -126,7 +128,8 @@ async fn until(mut holds: impl FnMut() -> bool) {
 
 /// Saves a backup, and verifies all of its content.
 async fn back_up(member: &Member, format: &str) {
-    let (path, url) = (member.data_dir.with_extension(format), member.client_url());
+    let path = member.data_dir.with_extension(format);
+    let url = member.client_url();
     let file = path.to_str().unwrap();
     let save = ["snapshot", "save", file, "--format", format, "--endpoints", &url];
     for arguments in [&save[..], &["snapshot", "status", file]] {
@@ -143,15 +146,21 @@ async fn overwrite(cluster: &mut Cluster, scale: Scale) {
     let leader = cluster.leader().await;
     cluster.members.swap(0, leader);
     let (lagging, serving) = cluster.members.split_last_mut().unwrap();
-    let (puts, slowest, has_survived) = Default::default();
-    let load = Load { unseen: Semaphore::new(scale.lag_max), scale, puts, slowest, has_survived };
+    let load = Load {
+        unseen: Semaphore::new(scale.lag_max),
+        scale,
+        puts: Cell::default(),
+        slowest: Cell::default(),
+        has_survived: Cell::default(),
+    };
     let writers = serving.iter().cycle().take(load.scale.writers).map(|member| load.write(member));
     let run = async {
         tokio::join!(join_all(writers), load.watch(&serving[0]), load.disturb(lagging, &serving[1]))
     };
     let begun = Instant::now();
     timeout(load.scale.timeout, run).await.expect("the install, the backups and the puts finish");
-    let (puts, slowest) = (load.puts.get(), load.slowest.get());
+    let puts = load.puts.get();
+    let slowest = load.slowest.get();
     eprintln!("{puts} puts in {:.1?}; the slowest needed {slowest:.1?}", begun.elapsed());
     for member in &mut cluster.members {
         member.wait_until_serving().await;
@@ -225,7 +234,9 @@ async fn four_gigabytes_of_overwrites_fit_into_two() {
         );
         member.start();
     }
-    let (keys, overwrites, timeout) = (125_000, 1_000_000, 30 * WAIT_MAX);
+    let keys = 125_000;
+    let overwrites = 1_000_000;
+    let timeout = 30 * WAIT_MAX;
     let scale = Scale { value_bytes: 4000, keys, overwrites, writers: 128, lag_max: 1024, timeout };
     overwrite(&mut cluster, scale).await;
 }
@@ -241,7 +252,9 @@ async fn overwrites_survive_an_install_and_backups_under_a_small_quota() {
         member.start();
     }
     // The lagging member must miss more than a segment of the log.
-    let (keys, overwrites, timeout) = (64, 900, 3 * WAIT_MAX);
+    let keys = 64;
+    let overwrites = 900;
+    let timeout = 3 * WAIT_MAX;
     let scale = Scale { value_bytes: 60_000, keys, overwrites, writers: 4, lag_max: 8, timeout };
     overwrite(&mut cluster, scale).await;
 }

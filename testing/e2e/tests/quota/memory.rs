@@ -53,7 +53,8 @@ impl Load {
     async fn flood(self, members: &[Member]) {
         let next = AtomicU64::new(0);
         let writers = members.iter().cycle().take(WRITERS).map(async |member| {
-            let (client, mut rejections) = (member.client(WAIT_MAX), 0);
+            let client = member.client(WAIT_MAX);
+            let mut rejections = 0;
             while rejections < REJECTIONS {
                 let result = self.write(&client, next.fetch_add(1, Ordering::Relaxed)).await;
                 rejections += u32::from(is_no_space(&result));

@@ -18,7 +18,8 @@ fn start(flags: &[&str]) -> Cluster {
 #[tokio::test]
 async fn large_requests_wait_their_turn() {
     let cluster = start(&["--client-timeout=60000"]);
-    let (member, data) = (&cluster.members[0], Bytes::from(vec![7; 1_500_000]));
+    let member = &cluster.members[0];
+    let data = Bytes::from(vec![7; 1_500_000]);
     let kv = KvClient::new(member.channel());
     // Most of the requests are reads, because the values would not fit the quota.
     let call = async |number: usize| match number % 32 {

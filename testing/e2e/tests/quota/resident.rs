@@ -59,7 +59,8 @@ async fn an_install_holds_one_state_even_if_a_backup_uses_the_old_one() {
     // The leader's log loses the entries that the paused follower needs.
     follower.process().signal(Signal::STOP);
     let snapshots = |it: &mut Member| it.process().stderr.text().matches("took a snapshot").count();
-    let (mut written, mut enough) = (0, usize::MAX);
+    let mut written = 0;
+    let mut enough = usize::MAX;
     while snapshots(leader) < enough {
         let put = client.put("hot", vec![7; MIB], PutOptions::new()).await.unwrap();
         client.compact(put.header.unwrap().revision, CompactOptions::new()).await.unwrap();

@@ -71,7 +71,8 @@ async fn read<M: Message + Default>(body: &mut RecvStream) -> Result<M, h2::Erro
 async fn paused_watchers_share_a_large_event_and_resume() {
     let cluster = start("-1");
     let member = &cluster.members[0];
-    let (client, mut streams) = (connect(member).await, Vec::new());
+    let client = connect(member).await;
+    let mut streams = Vec::new();
     let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     for _ in 0..50 {
@@ -96,8 +97,10 @@ async fn paused_watchers_share_a_large_event_and_resume() {
 async fn unread_responses_cannot_retain_compacted_values_without_a_limit() {
     let cluster = start("8000000");
     let member = &cluster.members[0];
-    let (client, writer) = (connect(member).await, member.client(WAIT_MAX));
-    let (get, mut unread) = (RangeRequest { key: "k".into(), ..Default::default() }, Vec::new());
+    let client = connect(member).await;
+    let writer = member.client(WAIT_MAX);
+    let get = RangeRequest { key: "k".into(), ..Default::default() };
+    let mut unread = Vec::new();
     for _ in 0..12 {
         let put = writer.put("k", &VALUE[..], PutOptions::new()).await.unwrap();
         let revision = put.header.unwrap().revision;

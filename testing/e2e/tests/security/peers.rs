@@ -121,7 +121,8 @@ fn invalid_settings(pki: &Pki) -> Vec<TlsConfig> {
 #[tokio::test]
 async fn invalid_certificates_are_refused_with_the_reason() {
     let cluster = Cluster::start_tls(1);
-    let (pki, member) = (cluster.pki(), &cluster.members[0]);
+    let pki = cluster.pki();
+    let member = &cluster.members[0];
     let claim = Claim::new(member, 2).await;
     claim.expect(&pki.peer("n2"), LIST, "admitted").await;
 
@@ -157,13 +158,16 @@ fn etcdctl_reports_the_refusal_of_its_certificate() {
 #[tokio::test]
 async fn every_method_checks_the_cluster_the_member_and_its_certificate() {
     let cluster = Cluster::start_tls(3);
-    let (pki, members) = (cluster.pki(), &cluster.members);
+    let pki = cluster.pki();
+    let members = &cluster.members;
     let claim = Claim::new(&members[0], id(&members[1]).await).await;
     let client = pki.issue(Port::Peer, &Subject::client("app"), Validity::from_now(LIFETIME));
     let methods = METHODS.iter().filter(|method| method.service.starts_with("quorate.peer."));
     let paths: Vec<_> = methods.map(|m| format!("/{}/{}", m.service, m.name)).collect();
     assert!(paths.len() >= 6, "{paths:?}");
-    let (own, other, non_member) = (pki.peer("n2"), pki.peer("n3"), pki.peer("n9"));
+    let own = pki.peer("n2");
+    let other = pki.peer("n3");
+    let non_member = pki.peer("n9");
     for path in &paths {
         claim.expect(&client, path, "not valid for the caller's peer URL").await;
         // A joining member knows neither its id nor that of the cluster. A survivor also asks
@@ -185,7 +189,8 @@ async fn every_method_checks_the_cluster_the_member_and_its_certificate() {
 #[tokio::test]
 async fn hosts_bind_the_certificates_of_an_existing_pki() {
     let mut cluster = Cluster::start_tls(1);
-    let (pki, member) = (cluster.pki(), &mut cluster.members[0]);
+    let pki = cluster.pki();
+    let member = &mut cluster.members[0];
     let with = |hosts: &[&str]| {
         let subject = Subject { member_name: None, ..Subject::peer("etcd", hosts) };
         pki.issue(Port::Peer, &subject, Validity::from_now(LIFETIME))
@@ -245,7 +250,8 @@ async fn a_member_joins_with_a_snapshot_and_is_disconnected_once_revoked() {
     first.start();
     first.wait_until_ready();
     // Compaction removes whole log segments of 32 MiB, up to the older of two snapshots.
-    let (client, value) = (first.client(WAIT_MAX), vec![7; 1 << 20]);
+    let client = first.client(WAIT_MAX);
+    let value = vec![7; 1 << 20];
     let snapshots =
         |member: &mut Member| member.process().stderr.text().matches("took a snapshot").count();
     for _ in 0..34 {
@@ -284,7 +290,9 @@ fn a_member_does_not_start_with_the_certificate_of_another() {
 async fn a_member_with_the_name_of_a_removed_one_is_elected_after_a_restart() {
     let mut cluster = Cluster::start_tls(3);
     let [first, second, third] = &mut cluster.members[..] else { panic!("there are three") };
-    let (client, removed, urls) = (first.client(WAIT_MAX), id(third).await, [third.peer_url()]);
+    let client = first.client(WAIT_MAX);
+    let removed = id(third).await;
+    let urls = [third.peer_url()];
     third.stop();
     wait_for("the removal", async || client.member_remove(removed).await.ok()).await;
     wait_for("the addition", async || client.member_add(&urls, false).await.ok()).await;
@@ -318,7 +326,9 @@ fn secure_url(member: &Member) -> String {
 }
 
 async fn update_to_tls(member: &Member) {
-    let (id, client, urls) = (id(member).await, member.client(WAIT_MAX), [secure_url(member)]);
+    let id = id(member).await;
+    let client = member.client(WAIT_MAX);
+    let urls = [secure_url(member)];
     wait_for("the update", async || client.member_update(id, &urls).await.ok()).await;
 }
 
@@ -339,7 +349,8 @@ async fn restart_with_tls(cluster: &mut Cluster, index: usize) {
 
 #[tokio::test]
 async fn a_running_cluster_moves_to_tls_with_the_certificates_first() {
-    let (mut cluster, pki) = (Cluster::start(3), Pki::new(3));
+    let mut cluster = Cluster::start(3);
+    let pki = Pki::new(3);
     for member in &mut cluster.members {
         add_certificate(member, &pki);
         start_at(member, &[&member.peer_url()]);
@@ -355,7 +366,8 @@ async fn a_running_cluster_moves_to_tls_with_the_certificates_first() {
 
 #[tokio::test]
 async fn a_running_cluster_moves_to_tls_with_each_url_first() {
-    let (mut cluster, pki) = (Cluster::start(3), Pki::new(3));
+    let mut cluster = Cluster::start(3);
+    let pki = Pki::new(3);
     for index in 0..3 {
         update_to_tls(&cluster.members[index]).await;
         add_certificate(&mut cluster.members[index], &pki);
@@ -437,7 +449,9 @@ async fn an_invitation_admits_one_member_while_its_connection_lasts() {
 #[tokio::test]
 async fn members_whose_hosts_end_in_a_number_form_a_cluster() {
     // Like `etcd.0`, this host is no IP address for TLS. The resolver turns it into 127.0.0.1.
-    let (host, pki, mut cluster) = ("0x7f.1", Pki::new(0), Cluster::new(3));
+    let host = "0x7f.1";
+    let pki = Pki::new(0);
+    let mut cluster = Cluster::new(3);
     let secure = |text: &str| text.replace("http://127.0.0.1", &format!("https://{host}"));
     for member in &mut cluster.members {
         let subject = Subject { member_name: None, ..Subject::peer(&member.name, &[host]) };

@@ -124,7 +124,8 @@ fn users_with_the_same_idempotency_key_share_no_reply_and_no_lease() {
         answer.header("etag").unwrap().to_owned()
     };
     // These are `root:old` and `ann:ann`.
-    let (root, ann) = ("Basic cm9vdDpvbGQ=", "Basic YW5uOmFubg==");
+    let root = "Basic cm9vdDpvbGQ=";
+    let ann = "Basic YW5uOmFubg==";
     let first = [put(0, root, "other"), put(0, ann, "own")];
     assert_ne!(first[0], first[1]);
     assert_eq!([put(1, root, "other"), put(2, ann, "own")], first);
@@ -132,7 +133,8 @@ fn users_with_the_same_idempotency_key_share_no_reply_and_no_lease() {
 
 #[test]
 fn a_backup_is_private_even_if_its_partial_file_exists() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(1);
+    let directory = tempfile::tempdir().unwrap();
     let [file, part, other] = ["a", "a.part", "other"].map(|name| directory.path().join(name));
     fs::write(&other, "").unwrap();
     std::os::unix::fs::symlink(&other, part).unwrap();

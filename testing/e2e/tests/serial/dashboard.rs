@@ -133,7 +133,8 @@ fn the_page_follows_the_death_of_a_leader() {
     let mut cluster = Cluster::start_slow(3);
     wait_for_names(&cluster.members[0]);
     let leader = runtime.block_on(cluster.leader());
-    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let queried = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let writer = Writer::start(&runtime, &cluster);
     let screenshots = Screenshots::open();
     browser.size(1200, 1700);
@@ -292,7 +293,8 @@ fn serve_has_no_controls() {
 fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
     let _guard = exclusive();
     let mut browser = Browser::start();
-    let (directory, ports) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| ports::free_pair()));
+    let directory = tempfile::tempdir().unwrap();
+    let ports = [(); 3].map(|()| ports::free_pair());
     let list = ports.map(|port| port.to_string()).join(",");
     let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list]);
     let dev = Process::spawn(command.arg("--data-dir").arg(directory.path()));

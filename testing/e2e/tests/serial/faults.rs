@@ -23,7 +23,8 @@ const FAILOVER_WORST: Duration = Duration::from_millis(20 * ELECTION_MS);
 
 fn assert_in_time(mut failovers: Vec<Duration>) {
     failovers.sort();
-    let (median, worst) = (failovers[failovers.len() / 2], failovers[failovers.len() - 1]);
+    let median = failovers[failovers.len() / 2];
+    let worst = failovers[failovers.len() - 1];
     println!("a survivor writes after {median:.0?} (median), {worst:.0?} (worst)");
     assert!(median <= FAILOVER_USUAL && worst <= FAILOVER_WORST, "too slow: {failovers:.0?}");
 }
@@ -36,7 +37,8 @@ fn restart(scenario: &mut Scenario, member: usize) {
 /// The survivors replace a killed leader within a few election timeouts.
 #[test]
 fn killed_leaders() {
-    let (mut scenario, mut failovers) = (Scenario::begin(1), Vec::new());
+    let mut scenario = Scenario::begin(1);
+    let mut failovers = Vec::new();
     for _ in 0..rounds(1) {
         scenario.work();
         let leader = scenario.leader();

@@ -51,7 +51,8 @@ fn run(seed: u64) {
             scenario.runtime.block_on(member.votes());
         }
         scenario.clients.wait_for_writes(random.usize(..20));
-        let (index, down) = (random.usize(..3), random.u64(..1000));
+        let index = random.usize(..3);
+        let down = random.u64(..1000);
         lose(&mut scenario, index, down);
     }
     for member in &scenario.cluster.members {

@@ -42,7 +42,8 @@ struct S3 {
 
 impl S3 {
     fn start(weed: &Path, directory: &Path) -> Self {
-        let (port, key_file) = (ports::free(), directory.join("key"));
+        let port = ports::free();
+        let key_file = directory.join("key");
         fs::write(&key_file, [7; 32]).unwrap();
         fs::write(directory.join("users.json"), USERS).unwrap();
         let mut command = Command::new(weed);
@@ -133,25 +134,36 @@ async fn crash(cluster: &mut Cluster, s3: &mut S3, round: usize, random: &mut Rn
     }
 }
 
-#[test]
-#[ignore = "needs SeaweedFS"]
-fn an_archive_in_s3_outlives_crashes_and_all_disks() {
-    let weed = programs::require("QUORATE_TEST_SEAWEEDFS", &["weed"], "install SeaweedFS");
-    let (_exclusive, runtime, directory) =
-        (exclusive(), Runtime::new().unwrap(), tempfile::tempdir().unwrap());
-    let (_guard, mut s3, mut cluster) =
-        (runtime.enter(), S3::start(&weed, directory.path()), Cluster::new(3));
+/// Creates the bucket, starts the members, and waits for their first upload.
+fn start_with_backup(cluster: &mut Cluster, s3: &S3, runtime: &Runtime) {
     let create =
         || Request::new("PUT", "/backups").send(s3.port).ok().filter(|it| it.parts().0 == 200);
     runtime.block_on(wait_for("the bucket", async || create()));
+
     for member in &mut cluster.members {
         member.wrapper = ["env".to_owned()].into_iter().chain(s3.variables()).collect();
         member.flags.push("--backup-url=s3://backups/test".into());
     }
     cluster.start_all_slow();
-    runtime.block_on(wait_for_upload(&cluster));
-    let (count, mut random, is_done) = (4 * rounds(10), Rng::new(), AtomicBool::new(false));
-    let (clients, written) = (cluster.clients(Duration::from_secs(1)), Mutex::new(Vec::new()));
+    runtime.block_on(wait_for_upload(cluster));
+}
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn an_archive_in_s3_outlives_crashes_and_all_disks() {
+    let weed = programs::require("QUORATE_TEST_SEAWEEDFS", &["weed"], "install SeaweedFS");
+    let _exclusive = exclusive();
+    let runtime = Runtime::new().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let _guard = runtime.enter();
+    let mut s3 = S3::start(&weed, directory.path());
+    let mut cluster = Cluster::new(3);
+    start_with_backup(&mut cluster, &s3, &runtime);
+    let count = 4 * rounds(10);
+    let mut random = Rng::new();
+    let is_done = AtomicBool::new(false);
+    let clients = cluster.clients(Duration::from_secs(1));
+    let written = Mutex::new(Vec::new());
     let write = async || {
         for number in (0_usize..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
             let put =
@@ -172,7 +184,8 @@ fn an_archive_in_s3_outlives_crashes_and_all_disks() {
             for round in 0..count {
                 crash(&mut cluster, &mut s3, round, &mut random).await;
             }
-            let (last, mut hashes) = (written.lock().unwrap().last().unwrap().1, Vec::new());
+            let last = written.lock().unwrap().last().unwrap().1;
+            let mut hashes = Vec::new();
             for revision in (0..count).map(|_| random.i64(2..=last)) {
                 hashes.push((revision, hash(&cluster.members[0], revision).await));
             }
@@ -194,8 +207,8 @@ fn an_archive_in_s3_outlives_crashes_and_all_disks() {
         s3.restore(member, "");
     }
     cluster.start_all_slow();
-    let (client, all) =
-        (cluster.members[0].client(WAIT_MAX), RangeOptions::new().prefix().keys_only());
+    let client = cluster.members[0].client(WAIT_MAX);
+    let all = RangeOptions::new().prefix().keys_only();
     let found = runtime.block_on(client.get("k", all)).unwrap().kvs;
     let has = |number| {
         found.binary_search_by(|it| it.key[..].cmp(format!("k{number}").as_bytes())).is_ok()

@@ -46,7 +46,9 @@ async fn write(
     stopping: Arc<AtomicBool>,
     answered: watch::Sender<u64>,
 ) -> (i64, i64) {
-    let (mut done, mut unknown, mut last) = (0, 0, 0);
+    let mut done = 0;
+    let mut unknown = 0;
+    let mut last = 0;
     while !stopping.load(Ordering::Relaxed) {
         let put = || PutOptions::new().prev_kv();
         let header = match done % 2 {
@@ -74,7 +76,8 @@ async fn write(
 
 #[test]
 fn leaders_die_and_each_request_is_applied_once_and_answered() {
-    let (_guard, runtime) = (exclusive(), runtime());
+    let _guard = exclusive();
+    let runtime = runtime();
     let mut cluster = Cluster::start(3);
     let stopping = Arc::new(AtomicBool::new(false));
     let (answered, mut answers) = watch::channel(0_u64);
@@ -137,7 +140,8 @@ fn set(key: &'static str) -> PutRequest {
 
 #[test]
 fn the_first_reply_outlives_all_members() {
-    let (_guard, runtime) = (exclusive(), runtime());
+    let _guard = exclusive();
+    let runtime = runtime();
     let mut cluster = Cluster::start(3);
     let first = Some("00c0ffee-1");
     let ask = |cluster: &Cluster, index: usize, request: PutRequest, number| {

@@ -148,7 +148,8 @@ fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
     let _guard = exclusive();
     let mut cluster = eager(1);
     cluster.start_all();
-    let (runtime, directory) = (runtime(), tempfile::tempdir().unwrap());
+    let runtime = runtime();
+    let directory = tempfile::tempdir().unwrap();
     let member = &mut cluster.members[0];
     let client = member.client(WAIT_MAX);
     runtime.block_on(grow(&client, 0..10));

@@ -26,13 +26,16 @@ pub(super) fn likely_cause<W: Workload>(workload: &W, schedule: &Schedule) -> Op
 }
 
 fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<String> {
-    let (settings, mut random) = (&schedule.settings, Random::new(schedule.seed, 0));
+    let settings = &schedule.settings;
+    let mut random = Random::new(schedule.seed, 0);
     workload.prepare(settings, schedule.seed);
+
     let version = workload.machine().version();
     let next = |operation| {
         workload.next(Turn { random: &mut random, client: 0, operation, version, settings })
     };
     let requests = Vec::from_iter((0..REQUESTS).map(next));
+
     let version = Version { release: Release::CURRENT, machine: version };
     let run = |machine: &mut W::Machine, operation| {
         let response = match &requests[operation] {
@@ -43,9 +46,11 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
         };
         (response, machine.digest())
     };
+
     let [mut original, mut twin, mut copy] = [(); 3].map(|()| workload.machine());
     [&mut original, &mut twin, &mut copy].into_iter().for_each(|it| it.set_version(version));
     let expected = Vec::from_iter((0..requests.len()).map(|it| run(&mut original, it)));
+
     std::thread::sleep(Duration::from_secs(1));
     if let Some(operation) = (0..requests.len()).find(|it| run(&mut twin, *it) != expected[*it]) {
         return Some(format!(
@@ -54,6 +59,7 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
             requests[operation]
         ));
     }
+
     let mut lost = None;
     for (operation, request) in requests.iter().enumerate() {
         if run(&mut copy, operation) != expected[operation] {
@@ -63,15 +69,19 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
                 lost.unwrap_or_default()
             ));
         }
-        let (mut bytes, mut restored) = (Vec::new(), workload.machine());
+
+        let mut bytes = Vec::new();
+        let mut restored = workload.machine();
         let written = copy.snapshot()(&mut bytes);
         if let Err(error) = written.and_then(|()| restored.restore(&mut &bytes[..])) {
             return Some(format!("a snapshot cannot be written and restored: {error}"));
         }
         restored.set_version(version);
+
         lost = difference(&workload.describe(&copy), &workload.describe(&restored)).or(lost);
         copy = restored;
     }
+
     None
 }
 
@@ -80,12 +90,16 @@ pub(super) fn apply<M: RawStateMachine>(
     operation: usize,
     command: &(impl Clone + Into<bytes::Bytes>),
 ) -> Vec<M::Reply> {
-    let (index, term, mut replies) = (Index::new(operation as u64 + 1), Term::new(1), Vec::new());
+    let index = Index::new(operation as u64 + 1);
+    let term = Term::new(1);
+    let mut replies = Vec::new();
     let body = command.clone().into();
+
     machine.apply(
         &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::Reply }],
         &mut replies,
     );
+
     replies
 }
 
@@ -96,6 +110,8 @@ fn difference(before: &str, after: &str) -> Option<String> {
     let only = |these: &BTreeSet<&str>, others| {
         Vec::from_iter(these.difference(others).copied().take(LINES_MAX)).join(", ")
     };
-    let (before, after) = (only(&before, &after), only(&after, &before));
-    (before != after).then(|| format!(". A restore turns `{before}` into `{after}`"))
+
+    let removed = only(&before, &after);
+    let added = only(&after, &before);
+    (removed != added).then(|| format!(". A restore turns `{removed}` into `{added}`"))
 }

@@ -105,6 +105,7 @@ impl Options {
         if *twice {
             text += ".twice()";
         }
+
         write!(text, ".trace(\"seed-{seed}.txt\")").expect("writing to a string succeeds");
         text
     }
@@ -193,10 +194,12 @@ pub fn check<W: Workload>(workload: W, options: Options) -> Summary {
     if let Some(path) = &options.trace {
         write_trace(&workload, &options.batch, path);
     }
+
     let summary = options.batch.run_workload(&workload, &mut |_| ControlFlow::Continue(()));
     if let Some((seed, failure)) = summary.failures.first() {
         panic!("{}", report(&workload, &options, *seed, failure));
     }
+
     summary
 }
 
@@ -207,6 +210,7 @@ fn write_trace<W: Workload>(workload: &W, batch: &Batch, path: &PathBuf) {
         Ok(file) => BufWriter::new(file),
         Err(error) => panic!("cannot write the trace to {}: {error}", path.display()),
     };
+
     let schedule = Schedule::generate(&batch.profile, batch.first, batch.duration);
     let outcome = run_workload(workload, &schedule, Some(Box::new(file)), 0);
     if let Some(error) = outcome.trace_error {
@@ -225,6 +229,7 @@ fn report<W: Workload>(
     let schedule = Schedule::generate(&options.batch.profile, seed, options.batch.duration);
     let cause = cause::likely_cause(workload, &schedule);
     let cause = cause.map(|cause| format!("\n  likely cause: {cause}")).unwrap_or_default();
+
     match failure {
         SeedFailure::NotDeterministic { same, .. } => format!(
             "seed {seed} failed: two runs diverged after event {same}, so the code is not \
@@ -232,7 +237,8 @@ fn report<W: Workload>(
         ),
         SeedFailure::Failed(failure) => {
             let Failure { checker, message, at, event } = failure;
-            let (seconds, micros) = (at / 1_000_000, at % 1_000_000);
+            let seconds = at / 1_000_000;
+            let micros = at % 1_000_000;
             let left = shrunk(workload, &schedule, failure);
             format!(
                 "seed {seed} failed: {checker}, after {seconds}.{micros:06} s, at event {event}\
@@ -248,6 +254,7 @@ fn shrunk<W: Workload>(workload: &W, schedule: &Schedule, failure: &Failure) -> 
     let Some(left) = shrunk.failure else {
         return "the failure did not recur, so the code is not deterministic".to_owned();
     };
+
     let Schedule { settings, faults, .. } = &shrunk.schedule;
     let mut text = format!(
         "it also fails with {} members, {} clients and {} of its {} faults, at event {}",
@@ -261,5 +268,6 @@ fn shrunk<W: Workload>(workload: &W, schedule: &Schedule, failure: &Failure) -> 
         write!(text, "\n    at {} us: {:?}", fault.at, fault.action)
             .expect("writing to a string succeeds");
     }
+
     text
 }

@@ -117,11 +117,13 @@ where
         if turn.random.below(4) == 0 {
             return Request::Query(());
         }
+
         let command = (self.command)(turn.random);
         if turn.version < M::version_of(&command) {
             // A member would reject the proposal.
             return Request::Query(());
         }
+
         Request::Command(Encoded::of::<M>(&command))
     }
 
@@ -136,6 +138,7 @@ where
             else {
                 continue;
             };
+
             let mut bytes = Vec::new();
             if reply.saved_len() != usize::MAX {
                 reply.save(&mut bytes);
@@ -147,6 +150,7 @@ where
                 ));
             }
         }
+
         Ok(())
     }
 

@@ -64,7 +64,9 @@ pub(crate) struct ApplyReport<'a> {
 
 impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
     pub(crate) fn new(limits: Limits) -> Self {
-        let (applied, done, marks) = (Vec::new(), Vec::new(), Marks::default());
+        let applied = Vec::new();
+        let done = Vec::new();
+        let marks = Marks::default();
         Self { applied, done, sessions: Model::new(limits), marks }
     }
 
@@ -81,6 +83,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         if self.done.len() <= number {
             self.done.resize(number + 1, OperationResult { index: 0, reply: None });
         }
+
         let done = &mut self.done[number];
         let before = std::mem::replace(&mut done.index, index);
         ensure!(
@@ -89,6 +92,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
             "member {member} applied operation {operation} at {index}; it was already applied at \
              {before}"
         );
+
         match (&done.reply, reply) {
             (Some(known), Some(reply)) => ensure!(
                 known == reply,
@@ -108,6 +112,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         if self.applied.len() <= position {
             self.applied.resize(position + 1, None);
         }
+
         if let Some(known) = &self.applied[position] {
             ensure!(
                 known.version == report.version,
@@ -142,6 +147,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
                 digest: report.digest,
             });
         }
+
         let verdict = self.applied[position].as_ref().expect("the entry was just inserted").verdict;
         check_response(report, verdict);
     }
@@ -150,6 +156,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
     fn predict(&mut self, index: u64, report: &ApplyReport<'_>) -> Verdict {
         let evictions = self.sessions.evictions();
         let verdict = self.sessions.command(index, &report.command.body, report.operation);
+
         if evictions < self.sessions.evictions() {
             self.marks.hit(Mark::SessionExpired);
         }
@@ -159,6 +166,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         if verdict == Verdict::Repeated {
             self.marks.hit(Mark::DuplicateFiltered);
         }
+
         verdict
     }
 
@@ -198,12 +206,14 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
 /// Checks that a command's effect and response agree with the verdict of the session model.
 fn check_response(report: &ApplyReport<'_>, verdict: Verdict) {
     let ApplyReport { member, command, operation, took_effect, response, .. } = report;
-    let (index, mut expected) = (command.index, (true, Ok(*operation)));
+    let index = command.index;
+    let mut expected = (true, Ok(*operation));
     match verdict {
         Verdict::Applied => {}
         Verdict::Repeated => expected.0 = false,
         Verdict::Rejected(error) => expected = (false, Err(error)),
     }
+
     ensure!(
         *took_effect == expected.0,
         AtMostOnce,

@@ -78,6 +78,7 @@ impl<W: Workload> World<W> {
         } else {
             members.clone()
         };
+
         if all.iter().any(|member| !members.contains(member)) {
             self.marks.hit(Mark::HealedMinority);
         }
@@ -89,20 +90,24 @@ impl<W: Workload> World<W> {
         {
             self.marks.hit(Mark::HealedChanging);
         }
+
         self.network.heal(&members);
         // The backlog of a slow link could keep a dead leader active for any length of time.
         let late = self.now + 4 * self.schedule.settings.election_timeout;
         self.queue.remove_where(|at, event| late < at && matches!(event, Event::Arrive { .. }));
         self.isolate_unhealed(&members);
+
         let serving: Vec<usize> =
             members.iter().copied().filter(|member| all.contains(member)).collect();
         self.clients.restrict_to(&serving);
+
         let stays_full = |member: &usize| is_founded && self.stays_full(*member);
         let full: Vec<usize> = members.iter().copied().filter(stays_full).collect();
         for member in &members {
             self.heal_member(*member, full.contains(member));
         }
         self.slow_down_disks(&members);
+
         // Notify the members of new connections in only half of the runs. A real partition may end
         // without any reconnection, and the cluster must still recover.
         let is_announced = self.random.below(2) == 0;
@@ -113,11 +118,13 @@ impl<W: Workload> World<W> {
                 self.queue.push(at, Event::Connected { member: *one, peer: *other, incarnation });
             }
         }
+
         for one in &members {
             for other in members.iter().filter(|other| *other != one) {
                 self.maybe_connect(*one, *other);
             }
         }
+
         self.healing = Some(Healing { members, since: self.now, first_leader: None, full });
         self.queue.push(self.now, Event::CheckHealing);
     }
@@ -164,14 +171,17 @@ impl<W: Workload> World<W> {
         if !self.has_slow_disks() {
             return;
         }
+
         self.marks.hit(Mark::HealedSlow);
         // Each reordered append would cost a slow write. Real connections keep the order.
         self.network.keep_order();
+
         let settings = &mut self.schedule.settings;
         let fast = Random::new(self.schedule.seed, 15).index(2 * members.len());
         for (_, member) in members.iter().enumerate().filter(|(position, _)| *position != fast) {
             self.members[*member].write_delay = settings.slow_writes;
         }
+
         // Clients of a slow cluster need longer timeouts.
         settings.retry += 8 * settings.slow_writes;
         settings.request_timeout += 16 * settings.slow_writes;
@@ -183,6 +193,7 @@ impl<W: Workload> World<W> {
         let open = self.open_memberships();
         let is_founded = Index::ZERO < self.safety.commit();
         let founders = self.schedule.settings.members;
+
         let is_member = |member: &usize| {
             let here = &self.members[*member];
             let is_founder = !is_founded && *member < founders;
@@ -190,6 +201,7 @@ impl<W: Workload> World<W> {
                 && (is_founder || open.iter().any(|all| has_number(all, here.id)))
         };
         let mut healed: Vec<usize> = (0..self.members.len()).filter(is_member).collect();
+
         let suffice = |chosen: &[usize]| {
             let is_included = |id| self.keeps_disk(id) && chosen.contains(&slot_of(id.value()));
             open.iter().all(|all| is_quorum(all, is_included))
@@ -201,10 +213,12 @@ impl<W: Workload> World<W> {
             "the schedule's faults left only members {}, which are not a quorum of {open:?}",
             names(&healed)
         );
+
         let mut random = Random::new(self.schedule.seed, 13);
         if !is_founded || random.below(2) == 0 {
             return healed;
         }
+
         let halves = open.iter().flat_map(|all| [all.incoming.len(), all.outgoing.len()]);
         let least = halves.max().map_or(0, |voters| voters / 2 + 1);
         let extra = random.index(healed.len() - least + 1);
@@ -217,6 +231,7 @@ impl<W: Workload> World<W> {
             }
             healed = fewer.swap_remove(random.index(fewer.len()));
         }
+
         healed
     }
 
@@ -231,6 +246,7 @@ impl<W: Workload> World<W> {
                 1 => (true, false),
                 _ => (false, true),
             };
+
             for member in members {
                 if cut_inbound {
                     self.network.cut(*member, outsider);
@@ -251,6 +267,7 @@ impl<W: Workload> World<W> {
         if self.schedule.settings.segment_bytes < VOTES_SEGMENT_BYTES {
             return false;
         }
+
         let log = replica.log();
         here.space.is_some()
             && here.job.is_none()
@@ -265,7 +282,9 @@ impl<W: Workload> World<W> {
             self.crash(member, Crash { steps: 0, down: 0, salt: 0 });
             self.lose_disk(member);
         }
-        let (now, latency) = (self.now, self.schedule.settings.disk);
+
+        let now = self.now;
+        let latency = self.schedule.settings.disk;
         let here = &mut self.members[member];
         here.disk.recover();
         here.disk_factor = 1;
@@ -273,9 +292,11 @@ impl<W: Workload> World<W> {
         if stays_full {
             here.disk.limit_space(Some(0));
         }
+
         here.fails_next = None;
         here.crashes_starting = None;
         here.crash_in = None;
+
         if self.schedule.settings.lease > 0 {
             here.clock.heal_without_jump(now);
         } else {
@@ -283,6 +304,7 @@ impl<W: Workload> World<W> {
         }
         here.paused_until = 0;
         here.down_until = 0;
+
         if let Some(job) = &here.job {
             let number = job.number;
             self.queue.push(now + latency, Event::Synced { member, number });
@@ -291,6 +313,7 @@ impl<W: Workload> World<W> {
             let number = job.number;
             self.queue.push(now + latency, Event::SnapshotDone { member, number });
         }
+
         if here.is_up() {
             self.reset_timer(member);
         } else {
@@ -304,7 +327,9 @@ impl<W: Workload> World<W> {
         let raft = |member: usize| self.members[member].replica.as_ref().map(Replica::raft);
         let leaders = members.iter().copied().filter(|member| self.members[*member].is_leader());
         let leader = leaders.max_by_key(|member| raft(*member).map(|raft| raft.term()))?;
-        let (term, membership) = (raft(leader)?.term(), raft(leader)?.membership());
+        let term = raft(leader)?.term();
+        let membership = raft(leader)?.membership();
+
         let id = |member: usize| self.members[member].id;
         let here = members.iter().copied().filter(|member| membership.is_member(id(*member)));
         let here: Vec<usize> = here.collect();
@@ -323,6 +348,7 @@ impl<W: Workload> World<W> {
         let Some(Healing { members, since, first_leader, mut full }) = self.healing.take() else {
             return;
         };
+
         let first_leader = first_leader.or_else(|| {
             let (leader, _) = self.agreed_leader(&members)?;
             let catch_up = self.catch_up(leader, &members);
@@ -331,6 +357,7 @@ impl<W: Workload> World<W> {
         let backlog = self.backlog_time(&members);
         let first_leader =
             first_leader.map(|it| FirstLeader { backlog: it.backlog.max(backlog), ..it });
+
         // A leader that has removed itself needs space to commit that, before it can step down.
         let is_leaving = |member: &usize| {
             let raft = self.members[*member].replica.as_ref().map(Replica::raft);
@@ -344,14 +371,17 @@ impl<W: Workload> World<W> {
                 self.members[member].disk.limit_space(None);
             }
         }
+
         let convergence_max = CONVERGENCE_MAX
             + self.slow_allowance()
             + first_leader.map_or(0, |it| it.catch_up + it.backlog);
         let elapsed = self.now - since;
+
         // Replayed heartbeats of an unhealed leader could prevent an election forever.
         if first_leader.is_none() && self.election_time() / 4 < elapsed {
             self.network.end_replays();
         }
+
         let longest = self.schedule.settings.election_timeout * 2;
         ensure!(
             first_leader.is_some() || elapsed <= self.election_time(),
@@ -362,6 +392,7 @@ impl<W: Workload> World<W> {
             elapsed / 1000 % 1000,
             names(&members)
         );
+
         let writes = first_leader
             .map_or(0, |first_leader| self.clients.commands_answered - first_leader.writes);
         // All commands of the workload may need a version that the cluster has not reached.
@@ -369,6 +400,7 @@ impl<W: Workload> World<W> {
         if first_leader.is_some() && (writes >= WRITES_MIN || !can_write) {
             self.is_closing = true;
         }
+
         let mut converged = self.converged(&members);
         let upgrading = converged.take_if(|(leader, here)| self.is_upgrade_due(*leader, here));
         ensure!(
@@ -376,6 +408,7 @@ impl<W: Workload> World<W> {
             Version,
             "all members are healthy and support a higher version, but it is not raised"
         );
+
         let is_done = converged.is_some();
         ensure!(
             is_done || elapsed <= convergence_max,
@@ -388,6 +421,7 @@ impl<W: Workload> World<W> {
             self.requests_left(&members),
             self.describe_progress(&members)
         );
+
         self.healing = Some(Healing { members, since, first_leader, full });
         if let Some((leader, _)) = upgrading {
             self.maybe_finalize(leader);
@@ -395,6 +429,7 @@ impl<W: Workload> World<W> {
         if let Some((leader, here)) = converged.filter(|_| self.coordination.is_none()) {
             return self.begin_steady(leader, here);
         }
+
         self.is_over = is_done && self.has_coordination_finished(convergence_max < elapsed);
         self.queue.push(self.now + 50_000, Event::CheckHealing);
     }
@@ -416,6 +451,7 @@ impl<W: Workload> World<W> {
     fn has_coordination_finished(&self, is_overdue: bool) -> bool {
         let unfinished = self.coordination.as_ref().and_then(Coordination::unfinished);
         let Some(unfinished) = unfinished else { return true };
+
         ensure!(!is_overdue, Liveness, "the healed members have converged, but {unfinished}");
         false
     }
@@ -431,11 +467,14 @@ impl<W: Workload> World<W> {
             let replica = self.members[member].replica.as_ref();
             replica.map_or(0, |replica| replica.raft().last().index.value())
         };
+
         let behind = members.iter().map(|member| last(leader).saturating_sub(last(*member)));
         let entry_bytes = self.clients.command_bytes_max.max(1);
         let at_once = (settings.append_bytes / entry_bytes).clamp(1, settings.append_entries);
+
         let round_trip = 2 * (settings.latency + settings.jitter) + settings.disk;
         let round_trip = round_trip + self.slow_allowance().min(settings.slow_writes);
+
         let here = &self.members[leader];
         let base = here.replica.as_ref().map_or(0, |replica| replica.raft().base().index.value());
         let needs_snapshot = members.iter().any(|member| last(*member) < base);
@@ -445,6 +484,7 @@ impl<W: Workload> World<W> {
         let snapshot_bytes = needs_snapshot.then(|| files.map(cost).sum());
         // Double the number of parts, because a snapshot transfer may restart once.
         let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
+
         // Double the time, because the jitter is only a mean and the leader has other work.
         2 * round_trip * (behind.sum::<u64>() / at_once + parts)
     }
@@ -469,8 +509,10 @@ impl<W: Workload> World<W> {
             let member = slot_of(id.value());
             members.contains(&member) && id != present(member)
         };
+
         let is_change = |fault: &Fault| matches!(fault.action, Action::Change { .. });
         let has_operator = self.schedule.faults.iter().any(is_change);
+
         !membership.members().any(is_former)
             && (has_operator || members.iter().all(|at| membership.is_voter(present(*at))))
     }
@@ -480,11 +522,13 @@ impl<W: Workload> World<W> {
     fn agree(&self, leader: usize, members: &[usize]) -> bool {
         let state = |member: usize| {
             let replica = self.members[member].replica.as_ref()?;
-            let (last, applied) = (replica.raft().last(), replica.applied());
+            let last = replica.raft().last();
+            let applied = replica.applied();
             let known = (replica.members(), replica.members_applied());
             let is_settled = last == applied && !replica.raft().is_change_pending();
             is_settled.then_some((last, replica.machine()?.digest(), known))
         };
+
         let first = state(leader);
         first.is_some() && members.iter().all(|member| state(*member) == first)
     }
@@ -505,10 +549,12 @@ impl<W: Workload> World<W> {
             self.members[*member].replica.as_ref().map_or_else(
                 || "down".to_owned(),
                 |replica| {
-                    let (applied, raft) = (replica.applied(), replica.raft());
+                    let applied = replica.applied();
+                    let raft = replica.raft();
                     let since = raft.membership_index();
                     let reads = self.members[*member].readers.len();
-                    let (last, term) = (raft.last(), raft.term());
+                    let last = raft.last();
+                    let term = raft.term();
                     format!(
                         "applied {applied} of {last} in term {term} with membership index {since} \
                          and {reads} reads"
@@ -522,22 +568,27 @@ impl<W: Workload> World<W> {
     /// Runs the final checks.
     pub(crate) fn finish(&mut self) {
         let Some(Healing { members, .. }) = self.healing.take() else { return };
+
         for member in &members {
             self.check_disk(*member);
         }
         if let Some((_, members)) = self.agreed_leader(&members) {
             self.check_acknowledged(&members);
         }
+
         let steps: Vec<_> = self.applied_log.borrow().applied().collect();
         let mut operations = self.clients.take_history();
         let workload = self.clients.workload();
-        let (bounds, seed) = (limits(&self.schedule.settings), self.schedule.seed);
+        let bounds = limits(&self.schedule.settings);
+        let seed = self.schedule.seed;
         let versions = self.safety.memberships.versions();
         Reference::new(workload, &mut operations, &steps, &versions, bounds, seed).run();
         real_time::check(&operations);
+
         for mark in operations.iter().filter_map(unknown) {
             self.marks.hit(mark);
         }
+
         let number = |operation| usize::try_from(operation).expect("operations are few");
         // Omit retries and rejected commands, which are in the log but had no effect.
         let effective = steps.iter().filter(|(_, applied)| applied.verdict == Verdict::Applied);
@@ -553,6 +604,7 @@ impl<W: Workload> World<W> {
         let Some(applied) = applied.map(|replica| replica.applied().index.value()).min() else {
             return;
         };
+
         let applied_log = self.applied_log.borrow();
         for (number, operation) in self.clients.history().iter().enumerate() {
             let (Request::Command(_), Outcome::Returned { .. }) =
@@ -560,6 +612,7 @@ impl<W: Workload> World<W> {
             else {
                 continue;
             };
+
             let position = applied_log.index_of(number);
             ensure!(
                 position.is_some_and(|position| position <= applied),

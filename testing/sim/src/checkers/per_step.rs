@@ -33,31 +33,38 @@ impl<W: Workload> World<W> {
         for event in events {
             self.on_core_event(member, event);
         }
+
         let Some(replica) = &self.members[member].replica else { return };
-        let (raft, applied) = (replica.raft(), replica.applied().index);
+        let raft = replica.raft();
+        let applied = replica.applied().index;
         let installed = notes.iter().find_map(|note| {
             let Notice::Installed { last_included } = note else { return None };
             Some(*last_included)
         });
+
         let changes = self.safety.on_event(member, raft, applied, installed);
         invariants::check_state(raft);
+
         let new_memberships =
             if changes.committed { self.safety.commit_memberships() } else { Vec::new() };
         if changes.committed {
             self.safety.check_durable(raft.membership(), &new_memberships, &mut self.marks);
         }
+
         self.check_memory(member);
         self.check_membership(member, events);
         for key in new_memberships {
             self.on_membership_committed(key);
         }
         self.check_readiness(member);
+
         if changes.of_earlier_term {
             self.marks.hit(Mark::EarlierTermCommitted);
         }
         if !self.safety.holds(self.members[member].id, applied) {
             self.marks.hit(Mark::AppliedUnsynced);
         }
+
         let behind = self.safety.commit().since(applied);
         if behind > FAR_BEHIND {
             self.members[member].is_behind = true;
@@ -100,6 +107,7 @@ impl<W: Workload> World<W> {
         if !raft.is_leader() {
             return;
         }
+
         let term_start = self.safety.start_of(raft.term()).unwrap_or(raft.last().index);
         let settled = raft.commit_index().min(raft.durable_index()).max(term_start);
         let held = raft.last().index.since(settled);
@@ -112,6 +120,7 @@ impl<W: Workload> World<W> {
             raft.term(),
             member + 1
         );
+
         let limit = self.schedule.settings.limits.proposal_bytes;
         let share = limit + self.clients.command_bytes_max;
         if HELD_SHARES * limit < held * self.clients.command_bytes_max {
@@ -132,16 +141,19 @@ impl<W: Workload> World<W> {
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" {event:?}"));
         }
+
         self.check_leadership(member, event);
         if let Some((_, timers, party)) = self.party(member) {
             timers.on_event(party, event);
         }
+
         if let CoreEvent::Truncated { first, .. } = event {
             self.on_truncated(member, *first);
         }
         if let CoreEvent::SnapshotInstalled { last_included, .. } = event {
             self.on_reset(member, *last_included);
         }
+
         // No member is malicious here. An invalid message was either forged by `maybe_forge` or
         // caused by a bug.
         ensure!(
@@ -150,6 +162,7 @@ impl<W: Workload> World<W> {
             "member {} received an invalid message: {event:?}",
             member + 1
         );
+
         // Old copies of a directory run apart from the cluster (`old_copy.rs`).
         ensure!(
             !matches!(event, CoreEvent::AcknowledgedEntryMissing { .. }),
@@ -157,6 +170,7 @@ impl<W: Workload> World<W> {
             "member {} reports {event:?}, although it has lost nothing",
             member + 1
         );
+
         if let CoreEvent::SteppedDown { cause: StepDownCause::QuorumLost, .. }
         | CoreEvent::BecamePreCandidate { cause: CampaignCause::LeaderSilent { .. }, .. } = event
         {
@@ -168,6 +182,7 @@ impl<W: Workload> World<W> {
                 member + 1
             );
         }
+
         if let CoreEvent::SteppedDown { .. } = event {
             self.on_deposed(member);
         }
@@ -178,6 +193,7 @@ impl<W: Workload> World<W> {
             }
             self.on_leadership_transfer(member, *to);
         }
+
         if let CoreEvent::BecamePreCandidate { .. } = event {
             self.on_pre_candidate(member);
         }
@@ -186,18 +202,22 @@ impl<W: Workload> World<W> {
         {
             self.marks.hit(Mark::CandidateAgain);
         }
+
         if let CoreEvent::BecameLeader { term } = event {
             if self.members[member].transfer_term == *term {
                 self.marks.hit(Mark::TransferTaken);
             }
+
             self.on_elected(member);
             if self.members[member].replica.as_ref().is_some_and(|r| r.raft().is_blank()) {
                 self.on_founding(member);
             }
+
             if self.members.iter().filter(|member| member.is_leader()).count() > 1 {
                 self.marks.hit(Mark::TwoLeaders);
             }
         }
+
         if let Some(mark) = mark_of(event) {
             self.marks.hit(mark);
         }
@@ -215,8 +235,10 @@ impl<W: Workload> World<W> {
     /// Returns a running member, together with the checkers of its messages.
     pub(crate) fn party(&mut self, slot: usize) -> Option<(&mut Promises, &mut Timers, Party<'_>)> {
         let here = &self.members[slot];
-        let (raft, now) = (here.replica.as_ref()?.raft(), here.clock.monotonic(self.now));
-        let (safety, settings) = (&self.safety, &self.schedule.settings);
+        let raft = here.replica.as_ref()?.raft();
+        let now = here.clock.monotonic(self.now);
+        let safety = &self.safety;
+        let settings = &self.schedule.settings;
         Some((&mut self.promises, &mut self.timers, Party { slot, raft, now, safety, settings }))
     }
 
@@ -226,6 +248,7 @@ impl<W: Workload> World<W> {
         if first <= self.safety.seen[member].durable.last.index {
             self.marks.hit(Mark::TruncatedDurable);
         }
+
         // The entry at `first` has been replaced, but its predecessor is unchanged.
         let kept = EntryId::new(replica.raft().term_at(kept).unwrap_or_default(), kept);
         self.safety.on_truncated(member, kept);
@@ -263,6 +286,7 @@ impl<W: Workload> World<W> {
         if here.health != Health::Healthy || here.job.is_some() || log.appended() != log.durable() {
             return;
         }
+
         let setup = setup(&self.schedule.settings, 0, here.id, 0);
         // Simulate the worst crash, which loses all unsynced writes.
         let disk = here.disk.crash(&mut Choices::first());
@@ -273,6 +297,7 @@ impl<W: Workload> World<W> {
                 format!("cannot open the log of member {}: {error}", member + 1),
             ),
         };
+
         let raft = replica.raft();
         self.check_snapshots(member, &disk, found.base().index);
         // The disk may still contain entries that were compacted in memory.
@@ -298,12 +323,14 @@ fn starts_of(base: EntryId, runs: &[Run], from: EntryId) -> Vec<EntryId> {
     let mut next = base.index.next();
     let mut starts: Vec<EntryId> = Vec::new();
     for run in runs {
-        let (first, end) = (next.max(from.index.next()), next.plus(run.count));
+        let first = next.max(from.index.next());
+        let end = next.plus(run.count);
         if first < end && starts.last().is_none_or(|start| start.term < run.term) {
             starts.push(EntryId::new(run.term, first));
         }
         next = end;
     }
+
     starts
 }
 

@@ -92,12 +92,14 @@ impl Promises {
 
     /// Records a message before its receiver handles it.
     pub(crate) fn on_received(&mut self, receiver: Party<'_>, message: &PeerMessage) {
-        let (&PeerMessage { from, term, .. }, raft) = (message, receiver.raft);
+        let &PeerMessage { from, term, .. } = message;
+        let raft = receiver.raft;
         let Body::Raft(body) = &message.body else { return };
         let record = &mut self.members[receiver.slot];
         let is_current = raft.term() <= term;
         // A founding candidate advertises an empty log.
         let is_up_to_date = |last: EntryId| raft.last() <= last || raft.is_blank();
+
         if let Message::Heartbeat { round, sent_at, .. } = *body
             && is_current
         {
@@ -125,13 +127,17 @@ impl Promises {
 
     /// Checks a message when it is sent.
     pub(crate) fn on_sent(&mut self, sender: Party<'_>, message: &PeerMessage) {
-        let (&PeerMessage { from, to, term, .. }, raft) = (message, sender.raft);
+        let &PeerMessage { from, to, term, .. } = message;
+        let raft = sender.raft;
         let seen = &sender.safety.seen[sender.slot];
+
         keeps!(message, from == raft.id(), "its id is {}", raft.id());
         keeps!(message, term <= raft.term(), "its term is {}", raft.term());
         keeps!(message, seen.sent_term <= term, "it has sent messages in term {}", seen.sent_term);
+
         let durable = seen.durable.hard_state.term;
         keeps!(message, term <= durable || !needs_term(message), "only term {durable} is durable");
+
         match &message.body {
             Body::Raft(body) => self.check_core(sender, message, body),
             Body::Append(append) => check_append(sender, message, append),
@@ -171,6 +177,7 @@ impl Promises {
                 let is_echoed = |one: &&Heartbeat| {
                     (one.leader, one.term, one.echo) == (to, term, (round, sent_at))
                 };
+
                 // The promise may be measured from the first of several copies.
                 let received = if support.is_zero() {
                     record.heartbeats.iter().rfind(is_echoed)
@@ -178,6 +185,7 @@ impl Promises {
                     record.heartbeats.iter().find(is_echoed)
                 };
                 keeps!(message, received.is_some(), "it has received no such heartbeat");
+
                 let support = u64::try_from(support.as_micros()).unwrap_or(Time::MAX);
                 let until = received.map_or(0, |one| one.received).saturating_add(support);
                 record.supports = record.supports.max(Some((to, until)));
@@ -199,7 +207,8 @@ impl Promises {
             }
             Message::TimeoutNow => {
                 check_leader(sender, message, Index::ZERO);
-                let (index, raft) = (self.acknowledged(term, to, from), sender.raft);
+                let index = self.acknowledged(term, to, from);
+                let raft = sender.raft;
                 let is_complete = raft.is_blank() || raft.last().index <= index;
                 keeps!(message, is_complete, "the receiver has acknowledged only {index}");
             }
@@ -232,11 +241,13 @@ impl Record {
     }
 
     fn check_election(&self, sender: Party<'_>, message: &PeerMessage, body: &Message) {
-        let (&PeerMessage { from, to, term, .. }, raft) = (message, sender.raft);
+        let &PeerMessage { from, to, term, .. } = message;
+        let raft = sender.raft;
         let durable = sender.safety.seen[sender.slot].durable;
         let has_voted = |candidate| {
             term < durable.hard_state.term || durable.hard_state.voted_for == Some(candidate)
         };
+
         if let Message::Vote { last, by_transfer } = *body {
             keeps!(message, has_voted(from), "its own vote is not durable");
             let is_last = last == durable.last || raft.is_blank() && last == EntryId::ZERO;
@@ -277,7 +288,8 @@ pub(crate) fn needs_term(message: &PeerMessage) -> bool {
 
 /// Checks that the sender leads the message's term, and has committed `commit_index`.
 fn check_leader(sender: Party<'_>, message: &PeerMessage, commit_index: Index) {
-    let (leader, own) = (sender.safety.leader_of(message.term), sender.raft.commit_index());
+    let leader = sender.safety.leader_of(message.term);
+    let own = sender.raft.commit_index();
     let is_leader = leader == Some(message.from) || sender.raft.is_blank();
     keeps!(message, is_leader, "the leader of that term is {leader:?}");
     keeps!(message, commit_index <= own, "it has committed only {own}");
@@ -286,17 +298,20 @@ fn check_leader(sender: Party<'_>, message: &PeerMessage, commit_index: Index) {
 /// Checks that an append is a part of its leader's log, within the size limit.
 fn check_append(sender: Party<'_>, message: &PeerMessage, append: &Append) {
     check_leader(sender, message, append.commit_index);
+
     let mut previous = append.previous;
     let check = |entry: EntryId| {
         let term = sender.raft.term_at(entry.index);
         keeps!(message, term.is_none_or(|term| term == entry.term), "its log lacks {entry}");
     };
     check(previous);
+
     for block in &append.blocks {
         keeps!(message, block.first() == previous.index.next(), "entries follow {previous} late");
         previous = block.last();
         check(previous);
     }
+
     let limit = sender.settings.append_entries;
     keeps!(message, previous.index.since(append.previous.index) <= limit, "the limit is {limit}");
 }
@@ -309,6 +324,7 @@ fn check_accepted(sender: Party<'_>, message: &PeerMessage, index: Index) {
     if raft.is_blank() {
         return;
     }
+
     let leader = safety.leader_of(message.term);
     keeps!(message, leader.is_none_or(|id| id == message.to), "the leader is {leader:?}");
     if let (Some(own), Some(theirs)) =

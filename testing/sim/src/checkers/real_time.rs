@@ -24,12 +24,14 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         .filter_map(|(number, operation)| Some((position(operation)?, number)))
         .collect();
     order.sort_unstable();
+
     // The most recently invoked operation among those ordered before the current group.
     let mut latest: Option<usize> = None;
     for group in order.chunk_by(|(one, _), (other, _)| one == other) {
         for (_, number) in group {
             let Some(latest) = latest else { break };
-            let (here, before) = (&history[*number], &history[latest]);
+            let here = &history[*number];
+            let before = &history[latest];
             ensure!(
                 here.returned().is_none_or(|returned| before.invoked <= returned),
                 Linearizability,
@@ -41,6 +43,7 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
                 here.index
             );
         }
+
         for (_, number) in group {
             let is_later = |before: usize| history[before].invoked < history[*number].invoked;
             // A local query may be stale, so it may be ordered before operations that had already

@@ -86,6 +86,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             .filter(|number| history[*number].index.is_some())
             .collect();
         queries.sort_by_key(|number| std::cmp::Reverse(history[*number].index));
+
         let machine = Sessions::with_limits(Standalone::new(workload.machine()), limits);
         let mut random = Random::new(seed, 10);
         Self {
@@ -113,6 +114,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             if self.at == self.steps.len() {
                 return;
             }
+
             self.apply();
         }
     }
@@ -140,6 +142,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             let (Request::Query(query) | Request::LocalQuery(query)) = &operation.request else {
                 continue;
             };
+
             let expected = self.workload.query(&self.machine.machine().machine, query);
             if let Outcome::Returned { response: Response::Answer(answer), .. } = &operation.outcome
             {
@@ -157,16 +160,19 @@ impl<'a, W: Workload> Reference<'a, W> {
     /// Applies the next batch, which stops at the next query, snapshot or version.
     fn apply(&mut self) {
         self.reach(self.steps[self.at].0);
+
         let size = usize::try_from(self.random.magnitude(1, BATCH_MAX)).expect("small");
         let stop = match self.snapshot {
             NextSnapshot::Due(at) | NextSnapshot::Taken { until: at, .. } => at,
         };
         let end = self.steps.len().min(self.at + size).min(stop.max(self.at + 1));
+
         let query_index = self.queries.last().and_then(|number| self.history[*number].index);
         let steps = &self.steps[self.at..end];
         let last = query_index.into_iter().chain(self.next_version().map(|(at, _)| at)).min();
         let count = steps.partition_point(|(index, _)| last.is_none_or(|at| *index <= at));
         let steps = &steps[..count.max(1)];
+
         let commands: Vec<Command> = steps.iter().map(command).collect();
         self.responses.clear();
         self.machine.apply(&commands, &mut self.responses);
@@ -177,9 +183,11 @@ impl<'a, W: Workload> Reference<'a, W> {
             self.responses.len(),
             commands.len()
         );
+
         self.at += steps.len();
         for ((index, applied), response) in steps.iter().zip(&self.responses) {
-            let (used, (_, version)) = (applied.version, self.versions[self.version]);
+            let used = applied.version;
+            let (_, version) = self.versions[self.version];
             ensure!(
                 used == version,
                 Version,
@@ -188,9 +196,11 @@ impl<'a, W: Workload> Reference<'a, W> {
             );
             compare_verdict(*index, applied, response);
         }
+
         for effect in self.machine.machine().effects.take() {
             self.compare(effect);
         }
+
         let (index, applied) = &steps[steps.len() - 1];
         let digest = self.machine.digest();
         ensure!(
@@ -228,6 +238,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             let of = Captured { at, version: self.version, digest: self.machine.digest() };
             self.snapshot = NextSnapshot::Taken { of, until, write_out: self.machine.snapshot() };
         }
+
         let never = NextSnapshot::Due(usize::MAX);
         self.snapshot = match std::mem::replace(&mut self.snapshot, never) {
             NextSnapshot::Taken { of, until, write_out } if until == self.at => {
@@ -241,6 +252,7 @@ impl<'a, W: Workload> Reference<'a, W> {
     /// one. Returns the step at which the next snapshot is due.
     fn restore_from(&mut self, of: Captured, until: usize, write_out: WriteSnapshot) -> usize {
         let Captured { at, version, digest: known } = of;
+
         let mut bytes = Vec::new();
         if let Err(error) = write_out(&mut bytes) {
             violated(
@@ -248,6 +260,7 @@ impl<'a, W: Workload> Reference<'a, W> {
                 format!("cannot write a snapshot to memory: {error}"),
             );
         }
+
         if self.random.below(2) == 0 {
             let machine = Standalone::new(self.workload.machine());
             self.machine = Sessions::with_limits(machine, self.limits);
@@ -255,6 +268,7 @@ impl<'a, W: Workload> Reference<'a, W> {
         if self.random.below(4) == 0 {
             self.fail_to_restore(&bytes);
         }
+
         let mut from = TruncatedReader { bytes: &bytes, breaks: false };
         if let Err(error) = self.machine.restore(&mut from) {
             violated(
@@ -269,6 +283,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             from.bytes.len(),
             bytes.len()
         );
+
         self.machine.set_version(self.versions[version].1);
         let digest = self.machine.digest();
         ensure!(
@@ -278,7 +293,9 @@ impl<'a, W: Workload> Reference<'a, W> {
              restored, has digest {digest:016x}",
             until - at
         );
-        (self.at, self.version) = (at, version);
+
+        self.at = at;
+        self.version = version;
         let bytes = u64::try_from(bytes.len()).expect("lengths fit");
         next_snapshot(&mut self.random, until, bytes)
     }
@@ -288,6 +305,7 @@ impl<'a, W: Workload> Reference<'a, W> {
         if bytes.is_empty() {
             return;
         }
+
         let before = self.machine.digest();
         // Prefer failures near the end, where the workload's state is stored. The session table
         // comes first and often fills most of the snapshot.
@@ -298,6 +316,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             self.random.between(1, length)
         };
         let end = bytes.len() - usize::try_from(from_end).expect("it is a length");
+
         let result =
             self.machine.restore(&mut TruncatedReader { bytes: &bytes[..end], breaks: true });
         let after = self.machine.digest();
@@ -353,6 +372,7 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
         Outcome::Unknown { reply } => reply.as_ref(),
         Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Rejected => None,
     };
+
     // After restoring a snapshot, the reference applies some commands again. Each must take effect
     // at the same index as before.
     ensure!(
@@ -369,6 +389,7 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
          state machine answers {reply:?}",
         here.request
     );
+
     here.index = Some(index);
     match &mut here.outcome {
         Outcome::Unknown { reply: unknown } => *unknown = Some(reply),
@@ -410,6 +431,7 @@ impl<M: Tested> RawStateMachine for Standalone<M> {
         let (bodies, operations): (Vec<_>, Vec<_>) = whole.unzip();
         let given = |(command, body): (&Command, _)| Command { body, ..command.clone() };
         let given: Vec<Command> = commands.iter().zip(bodies).map(given).collect();
+
         self.machine.apply(&given, &mut self.replies);
         ensure!(
             self.replies.len() == commands.len(),
@@ -418,6 +440,7 @@ impl<M: Tested> RawStateMachine for Standalone<M> {
             self.replies.len(),
             commands.len()
         );
+
         let effects = self.effects.get_mut();
         let numbers = commands.iter().map(|command| command.index.value()).zip(operations);
         for ((index, operation), reply) in numbers.zip(self.replies.drain(..)) {

@@ -104,6 +104,7 @@ impl Model {
         if head.sequence == 0 {
             return self.keys.command(&self.limits, head.client, operation);
         }
+
         match self.predict(index, &head, operation) {
             Ok(Verdict::Applied) => {
                 self.keep(&head, operation);
@@ -122,14 +123,17 @@ impl Model {
     ) -> Result<Verdict, SessionError> {
         let expired = SessionError::Expired { at: Index::new(index) };
         let is_before = |last_included: u64| head.since.is_some_and(|since| since < last_included);
+
         if !self.sessions.contains_key(&head.client) {
             if is_before(self.evicted_index) {
                 return Err(expired);
             }
+
             let floor = self.evicted_index;
             while self.limits.sessions_max <= count(self.sessions.len()) {
                 self.evict_oldest();
             }
+
             let acknowledged = head.acknowledged;
             let replies = BTreeMap::new();
             let session = Session { used: index, acknowledged, floor, replies, bytes: 0 };
@@ -137,13 +141,17 @@ impl Model {
             self.sessions.insert(head.client, session);
             return Ok(Verdict::Applied);
         }
+
         let session = self.sessions.get_mut(&head.client).expect("the session exists");
         self.used.remove(&session.used);
         self.used.insert(index, head.client);
         session.used = index;
         session.acknowledged = session.acknowledged.max(head.acknowledged);
-        let (sequence, acknowledged) = (head.sequence, session.acknowledged);
+
+        let sequence = head.sequence;
+        let acknowledged = session.acknowledged;
         self.bytes -= session.release();
+
         if sequence <= acknowledged {
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
@@ -158,6 +166,7 @@ impl Model {
         if is_before(session.floor) {
             return Err(expired);
         }
+
         let is_full = self.limits.client_replies_max <= count(session.replies.len())
             || self.limits.client_bytes_max <= session.bytes;
         if is_full { Err(SessionError::Full) } else { Ok(Verdict::Applied) }
@@ -168,10 +177,12 @@ impl Model {
         let length = count(Token { operation }.saved_len());
         let is_too_large = self.limits.reply_bytes_max < length;
         let bytes = Limits::REPLY_OVERHEAD + if is_too_large { 0 } else { length };
+
         let session = self.sessions.get_mut(&head.client).expect("it has its session");
         session.replies.insert(head.sequence, CachedReply { operation, bytes, is_too_large });
         session.bytes += bytes;
         self.bytes += bytes;
+
         while self.limits.bytes_max < self.bytes && self.sessions.len() > 1 {
             self.evict_oldest();
         }
@@ -197,9 +208,11 @@ impl Keys {
                 (true, Some(_)) => Verdict::Repeated,
             };
         }
+
         let length = count(Token { operation }.saved_len());
         self.requests.insert(key, (operation, self.replies.len()));
         self.replies.push((length <= limits.reply_bytes_max).then_some(length));
+
         if limits.keys_max < count(self.replies.len() - self.evicted) {
             self.replies[self.evicted] = None;
             self.evicted += 1;
@@ -208,6 +221,7 @@ impl Keys {
             let oldest = self.replies.iter_mut().find(|reply| reply.is_some());
             *oldest.expect("a reply is left") = None;
         }
+
         Verdict::Applied
     }
 }
@@ -227,18 +241,22 @@ impl Session {
 fn head(body: &[u8]) -> Option<Head> {
     let rest = body.strip_prefix(&[0xff])?;
     let (client, mut rest) = rest.split_first_chunk::<16>()?;
+
     let mut number = || {
         let end = rest.iter().position(|byte| *byte < 0x80)? + 1;
         let (groups, behind) = rest.split_at(end);
         rest = behind;
         Some(groups.iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
     };
+
     let sequence = number()?;
     if sequence == 0 {
         let client = u128::from_be_bytes(*client);
         return Some(Head { client, sequence, acknowledged: 0, since: None });
     }
-    let (open, since) = (number()?, number()?);
+
+    let open = number()?;
+    let since = number()?;
     Some(Head {
         client: u128::from_be_bytes(*client),
         sequence,
@@ -278,7 +296,8 @@ mod tests {
     #[test]
     fn production_headers_are_parsed() {
         let body = command(u128::MAX - 5, 1 << 60, 300, Some(77));
-        let (sequence, acknowledged) = (1 << 60, 300);
+        let sequence = 1 << 60;
+        let acknowledged = 300;
         let expected = Head { client: u128::MAX - 5, sequence, acknowledged, since: Some(77) };
         assert_eq!(head(&body), Some(expected));
         assert_eq!(head(b"body"), None);
@@ -289,13 +308,16 @@ mod tests {
         let mut model = Model::new(limits());
         assert_eq!(model.command(1, &command(1, 1, 0, Some(0)), 10), Verdict::Applied);
         assert_eq!(model.command(2, &command(1, 1, 0, Some(0)), 10), Verdict::Repeated);
+
         let reused = Verdict::Rejected(SessionError::Reused { sequence: 1 });
         assert_eq!(model.command(3, &command(1, 1, 0, Some(0)), 11), reused);
+
         assert_eq!(model.command(4, &command(2, 1, 0, Some(0)), 12), Verdict::Applied);
         assert_eq!(model.command(5, &command(3, 1, 0, Some(0)), 13), Verdict::Applied);
         assert_eq!(model.evictions(), 1, "of client 1, last used at 3");
         let expired = |at| Verdict::Rejected(SessionError::Expired { at: Index::new(at) });
         assert_eq!(model.command(6, &command(1, 1, 0, Some(0)), 10), expired(6));
+
         // A recreated session knows nothing about requests from before its eviction.
         assert_eq!(model.command(7, &command(1, 2, 0, Some(6)), 14), Verdict::Applied);
         assert_eq!(model.command(8, &command(1, 1, 0, Some(0)), 10), expired(8));
@@ -305,13 +327,16 @@ mod tests {
     fn a_key_is_applied_once_and_outlives_its_reply() {
         let mut model = Model::new(limits());
         let command = |key| Real::of_key(ClientId::new(key)).encode(b"body").to_vec();
+
         // The replies to operations 1, 2 and 3 have 9, 10 and 11 bytes. The cache holds 20 bytes,
         // so the third reply evicts the first two.
         assert_eq!(model.command(1, &command(7), 1), Verdict::Applied);
         assert_eq!(model.command(2, &command(8), 2), Verdict::Applied);
         assert_eq!(model.command(3, &command(7), 1), Verdict::Repeated);
+
         let reused = Verdict::Rejected(SessionError::Reused { sequence: 1 });
         assert_eq!(model.command(4, &command(7), 4), reused);
+
         assert_eq!(model.command(5, &command(9), 3), Verdict::Applied);
         let lost = Verdict::Rejected(SessionError::ReplyTooLarge { sequence: 1 });
         assert_eq!(model.command(6, &command(7), 1), lost);
@@ -326,9 +351,11 @@ mod tests {
             let body = command(1, sequence, 0, None);
             assert_eq!(model.command(sequence, &body, sequence), Verdict::Applied);
         }
+
         let full = Verdict::Rejected(SessionError::Full);
         assert_eq!(model.command(3, &command(1, 3, 0, None), 3), full);
         assert_eq!(model.command(4, &command(1, 3, 1, None), 3), Verdict::Applied);
+
         let back = SessionError::WentBack { sequence: 1, acknowledged: 1 };
         assert_eq!(model.command(5, &command(1, 1, 0, None), 1), Verdict::Rejected(back));
     }

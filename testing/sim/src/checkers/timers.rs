@@ -47,20 +47,24 @@ impl Timers {
 
     /// Records a broken connection, after which a member may use short timeouts again.
     pub(crate) fn on_disconnected(&mut self, member: usize) {
-        (self.0[member].candidacies, self.0[member].is_disconnected) = (0, true);
+        self.0[member].candidacies = 0;
+        self.0[member].is_disconnected = true;
     }
 
     /// Records a message before its receiver handles it.
     pub(crate) fn on_received(&mut self, receiver: Party<'_>, message: &PeerMessage) {
-        let (&PeerMessage { from, term, .. }, record) = (message, &mut self.0[receiver.slot]);
+        let &PeerMessage { from, term, .. } = message;
+        let record = &mut self.0[receiver.slot];
         let heard = Some(Heard { from, term, at: receiver.now });
         if term < receiver.raft.term() {
             return;
         }
+
         if let Body::Append(_)
         | Body::Raft(Message::Heartbeat { .. } | Message::InstallSnapshot { .. }) = message.body
         {
-            (record.leader, record.is_disconnected) = (heard, false);
+            record.leader = heard;
+            record.is_disconnected = false;
         } else if let Body::Raft(
             Message::HeartbeatReply { .. }
             | Message::AppendAccepted { .. }
@@ -83,13 +87,15 @@ impl Timers {
 
     /// Checks an event of the core that a timer has caused.
     pub(crate) fn on_event(&self, member: Party<'_>, event: &CoreEvent) {
-        let (Party { raft, now, settings, .. }, record) = (member, &self.0[member.slot]);
+        let Party { raft, now, settings, .. } = member;
+        let record = &self.0[member.slot];
         let is_recent = |heard: Option<Heard>, from: NodeId, term: Term| {
             heard.is_some_and(|heard| {
                 (heard.from, heard.term) == (from, term)
                     && now < heard.at + settings.election_timeout
             })
         };
+
         let reason = if let CoreEvent::SteppedDown { term, cause: StepDownCause::QuorumLost } =
             *event
         {
@@ -111,6 +117,7 @@ impl Timers {
         } else {
             None
         };
+
         ensure!(
             reason.is_none() || raft.is_blank(),
             Liveness,
@@ -125,7 +132,8 @@ impl Record {
     /// Returns the reason why a member must still wait for the election of `term`, if there is one.
     fn reason_to_wait(&self, member: Party<'_>, term: Term) -> Option<&'static str> {
         let Party { raft, now, safety, settings, slot } = member;
-        let (vote, durable) = (raft.status().voted_for, safety.seen[slot].durable.hard_state);
+        let vote = raft.status().voted_for;
+        let durable = safety.seen[slot].durable.hard_state;
         let has_leader = self.leader.is_some_and(|heard| heard.term == term);
         if raft.term() != term || has_leader {
             return None;
@@ -133,6 +141,7 @@ impl Record {
         if vote.is_some() && (durable.term, durable.voted_for) != (term, vote) {
             return Some("its vote is still being written");
         }
+
         // The shortest timeout of a candidacy doubles with each attempt (docs/internals/raft.md).
         let shortest = (settings.heartbeat << self.candidacies.min(8)) / 2;
         let due = |(_, at): (Term, Time)| at + shortest.min(settings.election_timeout);

@@ -104,6 +104,7 @@ impl<W: Workload> Clients<W> {
             let member = random.index(settings.members);
             Client { member, random, outstanding: 0, sessions: ClientSessions::new(number) }
         };
+
         Self {
             workload,
             clients: (0..settings.clients).map(client).collect(),
@@ -148,12 +149,14 @@ impl<W: Workload> Clients<W> {
         if self.clients[client].outstanding >= self.outstanding_max {
             return None;
         }
+
         let request = self.next_request(client, settings);
         let here = &mut self.clients[client];
         let ticket = match request {
             Request::Command(_) => here.sessions.begin(&mut here.random, settings),
             Request::Query(_) | Request::LocalQuery(_) => None,
         };
+
         Some(self.record(now, client, request, ticket))
     }
 
@@ -197,6 +200,7 @@ impl<W: Workload> Clients<W> {
             first_term: None,
             replied: None,
         });
+
         self.clients[client].outstanding += 1;
         self.history.len() - 1
     }
@@ -207,6 +211,7 @@ impl<W: Workload> Clients<W> {
         let open = &mut self.open[operation];
         let ticket = open.ticket.as_ref();
         let head = ticket.map(|ticket| client.sessions.head(&mut client.random, ticket));
+
         open.sent += 1;
         self.attempts.push(Attempt { operation, head, answer: None });
         (self.attempts.len() - 1, client.member)
@@ -253,6 +258,7 @@ impl<W: Workload> Clients<W> {
             }
             Answer::Rejection(_) => {}
         }
+
         self.attempts[attempt].answer = Some((answer, index));
     }
 
@@ -262,13 +268,16 @@ impl<W: Workload> Clients<W> {
         let operation = *operation;
         let (answer, index) = answer.take().expect("the answer was sent");
         self.clients[self.history[operation].client].sessions.learn(index);
+
         let response = match answer {
             Answer::Response(response) => response,
             Answer::Rejection(error) => return AnswerStatus::Rejected(error),
         };
+
         if !self.close(operation) {
             return AnswerStatus::TooLate;
         }
+
         if let Response::Reply(_) = response {
             self.commands_answered += 1;
         }
@@ -334,6 +343,7 @@ impl<W: Workload> Clients<W> {
     pub(crate) fn fmt_attempt(&self, attempt: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Attempt { operation, head, .. } = &self.attempts[attempt];
         write!(f, "operation {operation} requests {:?}", self.history[*operation].request)?;
+
         let Some(head) = head else { return Ok(()) };
         let RequestHeader { client, sequence, acknowledged, since } = head;
         write!(

@@ -56,6 +56,7 @@ impl<W: Workload> Clients<W> {
         let ticket = self.open[operation].ticket?;
         let client = &mut self.clients[self.history[operation].client];
         client.sessions.on_answered(&ticket);
+
         let late = match client.random.below(100) {
             0 if !ticket.is_reuse => RedundantRetry::Due { is_pinned: true },
             // A deliberate client error: acknowledge the reply, then request it again.
@@ -66,6 +67,7 @@ impl<W: Workload> Clients<W> {
         if late != (RedundantRetry::Due { is_pinned: true }) {
             client.sessions.release(&ticket);
         }
+
         let open = &mut self.open[operation];
         open.late = late;
         open.retry_at = at;
@@ -79,12 +81,14 @@ impl<W: Workload> World<W> {
         if self.is_closing || self.coordination.is_some() {
             return;
         }
+
         let begun = self.clients.begin(self.now, client, &self.schedule.settings);
         if let Some(operation) = begun {
             self.send_first(operation);
             let end = self.now + self.schedule.settings.request_timeout;
             self.queue.push(end, Event::GiveUp { operation });
         }
+
         let next = self.now + self.clients.pause(client);
         self.queue.push(next, Event::Begin { client });
     }
@@ -97,6 +101,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &mut here.replica else {
             return self.reject(attempt);
         };
+
         match self.clients.request_of(self.clients.operation_of(attempt)) {
             Request::Command(change) => {
                 let body = change.clone().into();
@@ -124,12 +129,15 @@ impl<W: Workload> World<W> {
     /// Checks that a member which lacks a committed entry does not consider its state fresher than
     /// that entry. Reads with bounded staleness rely on this.
     fn check_freshness(&self, member: usize) {
-        let (here, now) = (&self.members[member], self.local(member));
+        let here = &self.members[member];
+        let now = self.local(member);
         let Some(replica) = here.replica.as_ref().filter(|_| !here.clock.was_rewound()) else {
             return;
         };
+
         let applied = replica.applied().index;
         let Some(reader) = here.readers.iter().find(|it| applied < it.committed) else { return };
+
         let staleness = now.since(reader.arrived).checked_sub(Duration::from_nanos(1));
         ensure!(
             staleness.is_none_or(|staleness| !replica.is_fresh(now, staleness)),
@@ -146,13 +154,16 @@ impl<W: Workload> World<W> {
         let local = self.local(member);
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else { return };
+
         if replica.raft().transferring().is_some() {
             self.marks.hit(Mark::TransferHeld);
         }
+
         let operation = self.clients.operation_of(attempt);
         let number = u64::try_from(operation).expect("operations are few");
         let bytes = encode_command(self.clients.head_of(attempt), number, body);
         let size = wide(bytes.len()) + ENTRY_BYTES;
+
         match replica.enqueue(local, [bytes]) {
             Ok(sequence) => {
                 let Settings { proposals, limits, .. } = self.schedule.settings;
@@ -166,6 +177,7 @@ impl<W: Workload> World<W> {
                     member + 1,
                     bytes()
                 );
+
                 self.clients.command_bytes_max = self.clients.command_bytes_max.max(size);
                 let before = here.proposed.insert(sequence, (attempt, size));
                 ensure!(
@@ -174,6 +186,7 @@ impl<W: Workload> World<W> {
                     "member {} assigned the sequence {sequence} to two proposals",
                     member + 1
                 );
+
                 let term = replica.raft().term();
                 self.clients.open[operation].first_term.get_or_insert(term);
                 self.count_command(size);
@@ -214,6 +227,7 @@ impl<W: Workload> World<W> {
         if self.schedule.settings.lease == 0 || !has_others || !here.is_leader() {
             return;
         }
+
         let term = self.safety.seen[member].term;
         let waits = here.readers.iter().any(|reader| reader.ticket == Some(ticket));
         if !waits {
@@ -232,14 +246,17 @@ impl<W: Workload> World<W> {
         if let Some(steady) = &mut self.steady {
             steady.on_reads_released(member, ticket);
         }
+
         let here = &mut self.members[member];
         let mut attempts: Vec<usize> = Vec::new();
         if here.catching_up.is_some_and(|waits| waits <= ticket) {
             here.catching_up = None;
             attempts.append(&mut here.local_readers);
         }
+
         let is_leader = here.is_leader();
-        let (applied, before) = (self.safety.seen[member].applied, attempts.len());
+        let applied = self.safety.seen[member].applied;
+        let before = attempts.len();
         for reader in here.readers.extract_if(.., |it| it.ticket.is_some_and(|it| it <= ticket)) {
             ensure!(
                 reader.committed <= applied,
@@ -250,10 +267,12 @@ impl<W: Workload> World<W> {
             );
             attempts.push(reader.attempt);
         }
+
         if before < attempts.len() {
             let mark = if is_leader { Mark::ReadAtLeader } else { Mark::ReadAtFollower };
             self.marks.hit(mark);
         }
+
         for attempt in attempts {
             self.read(member, attempt);
         }
@@ -266,6 +285,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let is_due = here.readers.first().is_some_and(|reader| reader.ticket.is_none());
         let Some(replica) = here.replica.as_mut().filter(|_| is_due) else { return };
+
         let ticket = Some(replica.read(local));
         here.readers.iter_mut().for_each(|reader| reader.ticket = ticket);
         self.queue.push(self.now, Event::Continue { member, incarnation: here.incarnation });
@@ -279,6 +299,7 @@ impl<W: Workload> World<W> {
         else {
             return;
         };
+
         let answer = self.clients.workload().query(machine.inner(), query);
         self.answer(member, attempt, Answer::Response(Response::Answer(answer)));
     }
@@ -289,11 +310,13 @@ impl<W: Workload> World<W> {
         if !self.clients.may_retry(operation) {
             return;
         }
+
         if self.clients.random_of(operation).below(20) == 0 {
             self.marks.hit(Mark::SentTwice);
             self.clients.switch_member(operation);
             self.send_attempt(operation);
         }
+
         self.schedule_retry(operation, self.now + self.schedule.settings.retry);
     }
 
@@ -322,6 +345,7 @@ impl<W: Workload> World<W> {
         if self.now < open.retry_at {
             return;
         }
+
         match open.late {
             RedundantRetry::Never if open.is_open => {
                 self.clients.switch_member(operation);
@@ -362,8 +386,10 @@ impl<W: Workload> World<W> {
     fn on_session_error(&mut self, operation: usize, error: SessionError) {
         let Some(ticket) = self.clients.open[operation].ticket else { return };
         self.check_session_error(operation, error);
+
         let is_open = self.clients.is_open(operation);
         let is_only = self.clients.open[operation].sent == 1;
+
         match error {
             SessionError::Expired { .. } => self.marks.hit(Mark::ExpiredRejected),
             SessionError::WentBack { .. } => self.marks.hit(Mark::WentBack),
@@ -372,6 +398,7 @@ impl<W: Workload> World<W> {
             SessionError::ReplyTooLarge { .. } => self.marks.hit(Mark::ReplyTooLarge),
             SessionError::Malformed => {}
         }
+
         if !is_open {
             return;
         }
@@ -379,6 +406,7 @@ impl<W: Workload> World<W> {
             // This was the only attempt, so the operation was certainly not applied.
             return self.clients.reject(operation);
         }
+
         match error {
             SessionError::Expired { at } if is_only => {
                 self.marks.hit(Mark::ExpiredRenewed);
@@ -404,8 +432,10 @@ impl<W: Workload> World<W> {
     /// session rules themselves are checked when the command is applied.
     fn check_session_error(&self, operation: usize, error: SessionError) {
         let Clients { clients, history, open, .. } = &self.clients;
-        let (here, open) = (&history[operation], &open[operation]);
+        let here = &history[operation];
+        let open = &open[operation];
         let Some(ticket) = &open.ticket else { return };
+
         let index = self.applied_log.borrow().index_of(operation);
         let is_right = match error {
             // If this was the only attempt, the operation must not have been applied.
@@ -420,6 +450,7 @@ impl<W: Workload> World<W> {
             SessionError::ReplyTooLarge { .. } => index.is_some(),
             SessionError::Malformed => false,
         };
+
         ensure!(
             is_right,
             AtMostOnce,

@@ -128,6 +128,7 @@ impl ClientSessions {
         if random.below(100) >= settings.sessions {
             return None;
         }
+
         match random.below(100) {
             // Open a new session, like a client that has restarted.
             0..3 => self.open_session(),
@@ -136,13 +137,16 @@ impl ClientSessions {
             0..100 if self.sessions.is_empty() => self.open_session(),
             _ => {}
         }
+
         if let Some(ticket) = self.maybe_use_key(random, settings.limits.idempotency_keys) {
             return Some(ticket);
         }
+
         // Without `since`, a request may be applied twice after its session is evicted. Omit
         // `since` only in runs that evict no sessions.
         let is_bound = may_forget(settings) || random.below(4) > 0;
         let since = is_bound.then_some(self.known);
+
         let session = &mut self.sessions[self.current];
         if let Some(sequence) = session.answered
             && random.below(60) == 0
@@ -150,6 +154,7 @@ impl ClientSessions {
             let session = self.current;
             return Some(Ticket { session, sequence, since, key: None, is_reuse: true });
         }
+
         session.last += u64::from(random.below(8) == 0);
         Some(self.next_ticket(since))
     }
@@ -159,6 +164,7 @@ impl ClientSessions {
         if self.sessions.is_empty() {
             self.open_session();
         }
+
         let session = &mut self.sessions[self.current];
         session.last += 1;
         session.open.insert(session.last);
@@ -176,6 +182,7 @@ impl ClientSessions {
         } else {
             (random.below(12) == 0).then(|| self.draw_key())
         };
+
         key.is_some().then_some(Ticket {
             session: self.current,
             sequence: 0,
@@ -193,12 +200,15 @@ impl ClientSessions {
     }
 
     pub(crate) fn open_session(&mut self) {
-        let (client, number) = (self.client, self.sessions.len());
+        let client = self.client;
+        let number = self.sessions.len();
         // Scatter the ids, so that the table cannot rely on their order matching the order of
         // creation.
         let id = u128::try_from(client + 100 * number).expect("they are few");
         let id = scattered(id);
-        let (open, answered) = (BTreeSet::new(), None);
+
+        let open = BTreeSet::new();
+        let answered = None;
         self.sessions.push(Session { id, last: 0, acknowledged: 0, open, answered });
         self.current = number;
     }
@@ -208,12 +218,14 @@ impl ClientSessions {
         if let Some(key) = ticket.key {
             return RequestHeader::of_key(key);
         }
+
         let session = &mut self.sessions[ticket.session];
         let through = session.open.first().map_or(session.last, |first| first - 1);
         // Some requests acknowledge less than they could.
         let through = if random.below(4) == 0 { session.acknowledged } else { through };
         let acknowledged = through.min(ticket.sequence - 1);
         session.acknowledged = session.acknowledged.max(acknowledged);
+
         RequestHeader {
             client: session.id,
             sequence: ticket.sequence,

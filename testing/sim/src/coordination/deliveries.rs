@@ -29,7 +29,8 @@ impl Deliveries {
 
     pub(super) fn take(&mut self, sent: &Moment, ack_within: Time) {
         if self.waiting > 0 {
-            (self.waiting, self.last) = (self.waiting - 1, self.last + 1);
+            self.waiting -= 1;
+            self.last += 1;
             self.in_flight.insert(self.last, (sent.clone(), ack_within));
         }
     }
@@ -41,6 +42,7 @@ impl Deliveries {
     /// Returns a message that `member` has found overdue. Returns false if it is not in flight.
     pub(super) fn redeliver(&mut self, delivery: u64, member: usize, found: &Moment) -> bool {
         let Some((sent, ack_within)) = self.in_flight.remove(&delivery) else { return false };
+
         let elapsed = found.since(&sent, member);
         ensure!(
             ack_within <= elapsed,
@@ -49,6 +51,7 @@ impl Deliveries {
              returned it after {elapsed} us on its clock",
             member + 1
         );
+
         self.waiting += 1;
         true
     }
@@ -68,6 +71,7 @@ mod tests {
             topic.take(&Moment { at: 10, clocks: vec![10] }, 100);
             topic.redeliver(1, 0, &Moment { at, clocks: vec![at] })
         };
+
         assert!(redeliver_at(110));
         catch_unwind(|| redeliver_at(109)).unwrap_err();
     }

@@ -71,6 +71,7 @@ impl Exclusion {
             "a write with token {token} followed one with token {}; the holder has {holder:?}",
             self.written
         );
+
         self.written = token;
     }
 
@@ -113,6 +114,7 @@ mod tests {
         for tokens in [&[][..], &[1], &[1, 2], &[1, 2, 3], &[3, 2]] {
             lock.on_revision(tokens.iter().copied().map(pair).collect());
         }
+
         lock.on_position(&claim(2), &wait_for(1, 4));
         lock.on_position(&claim(2), &Position::Holding(4));
         lock.on_position(&claim(1), &Position::Ended);
@@ -132,6 +134,7 @@ mod tests {
             |lock| lock.on_write(1),
             |lock| lock.on_write(3),
         ];
+
         for violate in violations {
             let mut lock = lock();
             let payload = catch_unwind(move || violate(&mut lock)).unwrap_err();

@@ -54,23 +54,28 @@ impl Holder {
 
     pub(super) fn tick(&mut self, cluster: &mut Cluster, trace: &mut Trace) {
         self.abandoned.retain(|(at, claim)| cluster.now.at < *at || !withdraw(cluster, claim));
+
         let is_holding = matches!(self.state, State::Holding { .. });
         if cluster.now.at < self.paused_until {
             return;
         }
+
         if cluster.every(if is_holding { SECOND } else { 10 * SECOND }) {
             self.paused_until = cluster.now.at + cluster.random.below(5 * SECOND);
         }
         if cluster.every(SECOND / 2) {
             self.renew(cluster);
         }
+
         let state = std::mem::replace(&mut self.state, State::Granting);
         self.state = self.serve(state, cluster, trace);
+
         if let Some(call) = self.call.take_if(|call| !cluster.open.contains(call))
             && let Some(reply) = cluster.calls[call].reply.clone()
         {
             self.state = self.next_state(cluster, reply);
         }
+
         if self.call.is_none() && cluster.every(SECOND / 20) {
             self.call = self.operation(cluster).map(|operation| cluster.call(operation));
         }
@@ -80,6 +85,7 @@ impl Holder {
     fn renew(&self, Cluster { servers, random, now, .. }: &mut Cluster) {
         let mut leaders: Vec<_> = servers.iter_mut().collect();
         leaders.retain(|server| server.process.is_some_and(|own| own.leader_term.is_some()));
+
         let chosen = random.index(leaders.len());
         if let Some(leader) = leaders.get_mut(chosen) {
             leader.renewals.push((self.lease, now.clone()));
@@ -106,6 +112,7 @@ impl Holder {
                 if !watch.has_fired {
                     return State::Waiting(claim, watch);
                 }
+
                 cluster.marks.hit(Mark::LockWaiterWoken);
                 State::Checking(claim, None)
             }
@@ -124,7 +131,8 @@ impl Holder {
     }
 
     fn operation(&self, cluster: &mut Cluster) -> Option<Operation> {
-        let (key, lease) = (locks::key(LOCK, self.lease), self.lease);
+        let key = locks::key(LOCK, self.lease);
+        let lease = self.lease;
         Some(match self.state {
             State::Granting => grant(lease, &mut cluster.random),
             State::Claiming => Operation::Put(Claim::request(LOCK, lease, Bytes::new())),
@@ -175,13 +183,16 @@ fn read_with(cluster: &mut Cluster, claim: &Claim, request: &RangeRequest) -> Op
 }
 
 fn finish_check(cluster: &mut Cluster, claim: Claim, check: Check) -> State {
-    let (server, [_, request]) = (&cluster.servers[check.member], claim.reads());
+    let server = &cluster.servers[check.member];
+    let [_, request] = claim.reads();
     if server.process.is_none_or(|process| process.incarnation != check.incarnation) {
         return State::Claiming;
     }
+
     let second = server.reader().range(&request).expect("the read is valid");
     let position = claim.position([check.first, second]);
     cluster.model.lock.on_position(&claim, &position);
+
     match position {
         Position::Holding(_) => State::Holding { token: claim.token },
         Position::Waiting(watchers) => State::Waiting(claim, Box::new(WatchClient::with(watchers))),
@@ -196,5 +207,6 @@ fn withdraw(cluster: &mut Cluster, claim: &Claim) -> bool {
         let call = cluster.call(Operation::Txn(txn));
         cluster.calls[call].withdraws = Some(claim.token);
     }
+
     true
 }

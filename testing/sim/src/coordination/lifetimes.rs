@@ -79,6 +79,7 @@ impl Lifetimes {
             Lease,
             "a renewal of lease {id} at index {index} returned {ttl} s; the model has {lease:?}"
         );
+
         if let Some(lease) = lease.filter(|lease| lease.promised.at < sent.at) {
             lease.promised = sent;
             lease.check();
@@ -96,6 +97,7 @@ impl Lease {
             "lease {id} ended at {} us, but a renewal that was sent at {sent} us succeeded",
             end.at
         );
+
         let Some((leader, clock)) = end.expiry else { return };
         let elapsed = clock.saturating_sub(promised.clocks[leader]);
         ensure!(

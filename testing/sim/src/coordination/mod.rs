@@ -79,10 +79,12 @@ pub(crate) struct Call {
 impl Coordination {
     pub(crate) fn new(settings: &Settings, seed: u64) -> Self {
         let mut random = Random::new(seed, 50);
+
         // An alarm stops most writes, so few runs have a quota.
         let quota = 4096 + random.magnitude(30, 150) * (wide(settings.value_bytes) + 200);
         let quota = (random.below(4) == 0).then_some(quota);
         let retention = (random.below(3) == 0).then(|| random.magnitude(SECOND / 4, 8 * SECOND));
+
         let cluster = Cluster {
             settings: settings.clone(),
             random,
@@ -97,6 +99,7 @@ impl Coordination {
             marks: Marks::default(),
             model: Model::new(retention.unwrap_or(Time::MAX)),
         };
+
         let watchers = (0..settings.clients).map(|_| WatchClient::default()).collect();
         let holders = (1..).take(settings.clients + 1).map(Holder::new).collect();
         Self { cluster, watchers, holders, write_at: 0 }
@@ -133,7 +136,9 @@ impl Coordination {
     /// Applies the next command of the log to the model, and checks its reply.
     pub(crate) fn on_applied(&mut self, index: u64, term: u64, call: usize, reply: Option<&Reply>) {
         let Cluster { model, calls, marks, now, .. } = &mut self.cluster;
-        (model.index, model.term, model.now) = (index, term, now.at);
+        model.index = index;
+        model.term = term;
+        model.now = now.at;
         model.apply(&calls[call], reply, marks);
     }
 
@@ -143,14 +148,17 @@ impl Coordination {
         for member in 0..cluster.servers.len() {
             server::tick(cluster, member, trace);
         }
+
         for watcher in &mut self.watchers {
             watcher.maybe_change_watchers(cluster);
             watcher.tick(cluster, trace);
         }
+
         if !cluster.is_closing {
             self.holders.iter_mut().for_each(|holder| holder.tick(cluster, trace));
             self.maybe_write();
         }
+
         self.cluster.now.at + self.cluster.random.between(1, 2 * TICK)
     }
 
@@ -160,6 +168,7 @@ impl Coordination {
         if self.write_at <= cluster.now.at && cluster.open.len() < clients * outstanding {
             let interval = SECOND / (operations * wide(clients));
             self.write_at = cluster.now.at + cluster.random.exponential(interval);
+
             let operation = match cluster.random.below(10) {
                 0 => requests::random_message(cluster),
                 _ => requests::random_write(cluster),
@@ -176,6 +185,7 @@ impl Coordination {
         let running = (1..).zip(&self.cluster.servers).filter(|(_, it)| it.process.is_some());
         let alarms = running.filter(|(id, _)| model.alarms.contains(id));
         let alarms = alarms.map(|(id, _)| format!("member {id} has not cleared its alarm"));
+
         let unfinished = lease.chain(delivery).chain(alarms).next();
         unfinished.or_else(|| self.watchers.iter().find_map(|watcher| watcher.unfinished(model)))
     }

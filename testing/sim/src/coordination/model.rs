@@ -94,6 +94,7 @@ impl Answer {
             Ok(_) | Err(StateError::Queue(_)) => return None,
             Err(error) => return Some(Err(error)),
         };
+
         Some(Ok(Self { revision: header.unwrap_or_default().revision, ..answer }))
     }
 }
@@ -128,12 +129,15 @@ impl Model {
         } else {
             self.execute(call, marks).map_err(StateError::Store)
         };
+
         self.finish_revision();
         self.sent.entry(self.revision()).or_insert_with(|| call.sent.clone());
+
         if let (Some(token), Ok(Answer { has_failed: false, .. })) = (call.withdraws, &result) {
             marks.hit(Mark::LockWithdrawn);
             self.lock.on_withdrawn(token);
         }
+
         let expected = result.map(|answer| Answer { revision: self.revision(), ..answer });
         let Some(answer) = reply.cloned().and_then(Answer::of) else { return };
         ensure!(
@@ -147,7 +151,8 @@ impl Model {
 
     /// Checks the state of a member that has applied the same commands.
     pub(super) fn check_state(&self, member: usize, reader: &Reader) {
-        let (member, index) = (member + 1, self.index);
+        let member = member + 1;
+        let index = self.index;
         let keys = |id| (id, reader.lease_keys(id).unwrap_or_default());
         let leases: Vec<_> = reader.leases().into_iter().map(keys).collect();
         let expected: Vec<_> = self.leases.ids().map(|id| (id, self.keys_of(id))).collect();
@@ -156,6 +161,7 @@ impl Model {
             Lease,
             "at index {index} member {member} has the leases {leases:?}; the model has {expected:?}"
         );
+
         let pairs = reader.range(&range(b"\0", b"\0")).map(|range| range.kvs);
         let state = (reader.revision(), pairs);
         let expected = (self.revision(), Ok(self.range(b"\0", b"\0")));
@@ -198,6 +204,7 @@ impl Model {
             }
             (operation, None) => unreachable!("no client sends {operation:?}"),
         }
+
         Ok(answer)
     }
 
@@ -210,7 +217,8 @@ impl Model {
         moment: &Moment,
         marks: &mut Marks,
     ) -> Result<(), Error> {
-        let (member, number) = (proposal.member, proposal.member + 1);
+        let member = proposal.member;
+        let number = proposal.member + 1;
         match operation {
             Operation::Expire(expiry) => self.expire(expiry, proposal, moment, marks),
             Operation::Redeliver(due) => {
@@ -235,6 +243,7 @@ impl Model {
                      it for {} us",
                     self.retention
                 );
+
                 self.compact(*revision)?;
                 marks.hit(Mark::TimerCompacted);
             }
@@ -246,6 +255,7 @@ impl Model {
             }
             _ => unreachable!("no task of member {number} decides {operation:?}"),
         }
+
         Ok(())
     }
 
@@ -256,6 +266,7 @@ impl Model {
         if self.revision() < revision {
             return Err(Error::FutureRevision);
         }
+
         self.compacted = revision;
         Ok(())
     }
@@ -266,9 +277,11 @@ impl Model {
             compare.target_union == Some(TargetUnion::CreateRevision(pair.create_revision))
                 || compare.target_union == Some(TargetUnion::ModRevision(pair.mod_revision))
         };
+
         let mut answer = Answer { has_failed: !txn.compare.iter().all(holds), ..Answer::default() };
         let branch = if answer.has_failed { &txn.failure } else { &txn.success };
         let requests = || branch.iter().filter_map(|operation| operation.request.as_ref());
+
         for request in requests() {
             if let Request::RequestPut(put) = request {
                 self.check_lease(put.lease)?;
@@ -278,6 +291,7 @@ impl Model {
                 return Err(Error::Compacted);
             }
         }
+
         for request in requests() {
             match request {
                 Request::RequestPut(put) => self.put(put),
@@ -288,6 +302,7 @@ impl Model {
                 Request::RequestTxn(_) => unreachable!("no client nests transactions"),
             }
         }
+
         Ok(answer)
     }
 
@@ -329,7 +344,9 @@ impl Model {
         if key == GUARDED {
             self.lock.on_write(i64::from_le_bytes(*value.first_chunk().expect("it is a token")));
         }
-        let (old, revision) = (self.pairs.get(key), self.revision() + 1);
+
+        let old = self.pairs.get(key);
+        let revision = self.revision() + 1;
         let pair = KeyValue {
             key: key.clone(),
             create_revision: old.map_or(revision, |old| old.create_revision),
@@ -338,6 +355,7 @@ impl Model {
             value: value.clone(),
             lease: *lease,
         };
+
         let prev_kv = self.pairs.insert(key.clone(), pair.clone());
         self.changes.push(Event { r#type: EventType::Put.into(), kv: Some(pair), prev_kv });
     }

@@ -46,12 +46,14 @@ pub(super) fn random_write(cluster: &mut Cluster) -> Operation {
             // The order of the events then differs from the order of their keys.
             puts.sort_by(|one, other| other.key.cmp(&one.key));
             puts.dedup_by(|one, other| one.key == other.key);
+
             let mut requests: Vec<_> = puts.into_iter().map(Request::RequestPut).collect();
             if cluster.random.below(4) == 0 {
                 // If this revision is compacted, the whole transaction fails.
                 let read = RangeRequest { revision: past(cluster), ..range(b"missing", b"") };
                 requests.push(Request::RequestRange(read));
             }
+
             let success = requests.into_iter().map(|one| RequestOp { request: Some(one) });
             Operation::Txn(TxnRequest { success: success.collect(), ..TxnRequest::default() })
         }
@@ -64,10 +66,12 @@ pub(super) fn random_write(cluster: &mut Cluster) -> Operation {
 
 /// Returns an operation on the topic. Most deliveries are never acknowledged.
 pub(super) fn random_message(cluster: &mut Cluster) -> Operation {
-    let (topic, model) = ("t0".to_owned(), &cluster.model.deliveries);
+    let topic = "t0".to_owned();
+    let model = &cluster.model.deliveries;
     if !model.has_topic {
         return Operation::CreateTopic(CreateTopicRequest { topic });
     }
+
     match cluster.random.below(4) {
         0 => {
             let body = [wide(cluster.calls.len()), 0].map(u64::to_le_bytes).concat();
@@ -88,12 +92,14 @@ pub(super) fn random_watch(cluster: &mut Cluster) -> WatchCreateRequest {
         0 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
         _ => random_range(cluster),
     };
+
     let start_revision = match cluster.random.below(8) {
         0 | 1 => 0,
         2 => cluster.model.revision() + cluster.random.magnitude(1, 100).cast_signed(),
         3 | 4 => cluster.model.compacted.max(1),
         _ => past(cluster),
     };
+
     let random = &mut cluster.random;
     let filters = [FilterType::Noput, FilterType::Nodelete].into_iter();
     WatchCreateRequest {
@@ -121,7 +127,9 @@ fn random_key(cluster: &mut Cluster) -> String {
 
 /// Returns a single key, a prefix, or the range between two keys.
 fn random_range(cluster: &mut Cluster) -> (Bytes, Bytes) {
-    let (key, other) = (random_key(cluster), random_key(cluster));
+    let key = random_key(cluster);
+    let other = random_key(cluster);
+
     let mut end = Vec::new();
     if cluster.random.below(3) == 0 {
         end.extend(key.bytes());
@@ -129,6 +137,7 @@ fn random_range(cluster: &mut Cluster) -> (Bytes, Bytes) {
     } else if key < other {
         end.extend(other.bytes());
     }
+
     (key.into(), end.into())
 }
 

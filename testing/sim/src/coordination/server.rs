@@ -118,6 +118,7 @@ impl Server {
         } else {
             retention.map(AutoCompaction::Periodic)
         };
+
         let mut tasks: Vec<Box<dyn Task>> = vec![
             Box::new(LeaseExpiry::default()),
             Box::new(Redelivery::default()),
@@ -126,12 +127,14 @@ impl Server {
         if let Some(mode) = mode {
             tasks.push(Box::new(Compaction::new(mode)));
         }
+
         let runner = |task| Runner {
             task,
             wait: Wait::Finished(Event::Woken),
             leader_term: None,
             stalled_until: 0,
         };
+
         // The quotas of the members differ a little.
         let limit = cluster.quota.map_or(u64::MAX, |quota| quota + cluster.random.below(quota / 4));
         let state = State {
@@ -142,6 +145,7 @@ impl Server {
             alarms: Alarms::default(),
             usage: Usage::of(state, limit),
         };
+
         let runners = tasks.into_iter().map(runner).collect();
         Self { state: Some(state), runners, ..Self::default() }
     }
@@ -172,9 +176,11 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
     let process = cluster.servers[member].process.filter(|process| !process.is_paused);
     let Some(process) = process else { return };
     let mut server = std::mem::take(&mut cluster.servers[member]);
+
     if cluster.model.index <= process.applied && cluster.every(SECOND / 5) {
         cluster.model.check_state(member, server.reader());
     }
+
     if server.dispatch_at <= cluster.now.at {
         // A dispatch may stay incomplete while clients create watchers and read.
         let steps = cluster.random.magnitude(1, 1000);
@@ -183,10 +189,12 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
             server.dispatch_at = cluster.now.at + cluster.delay() / 8;
         }
     }
+
     if let Some(state) = server.state.as_mut().filter(|_| cluster.is_closing) {
         // The operator raises the quota, so the alarms must end.
         state.usage.limit = u64::MAX;
     }
+
     let clock = Duration::from_micros(cluster.now.clocks[member]);
     let mut tasks = Tasks { cluster, server: &mut server, member, process, clock };
     tasks.run();
@@ -208,14 +216,18 @@ impl Tasks<'_> {
     fn run(&mut self) {
         let delivered = self.server.state().topics.deliveries_after(self.server.last_delivery);
         self.server.last_delivery = delivered.last().map_or(self.server.last_delivery, |it| it.0);
+
         let mut runners = std::mem::take(&mut self.server.runners);
         for runner in &mut runners {
             if !delivered.is_empty() && matches!(runner.wait, Wait::Sleep(_)) {
                 runner.wait = Wait::Finished(Event::Woken);
             }
             let Some(event) = self.poll(runner) else { continue };
+
             let State { store, topics, lessor, alarms, usage } = self.server.state();
-            let (clock, leader_term, usage) = (&|| self.clock, self.process.leader_term, *usage);
+            let clock = &|| self.clock;
+            let leader_term = self.process.leader_term;
+            let usage = *usage;
             let quotas = &[];
             let context = Context {
                 is_learner: false,
@@ -228,10 +240,13 @@ impl Tasks<'_> {
                 usage,
                 quotas,
             };
+
             let step = runner.task.step(event, &context);
-            (runner.wait, runner.leader_term) = (self.begin(step), leader_term);
+            runner.wait = self.begin(step);
+            runner.leader_term = leader_term;
             runner.stalled_until = self.cluster.now.at + self.cluster.delay() / 4;
         }
+
         self.server.runners = runners;
     }
 
@@ -240,6 +255,7 @@ impl Tasks<'_> {
         if self.cluster.now.at < runner.stalled_until {
             return None;
         }
+
         let is_interrupted = runner.leader_term != self.process.leader_term;
         let event = match &runner.wait {
             Wait::Sleep(deadline) => {
@@ -255,6 +271,7 @@ impl Tasks<'_> {
             Wait::Members => Some(Event::Members(self.server.members.clone())),
             Wait::Finished(event) => Some(event.clone()),
         };
+
         event.or(is_interrupted.then_some(Event::Failed))
     }
 
@@ -272,6 +289,7 @@ impl Tasks<'_> {
             Step::CompactEarly(revision) => {
                 let request = CompactionRequest { revision, physical: false };
                 let call = self.propose(Operation::Compact(request));
+
                 let usage = self.server.state().usage;
                 let is_crowded =
                     usage.limit / 2 < usage.used() || !self.server.state().alarms.is_empty();
@@ -295,24 +313,29 @@ impl Tasks<'_> {
         let Self { cluster, member, process, .. } = self;
         let expired = if let Operation::Expire(it) = &operation { it.leases.first() } else { None };
         let expired = expired.map(|lease| lease.id);
-        let (call, delay) = (cluster.call(operation), cluster.delay());
+
+        let call = cluster.call(operation);
+        let delay = cluster.delay();
         cluster.calls[call].proposal = Some(Proposal {
             member: *member,
             delay,
             applied: process.applied,
             may_be_early: false,
         });
+
         if let Some(id) = expired.filter(|_| !cluster.is_closing && cluster.random.below(4) == 0) {
             // A client races with the expiry to reuse the id.
             for operation in [revoke(id), grant(id, &mut cluster.random)] {
                 cluster.call(operation);
             }
         }
+
         call
     }
 
     fn renew(&mut self, trace: &mut Trace) {
-        let (now, leader_term) = (self.cluster.now.at, self.process.leader_term);
+        let now = self.cluster.now.at;
+        let leader_term = self.process.leader_term;
         for mut round in std::mem::take(&mut self.server.rounds) {
             if round.confirmed.is_none() && self.server.reads.is_finished(round.read) {
                 round.confirmed = Some((leader_term, now + self.cluster.delay()));
@@ -322,6 +345,7 @@ impl Tasks<'_> {
                 Some(_) | None => self.server.rounds.push(round),
             }
         }
+
         let renewals = std::mem::take(&mut self.server.renewals);
         if let Some(term) = leader_term.filter(|_| !renewals.is_empty()) {
             let queries = renewals.iter().map(|(id, _)| TimerQuery { id: *id, renews: true });
@@ -339,6 +363,7 @@ impl Tasks<'_> {
         else {
             return marks.hit(Mark::RenewalDeposed);
         };
+
         for ((id, sent), state) in renewals.into_iter().zip(states) {
             trace.add(state.ttl.cast_unsigned());
             trace.append(format_args!("; m{} renews lease {id}: {state:?}", self.member + 1));
@@ -346,6 +371,7 @@ impl Tasks<'_> {
                 marks.hit(Mark::RenewalTooLate);
                 continue;
             }
+
             model.leases.on_renewed(id, state.ttl, self.process.applied, sent);
             if model.leases.get(id).is_some_and(|lease| lease.term < term) {
                 marks.hit(Mark::InheritedRenewed);

@@ -70,6 +70,7 @@ impl Watcher {
             "{self:?} received revision {through}; the cluster is at {}",
             model.revision()
         );
+
         let mut expected = Vec::new();
         for revision in self.next..=through {
             for event in model.events(revision).iter().filter(|event| self.wants(event)) {
@@ -77,13 +78,16 @@ impl Watcher {
                 expected.push(Event { prev_kv, ..event.clone() });
             }
         }
+
         let same = events.iter().zip(&expected).take_while(|(one, other)| one == other).count();
-        let (event, expected) = (events.get(same), expected.get(same));
+        let event = events.get(same);
+        let expected = expected.get(same);
         ensure!(
             event == expected,
             Watch,
             "{source} at revision {through} has {event:?} instead of {expected:?}, for {self:?}"
         );
+
         self.next = through + 1;
     }
 

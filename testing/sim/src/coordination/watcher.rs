@@ -73,6 +73,7 @@ impl WatchClient {
                 cluster.marks.hit(Mark::WatchResumed);
             }
         }
+
         let Some(connection) = &mut self.connection else {
             self.connection = Connection::open(cluster);
             return;
@@ -80,14 +81,17 @@ impl WatchClient {
         if cluster.servers[connection.member].process.is_some_and(|process| process.is_paused) {
             return;
         }
+
         while let Some((watch_id, request)) = self.requests.pop_first() {
             trace.append(format_args!("; m{} creates {request:?}", connection.member + 1));
             connection.create(cluster, WatchCreateRequest { watch_id, ..request });
         }
+
         for notification in connection.read(cluster) {
             self.has_fired |= !matches!(notification, Notification::Progress { .. });
             connection.check(cluster, notification, trace);
         }
+
         connection.check_idle(cluster);
     }
 
@@ -96,6 +100,7 @@ impl WatchClient {
         if let Some(request) = self.requests.values().next() {
             return Some(format!("{request:?} has no stream"));
         }
+
         let mut watchers = self.connection.as_ref()?.watchers.values();
         let behind = watchers.find(|watcher| watcher.next <= model.revision())?;
         Some(format!("{behind:?} has not reached revision {}", model.revision()))
@@ -136,9 +141,11 @@ impl Connection {
     }
 
     fn create(&mut self, cluster: &mut Cluster, request: WatchCreateRequest) {
-        let (id, status) = (request.watch_id, cluster.servers[self.member].reader().status());
+        let id = request.watch_id;
+        let status = cluster.servers[self.member].reader().status();
         let existed = self.watchers.contains_key(&id);
         ensure!(self.stream.cancel(id) == existed, Watch, "cancelling {id} returned {}", !existed);
+
         let created = self.stream.create(&request);
         ensure!(
             created == Ok((id, status.revision)),
@@ -146,6 +153,7 @@ impl Connection {
             "{request:?} returned {created:?} at revision {}",
             status.revision
         );
+
         if cluster.model.revision() + 1 < request.start_revision {
             cluster.marks.hit(Mark::WatchFuture);
         } else if status.revision + 1 < request.start_revision {
@@ -153,6 +161,7 @@ impl Connection {
         } else if status.compacted == request.start_revision {
             cluster.marks.hit(Mark::WatchAtCompacted);
         }
+
         self.watchers.insert(id, Watcher::new(request, status.revision, status.compacted));
         self.progress = None;
         self.wake();
@@ -163,9 +172,11 @@ impl Connection {
         if cluster.now.at < self.read_at {
             return Vec::new();
         }
+
         if cluster.every(SECOND / 4) {
             self.read_at = cluster.now.at + cluster.delay();
         }
+
         if cluster.every(SECOND / 4) {
             let revision = cluster.servers[self.member].reader().revision();
             let start = self.watchers.values().map(|watcher| watcher.request.start_revision).max();
@@ -173,6 +184,7 @@ impl Connection {
             self.stream.request_progress();
             self.wake();
         }
+
         let mut notifications = Vec::new();
         if cluster.every(SECOND / 4) {
             notifications = self.stream.periodic_progress();
@@ -180,9 +192,11 @@ impl Connection {
         if !cluster.is_closing && !cluster.every(self.pace) {
             return notifications;
         }
+
         if 0 < cluster.servers[self.member].reader().watch_status().slow_watchers {
             cluster.marks.hit(Mark::WatchReplayed);
         }
+
         let waker = Waker::from(Arc::clone(&self.is_awake));
         for _ in 0..cluster.random.magnitude(1, 64) {
             if !self.is_awake.0.load(Relaxed) {
@@ -194,11 +208,13 @@ impl Connection {
                 WatchStep::Idle => self.is_awake.0.store(false, Relaxed),
             }
         }
+
         notifications
     }
 
     fn check(&mut self, cluster: &mut Cluster, notification: Notification, trace: &mut Trace) {
-        let (model, member) = (&cluster.model, self.member + 1);
+        let model = &cluster.model;
+        let member = self.member + 1;
         let (mark, revision) = match notification {
             Notification::Events { id, revision, events, .. } => {
                 let events: Vec<_> = events.map(|event| event.to_proto()).collect();
@@ -221,6 +237,7 @@ impl Connection {
                 (Mark::WatchCompacted, compacted)
             }
         };
+
         cluster.marks.hit(mark);
         trace.add(revision.cast_unsigned());
         trace.append(format_args!("; m{member} sends {mark:?} at {revision}"));
@@ -230,6 +247,7 @@ impl Connection {
         if self.is_awake.0.load(Relaxed) {
             return;
         }
+
         ensure!(self.progress.is_none(), Watch, "an idle stream has an open progress request");
         let dispatched = cluster.servers[self.member].dispatched;
         self.watchers.values_mut().for_each(|watcher| watcher.on_idle(&cluster.model, dispatched));

@@ -52,6 +52,7 @@ impl<W: Workload> World<W> {
             raft.is_leader() && raft.is_blank() && self.losses.stored.contains(&founding)
         });
         let foundings = foundings.map(|raft| raft.membership().clone());
+
         self.safety.memberships.open().cloned().chain(foundings).collect()
     }
 
@@ -67,6 +68,7 @@ impl<W: Workload> World<W> {
         if self.schedule.settings.members == 1 && self.safety.commit() == Index::ZERO {
             return false;
         }
+
         let own = self.members[member].id;
         self.open_memberships().iter().all(|membership| {
             !membership.is_voter(own)
@@ -95,12 +97,14 @@ impl<W: Workload> World<W> {
         if !is_sole_founder || has_data || !has_grown {
             return Some(None);
         }
+
         let mut peers = self.members.iter().enumerate().filter_map(|(peer, here)| {
             let history = here.replica.as_ref()?.history();
             let is_founded = matches!(history, HistoryId::Founded(_));
             (is_founded && self.network.is_open(peer, member)).then_some((here.id, history))
         });
         let witness = peers.next()?;
+
         self.marks.hit(Mark::SoleFounderWiped);
         Some(Some(witness))
     }
@@ -114,10 +118,12 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_founding(&mut self, member: usize) {
         self.on_truncated(member, Index::new(1));
         self.check_founding_version(member);
+
         self.losses.foundings += 1;
         if self.losses.foundings > 1 {
             self.marks.hit(Mark::FoundedAgain);
         }
+
         // Schedule the postponed wipes within the founding, which lasts about one round trip and
         // one write.
         let Settings { latency, jitter, disk, .. } = self.schedule.settings;
@@ -151,6 +157,7 @@ impl<W: Workload> World<W> {
             self.trace.append(format_args!(" skipped: too few disks would remain"));
             return;
         }
+
         self.crash(member, Crash { steps: 0, down, salt: 0 });
         self.lose_disk(member);
     }
@@ -162,12 +169,14 @@ impl<W: Workload> World<W> {
         let last_committed = &self.safety.memberships.last_committed().membership;
         let is_again = !last_committed.is_voter(former)
             && last_committed.incoming.iter().any(|id| is_next(*id));
+
         self.marks.hit(Mark::Wiped);
         if self.safety.commit() == Index::ZERO {
             self.marks.hit(Mark::WipedEarly);
         } else if is_again {
             self.marks.hit(Mark::WipedAgain);
         }
+
         self.safety.on_lost(member);
         self.promises.on_lost(member);
         self.members[member].replace_disk();

@@ -22,6 +22,7 @@ pub(crate) fn choose_file(disk: &MemDisk, random: &mut Random) -> Option<(String
         files.iter().filter(|(name, _)| name.starts_with(*kind)).collect()
     };
     let kinds: Vec<_> = KINDS.iter().map(of_kind).filter(|files| !files.is_empty()).collect();
+
     let files = kinds.get(random.index(kinds.len()))?;
     // The first and the last file of a kind are special cases.
     Some(files[[0, files.len() - 1, random.index(files.len())][random.index(3)]].clone())
@@ -42,22 +43,26 @@ impl<W: Workload> World<W> {
         let Some(disk) = self.stopped_disk(member) else { return };
         let mut random = Random::new(u64::from(salt), 14);
         let Some((name, _)) = choose_file(&disk, &mut random) else { return };
+
         let is_reset_durable = self.is_reset_durable(member, &disk);
         if disk.remove(&name).and_then(|()| disk.sync_dir()).is_err() {
             return;
         }
         self.trace.append(format_args!(" {name}"));
+
         if self.is_complete(member, &disk) {
             self.marks.hit(Mark::SpareFileLost);
         } else if self.may_damage(member) {
             self.marks.hit(Mark::NeededFileLost);
             let here = &mut self.members[member];
-            (here.health, here.lacks_only_a_file) = (Health::Damaged, true);
+            here.health = Health::Damaged;
+            here.lacks_only_a_file = true;
             // Until a log reset is durable, the loss of its snapshot leaves no trace.
             here.damages += if is_reset_durable { 1 } else { 2 };
         } else {
             return;
         }
+
         self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &disk);
         self.members[member].disk = disk;
     }
@@ -69,16 +74,19 @@ impl<W: Workload> World<W> {
         let mut files = here.disk.files();
         files.retain(|(name, _)| name.ends_with(".snap"));
         let Some((name, _)) = files.get(random.index(files.len())) else { return };
+
         if here.health != Health::Healthy
             || !here.replica.as_ref().is_some_and(is_due)
             || here.disk.remove(name).is_err()
         {
             return;
         }
+
         self.marks.hit(Mark::RunningFileLost);
         self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &here.disk);
         self.members[member].lacks_only_a_file = true;
         self.members[member].snapshots.on_disturbed();
+
         self.request_snapshot(member);
         self.process_effects(member);
     }
@@ -89,14 +97,17 @@ impl<W: Workload> World<W> {
         let identity = setup(&self.schedule.settings, 0, self.members[member].id, 0).identity;
         let mut intact = intact_checkpoints(&disk, identity);
         let (Some(newest), Some(older)) = (intact.next(), intact.next()) else { return };
+
         let mut random = Random::new(u64::from(salt), 12);
         let is_shared = |name: &str| older.files().any(|file| file.name() == name);
         let own: Vec<_> = newest.files().filter(|file| !is_shared(file.name())).collect();
         let file = own[random.index(own.len())];
         disk.rot(file.name(), random.below(file.file_bytes()), 1 << random.below(8));
+
         if self.is_complete(member, &disk) {
             let here = &mut self.members[member];
-            (here.disk, here.needs_older_snapshot) = (disk.clone(), true);
+            here.disk = disk.clone();
+            here.needs_older_snapshot = true;
         }
     }
 
@@ -110,11 +121,13 @@ impl<W: Workload> World<W> {
     fn log_of(&self, member: usize, disk: &MemDisk) -> Option<(EntryId, bool)> {
         let setup = setup(&self.schedule.settings, 0, self.members[member].id, 0);
         let (log, recovered) = Log::open(disk.fork(), setup.identity, setup.log).ok()?;
+
         let durable = self.safety.seen[member].durable;
         let is_current = durable.hard_state.term < log.hard_state().term
             || durable.hard_state == log.hard_state();
         let has_all = durable.last.index < log.base().index
             || log.term_at(durable.last.index) == Some(durable.last.term);
+
         (is_current && !recovered.created).then_some((log.base(), has_all))
     }
 
@@ -130,6 +143,7 @@ impl<W: Workload> World<W> {
         let last_included =
             intact_checkpoints(disk, identity).next().map(|newest| newest.last_included());
         let last_included = last_included.unwrap_or(EntryId::ZERO);
+
         base.index <= last_included.index
             && (has_all || self.safety.seen[member].durable.last <= last_included)
     }

@@ -171,6 +171,7 @@ impl ChangeKind {
                 draft.promote(non_member);
             }
         }
+
         draft.preserve_replacements();
         draft.end(self == Self::Same)
     }
@@ -194,8 +195,10 @@ impl<'a> Draft<'a> {
         let Membership { incoming, outgoing: _, learners, learners_next } = &members.membership;
         let voters = incoming.clone();
         let learners: BTreeSet<NodeId> = learners.union(learners_next).copied().collect();
+
         // Occasionally allow clusters in which every voter is needed for a quorum.
         let fewest = if random.below(8) == 0 { 1 } else { 3 };
+
         Self {
             before: (voters.clone(), learners.clone()),
             voters,
@@ -293,6 +296,7 @@ impl<'a> Draft<'a> {
             self.fewest = 1;
             return;
         }
+
         for member in self.voters.union(&self.learners).copied().collect::<Vec<_>>() {
             match self.random.below(12) {
                 0 | 1 => self.promote(member),
@@ -301,6 +305,7 @@ impl<'a> Draft<'a> {
                 _ => {}
             }
         }
+
         if self.random.below(2) == 0 {
             // This has no effect if no spare is left.
             self.add();
@@ -314,6 +319,7 @@ impl<'a> Draft<'a> {
         let is_few = voters.len() < fewest.min(before.0.len());
         let unreliable = voters.intersection(known.unreliable).count();
         let is_allowed = !voters.is_empty() && voters.len() <= VOTERS_MAX && !is_few;
+
         (is_allowed && is_changed != is_same && 2 * unreliable < voters.len()).then_some(Plan {
             voters,
             learners,
@@ -339,8 +345,10 @@ impl<W: Workload> World<W> {
         let Action::Change { change: kind, of_any, lasting, down, salt } = fault.action else {
             return;
         };
+
         let until = fault.at + lasting;
         let mut random = Random::new(u64::from(salt), 12);
+
         let recipient = if of_any && random.below(2) == 0 {
             Some(random.index(self.members.len()))
         } else {
@@ -351,6 +359,7 @@ impl<W: Workload> World<W> {
         };
         let recipient = recipient.filter(is_awake);
         let is_done = recipient.is_some_and(|member| self.attempt(member, kind, down, &mut random));
+
         let pause = self.schedule.settings.election_timeout / 4;
         let again = self.now + random.between(pause / 4, pause * 2);
         if !is_done && again < until {
@@ -368,18 +377,22 @@ impl<W: Workload> World<W> {
     ) -> bool {
         let Some(plan) = self.plan(member, kind, random) else { return true };
         self.start_new_members(member, &plan, random);
+
         let Plan { voters, learners, contexts, is_first_step } = plan;
         let expected = (random.below(3) == 0).then(|| self.expected_index(random)).flatten();
         let target = MembershipChange { voters, learners, expected };
         let request = ChangeRequest { member, target, contexts };
+
         self.submit_malformed(&request, &mut random.clone());
         let is_accepted = self.submit(&request);
         if is_accepted && random.below(2) == 0 {
             self.submit_second(&request);
         }
+
         if is_accepted && down > 0 {
             self.plan_crash(member, kind, down, random);
         }
+
         self.process_effects(member);
         kind.is_forbidden() || is_accepted && !is_first_step
     }
@@ -397,10 +410,12 @@ impl<W: Workload> World<W> {
             self.operator.successor_down = Some(down);
             return;
         }
+
         if random.below(3) == 0 {
             let until = self.now + 3 * self.schedule.settings.election_timeout + down;
             return (0..self.members.len()).for_each(|to| self.network.clog(member, to, until));
         }
+
         let steps = u32::try_from(random.below(STEPS_MAX)).expect("small");
         let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
         self.members[member].crash_in.get_or_insert(Crash { steps, down, salt });
@@ -413,6 +428,7 @@ impl<W: Workload> World<W> {
         if replica.raft().member_kind() == MemberKind::Voter || self.healing.is_some() {
             return;
         }
+
         if let Some(down) = self.operator.successor_down.take() {
             let salt = u32::try_from(self.random.below(1 << 32)).expect("32 bits");
             let crash = Crash { steps: 0, down, salt };
@@ -427,17 +443,20 @@ impl<W: Workload> World<W> {
             let mut removed = members.removed.iter();
             !has_number(&members.membership, *id) && removed.all(|gone| gone.value() != id.value())
         };
+
         // An operator does not know the data directory of a future member.
         let spares: Vec<NodeId> = (self.schedule.settings.members..self.members.len())
             .filter(|slot| self.members[*slot].health != Health::Removed)
             .map(id)
             .filter(is_new)
             .collect();
+
         let all = || members.membership.members();
         let is_lost =
             |id: &NodeId| 0 < id.directory() && self.members[slot_of(id.value())].id != *id;
         let lost: Vec<NodeId> = all().filter(is_lost).collect();
         let unreliable = all().filter(|id| !self.keeps_disk(*id)).collect();
+
         let leader = self.leader().map(|leader| self.members[leader].id);
         let known = ClusterView { leader, spares: &spares, lost: &lost, unreliable: &unreliable };
         kind.plan(members, known, random)
@@ -451,17 +470,20 @@ impl<W: Workload> World<W> {
             // Its founding may still be abandoned. A real join receives a committed membership.
             return;
         }
+
         let members = Members { version: replica.cluster_version(), ..replica.members().clone() };
         for new in plan.learners.iter().filter(|id| !members.membership.is_member(**id)) {
             let here = &mut self.members[slot_of(new.value())];
             if here.incarnation > 0 || here.joined.is_some() || members.removed.contains(new) {
                 continue;
             }
+
             let mut joined = members.clone();
             if random.below(2) == 0 {
                 joined.membership.learners.insert(*new);
             }
             here.joined = Some(joined);
+
             let delay_max = 4 * self.schedule.settings.election_timeout;
             let at = self.now + random.magnitude(1, delay_max);
             self.queue.push(at, Event::Start { member: slot_of(new.value()), incarnation: 0 });
@@ -480,6 +502,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &mut self.members[request.member].replica else { return false };
         let state = (replica.raft().last(), replica.raft().membership_index());
         let members = replica.members().clone();
+
         match replica.change_membership(now, &request.target, request.contexts.clone()) {
             Ok(entry) => {
                 self.on_change_accepted(request, entry, (state.1, &members));
@@ -495,6 +518,7 @@ impl<W: Workload> World<W> {
                      {state:?} to {after:?}",
                     request.member + 1
                 );
+
                 self.trace.append(format_args!(" rejects {:?}: {rejected}", request.target));
                 self.observe(|| Observation::ChangeRejected(rejected.to_string()));
                 self.on_change_rejected(request, rejected);
@@ -508,13 +532,18 @@ impl<W: Workload> World<W> {
         let mut request = valid.clone();
         let Some(voter) = request.target.voters.last().copied() else { return };
         request.contexts.insert(voter, context(voter, 99));
+
         match random.below(8) {
-            0 => (request.target.voters, request.contexts) = Default::default(),
+            0 => {
+                request.target.voters = BTreeSet::new();
+                request.contexts = BTreeMap::new();
+            }
             1 => _ = request.target.learners.insert(voter),
             2 => _ = request.contexts.insert(voter, vec![0; CONTEXT_BYTES_MAX + 1].into()),
             3 => _ = request.contexts.insert(NodeId::new(99), Bytes::new()),
             _ => return,
         }
+
         self.submit(&request);
     }
 
@@ -538,6 +567,7 @@ impl<W: Workload> World<W> {
         let Membership { incoming: voters, learners, .. } = replica.raft().membership().clone();
         let expected = Some(replica.raft().membership_index());
         let target = MembershipChange { voters, learners, expected };
+
         let length = if self.schedule.seed.is_multiple_of(4) { CONTEXT_BYTES_MAX } else { 20 };
         let contexts = [(here.id, vec![b'a'; length].into())].into();
         self.require(&ChangeRequest { member: leader, target, contexts });
@@ -559,9 +589,11 @@ mod tests {
         let unreliable: BTreeSet<NodeId> = [0, 1].map(id).into();
         let spares = [5, 6, 7].map(id);
         let mut plans = 0;
+
         for seed in 0..200 {
             let mut random = Random::new(seed, 1);
             let mut members = founders(5);
+
             for _ in 0..20 {
                 let kind = ChangeKind::draw(&mut random);
                 let spares: Vec<NodeId> = spares
@@ -575,20 +607,24 @@ mod tests {
                     lost: &[id(0)],
                     unreliable: &unreliable,
                 };
+
                 let Some(plan) = kind.plan(&members, known, &mut random) else { continue };
                 plans += 1;
+
                 let of_them = plan.voters.intersection(&unreliable).count();
                 assert!(2 * of_them < plan.voters.len(), "{kind:?} {plan:?}");
                 assert!(plan.voters.is_disjoint(&plan.learners), "{kind:?} {plan:?}");
                 let is_requested =
                     |id: &NodeId| plan.voters.contains(id) || plan.learners.contains(id);
                 assert!(plan.contexts.keys().all(is_requested), "{kind:?} {plan:?}");
+
                 if !kind.is_forbidden() {
                     members.membership.incoming = plan.voters;
                     members.membership.learners = plan.learners;
                 }
             }
         }
+
         assert!(1000 < plans, "{plans} plans");
     }
 }

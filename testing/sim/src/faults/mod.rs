@@ -37,6 +37,7 @@ impl<W: Workload> World<W> {
         if self.healing.is_some() {
             return;
         }
+
         let now = self.now;
         match self.schedule.faults[number].action.clone() {
             Action::Crash { member, steps, down, salt } => {
@@ -171,6 +172,7 @@ impl<W: Workload> World<W> {
                 if by.unsigned_abs() > DAY {
                     self.marks.hit(Mark::ClockYear);
                 }
+
                 if self.schedule.settings.lease > 0 {
                     self.read_clock(member - 1);
                 }
@@ -206,6 +208,7 @@ impl<W: Workload> World<W> {
         if self.healing.is_some() {
             return;
         }
+
         let now = self.now;
         match self.schedule.faults[number].action.clone() {
             Action::Cut { links, .. } => {
@@ -289,6 +292,7 @@ impl<W: Workload> World<W> {
             let is_active = (fault.at..fault.at + lasting).contains(&self.now);
             if other == member && is_active { factor } else { 1 }
         };
+
         self.schedule.faults.iter().map(factor).fold(1, u64::max)
     }
 
@@ -298,6 +302,7 @@ impl<W: Workload> World<W> {
         if !here.is_up() || here.crash_in.is_some() {
             return;
         }
+
         if crash.steps == 0 {
             self.crash(member, crash);
         } else {
@@ -320,11 +325,13 @@ impl<W: Workload> World<W> {
         let now = self.local(leader);
         let to = to.checked_sub(1).map(|to| self.members[to].id);
         let Some(replica) = &mut self.members[leader].replica else { return };
+
         // This fails if no peer is reachable or another transfer is in progress.
         let to = replica.transfer(now, to);
         if let Ok(to) = to {
             self.network.clog(leader, slot_of(to.value()), held_until);
         }
+
         self.process_effects(leader);
     }
 
@@ -349,7 +356,8 @@ impl<W: Workload> World<W> {
         let may_damage = self.may_damage(member);
         let here = &mut self.members[member];
         if may_damage && here.health != Health::Removed {
-            (here.health, here.lacks_only_a_file) = (Health::Damaged, false);
+            here.health = Health::Damaged;
+            here.lacks_only_a_file = false;
             here.damages += count;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));
         }
@@ -382,14 +390,17 @@ impl<W: Workload> World<W> {
             1 => false,
             _ => return,
         };
+
         let now = self.local(member);
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else { return };
         let raft = replica.raft();
-        let (commit, last) = (raft.commit_index(), raft.last());
+        let commit = raft.commit_index();
+        let last = raft.last();
         if commit == Index::ZERO {
             return;
         }
+
         let (term, body) = if is_append {
             // No entry in the receiver's log has this term.
             let term = raft.term().next();
@@ -399,6 +410,7 @@ impl<W: Workload> World<W> {
             let term = Term::new(raft.term().value() + LEAP);
             (term, Body::Raft(Message::Vote { last, by_transfer: true }))
         };
+
         let before = replica.status();
         replica.receive(
             now,
@@ -411,6 +423,7 @@ impl<W: Workload> World<W> {
             "a forged message changed member {} from {before:?} to {after:?}",
             member + 1
         );
+
         self.marks.hit(if is_append { Mark::ForgedAppend } else { Mark::ForgedTerm });
         self.is_forged = true;
         self.process_effects(member);
@@ -428,6 +441,7 @@ fn rot(disk: &MemDisk, random: &mut Random) {
     let Some((name, length)) = random_file(disk, random) else { return };
     // The end of a file is often space that was never written.
     let length = if random.below(2) == 0 { length } else { length.min(4096) };
+
     let mask = 1 << random.below(8);
     disk.rot(&name, random.below(length), mask);
 }
@@ -454,6 +468,7 @@ pub(crate) fn fail(disk: &MemDisk, soon: u64, random: &mut Random) {
         OperationKind::Create,
     ];
     let kind = kinds[random.index(kinds.len())];
+
     if random.below(4) == 0 {
         disk.fail_always(kind, DiskFault::Io);
     } else {

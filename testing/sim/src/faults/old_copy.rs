@@ -65,8 +65,10 @@ impl<W: Workload> World<W> {
         if self.members[member].id != id || !self.members[member].is_up() {
             return;
         }
+
         let down = DOWN_TIMEOUTS * self.schedule.settings.election_timeout;
         self.crash(member, Crash { steps: 0, down, salt });
+
         let replica = self.open_old_copy(member, &disk).expect("the copy is undamaged");
         let incarnation = self.members[member].incarnation;
         self.old_copies.running.insert(member, OldCopy { replica, disk, incarnation, proof: None });
@@ -80,6 +82,7 @@ impl<W: Workload> World<W> {
         let machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
         let mut setup = self.setup_of(member, self.members[member].id, NEWEST);
         setup.incarnation = !setup.incarnation;
+
         Replica::open(setup, disk.clone(), machine, instant(self.now)).map(|(replica, _)| replica)
     }
 
@@ -90,16 +93,19 @@ impl<W: Workload> World<W> {
         if (here.incarnation, here.id) != (copy.incarnation, copy.replica.raft().id()) {
             return;
         }
+
         let raft = copy.replica.raft();
         // A copy from an abandoned founding has another history, and ignores the leader.
         let has_proof = copy.replica.history().conflict(message.history).is_none()
             && raft.term() <= message.term
             && matches!(message.body, Body::Raft(Message::Heartbeat { commit_index, .. })
                 if raft.last().index < commit_index);
+
         let has_responded = match copy.receive(instant(self.now), message.clone()) {
             Ok(has_responded) => has_responded,
             Err(fatal) => return self.on_old_copy_stopped(member, copy, &fatal),
         };
+
         copy.proof.take_if(|(term, _)| has_responded || *term < message.term);
         if has_proof {
             let (_, since) = *copy.proof.get_or_insert((message.term, self.now));
@@ -110,6 +116,7 @@ impl<W: Workload> World<W> {
                 member + 1
             );
         }
+
         let raft = copy.replica.raft();
         self.safety.check_recovered_log(member, raft);
         self.old_copies.running.insert(member, copy);
@@ -118,6 +125,7 @@ impl<W: Workload> World<W> {
     /// Makes a copy that has stopped the member's data directory, if the cluster survives that.
     fn on_old_copy_stopped(&mut self, member: usize, copy: OldCopy<W::Machine>, fatal: &Fatal) {
         assert!(matches!(fatal, Fatal::EntriesLost { .. }), "an old copy stops: {fatal}");
+
         let disk = copy.disk.crash(&mut Choices::first());
         ensure!(
             matches!(self.open_old_copy(member, &disk.fork()), Err(OpenError::EntriesLost { .. })),
@@ -125,16 +133,23 @@ impl<W: Workload> World<W> {
             "member {} starts under its old id, although it knows that it has lost entries",
             member + 1
         );
+
         let is_healthy = self.members[member].health == Health::Healthy;
         if self.healing.is_some() || !is_healthy || !self.may_damage(member) {
             return;
         }
+
         self.marks.hit(Mark::OldCopyStopped);
         self.trace.append(format_args!(" its old copy stopped: {fatal}"));
+
         let broken = self.incomplete_checkpoints(member, &disk);
         let here = &mut self.members[member];
-        (here.disk, here.broken_checkpoints, here.needs_older_snapshot) = (disk, broken, false);
-        (here.health, here.damages, here.lacks_only_a_file) = (Health::Damaged, 1, false);
+        here.disk = disk;
+        here.broken_checkpoints = broken;
+        here.needs_older_snapshot = false;
+        here.health = Health::Damaged;
+        here.damages = 1;
+        here.lacks_only_a_file = false;
     }
 }
 
@@ -142,6 +157,7 @@ impl<M: Tested> OldCopy<M> {
     /// Handles a message and its writes. Returns whether the copy confirms its leader in response.
     fn receive(&mut self, now: Instant, message: PeerMessage) -> Result<bool, Fatal> {
         self.replica.receive(now, message);
+
         let mut has_responded = false;
         loop {
             let effects = self.replica.poll_blocking(now)?;
@@ -151,6 +167,7 @@ impl<M: Tested> OldCopy<M> {
                     Body::Raft(Message::HeartbeatReply { .. } | Message::AppendAccepted { .. })
                 )
             });
+
             let Some(job) = effects.job else { return Ok(has_responded) };
             self.replica.synced(now, job.run().expect("the copy's disk has no faults"));
         }

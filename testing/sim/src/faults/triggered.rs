@@ -54,7 +54,9 @@ impl<W: Workload> World<W> {
             self.triggers.elected = None;
             return;
         }
+
         self.triggers.elected = Some((number, hits + 1));
+
         let mut random = Random::new(u64::from(salt) << 32 | u64::from(hits), 8);
         let steps = u32::try_from(random.below(u64::from(steps) + 1)).expect("it is below 32 bits");
         let salt = salt.wrapping_add(hits);
@@ -89,6 +91,7 @@ impl<W: Workload> World<W> {
         let Action::CrashVoters { down, salt, .. } = self.schedule.faults[number].action else {
             return;
         };
+
         let down = self.random.between(1, down.max(1));
         let salt = salt.wrapping_add(self.members[member].incarnation);
         self.members[member].crash_in.get_or_insert(Crash { steps: 0, down, salt });
@@ -100,6 +103,7 @@ impl<W: Workload> World<W> {
         let Some(successor) = self.leader().filter(|successor| *successor != leader) else {
             return;
         };
+
         if self.random.below(2) == 0 {
             let down = self.random.between(1, 4 * self.schedule.settings.election_timeout);
             let salt = u32::try_from(self.random.below(1 << 32)).expect("32 bits");
@@ -119,12 +123,14 @@ impl<W: Workload> World<W> {
         if self.is_answered_late(outbound, held_until.is_some()) {
             return self.answer_late(leader);
         }
+
         for other in (0..self.members.len()).filter(|other| *other != leader) {
             if let Some(until) = held_until {
                 self.network.clog(other, leader, until);
             } else if inbound {
                 self.network.cut(other, leader);
             }
+
             if outbound {
                 self.network.cut(leader, other);
             }
@@ -144,11 +150,13 @@ impl<W: Workload> World<W> {
     /// last replies that renew its lease then arrive shortly before or after the renewal expires.
     fn answer_late(&mut self, leader: usize) {
         let Settings { election_timeout, heartbeat, .. } = self.schedule.settings;
+
         // Keep the delay below an election timeout, or the leader would step down for lack of
         // replies.
         let most = election_timeout.saturating_sub(2 * heartbeat);
         let lag = self.random.between(most.min(election_timeout / 4), most);
         let end = self.now + 2 * heartbeat;
+
         for other in (0..self.members.len()).filter(|other| *other != leader) {
             self.network.slow(other, leader, lag);
             self.network.end(leader, other, end);
@@ -225,6 +233,7 @@ impl<W: Workload> World<W> {
         if self.triggers.transfer.is_some() {
             return;
         }
+
         self.triggers.transfer = Some(CutTransfer { number, member, is_cut: true, hits: 0 });
         for other in (0..self.members.len()).filter(|other| *other != member) {
             self.network.cut(member, other);
@@ -237,6 +246,7 @@ impl<W: Workload> World<W> {
         // In the steady phase, the unhealed members must stay cut off.
         let is_active = |fault: &CutTransfer| fault.is_cut && self.steady.is_none();
         let Some(fault) = self.triggers.transfer.filter(is_active) else { return };
+
         let raft = |member: usize| self.members[member].replica.as_ref().map(|r| r.raft());
         let base = self.leader().and_then(raft).map(|leader| leader.base().index);
         let last = raft(fault.member).map(|raft| raft.last().index);
@@ -250,6 +260,7 @@ impl<W: Workload> World<W> {
         let Some(fault) = self.triggers.transfer.filter(|fault| fault.number == number) else {
             return;
         };
+
         if fault.is_cut {
             self.reconnect_lagging(fault);
         }
@@ -261,6 +272,7 @@ impl<W: Workload> World<W> {
             self.restore_link(fault.member, other);
             self.restore_link(other, fault.member);
         }
+
         self.triggers.transfer = Some(CutTransfer { is_cut: false, ..fault });
     }
 
@@ -271,9 +283,11 @@ impl<W: Workload> World<W> {
         if !is_active || self.healing.is_some() || self.random.below(3) > 0 {
             return;
         }
+
         let base =
             |member: usize| Some((self.members[member].replica.as_ref()?.log().base(), member));
         let oldest = (0..self.members.len()).filter(|it| *it != receiver).filter_map(base).min();
+
         let is_awake = |leader: usize| self.members[leader].paused_until <= self.now;
         if let Some((_, to)) = oldest.filter(|_| self.leader().is_some_and(is_awake)) {
             self.transfer(to + 1, self.now);
@@ -292,11 +306,14 @@ impl<W: Workload> World<W> {
         if self.healing.is_some() || fault.hits == times || self.random.below(4) > 0 {
             return;
         }
+
         self.triggers.transfer = Some(CutTransfer { hits: fault.hits + 1, ..fault });
         self.marks.hit(Mark::TransferBroken);
+
         let down = self.random.between(1, down.max(1));
         let salt = u32::try_from(self.random.below(1 << 32)).expect("32 bits");
         let crash = Crash { steps: 0, down, salt };
+
         match self.random.below(4) {
             0 => self.reset(sender, receiver),
             1 => self.network.clog(sender, receiver, self.now + down),
@@ -309,15 +326,19 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_log_shortened(&mut self, member: usize, is_reset: bool) {
         let is_active = |(_, until): &(Time, Time)| self.now < *until && self.healing.is_none();
         let Some((down, _)) = self.triggers.installing.filter(is_active) else { return };
+
         let random = &mut self.job_random;
         if random.below(if is_reset { 4 } else { 24 }) >= 3 {
             return;
         }
+
         let steps = u32::try_from(random.magnitude(1, 64) - 1).expect("small");
         let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
+
         let here = &mut self.members[member];
         here.crash_in.get_or_insert(Crash { steps, down: random.between(1, down.max(1)), salt });
         here.crashes_starting = (random.below(3) == 0).then_some(salt);
+
         if is_reset {
             self.marks.hit(Mark::CrashedAfterReset);
         }

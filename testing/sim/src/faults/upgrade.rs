@@ -83,6 +83,7 @@ impl Upgrades {
         if !self.is_mixed {
             return Version { release: Release::CURRENT, machine: self.machine };
         }
+
         let (releases, machines) = PROGRAMS[program];
         Version {
             release: Release { minor: Release::FIRST.minor + releases, ..Release::FIRST },
@@ -111,7 +112,8 @@ impl<W: Workload> World<W> {
         program: usize,
         machine: W::Machine,
     ) -> Machine<W::Machine> {
-        let (limits, log) = (limits(&self.schedule.settings), Rc::clone(&self.applied_log));
+        let limits = limits(&self.schedule.settings);
+        let log = Rc::clone(&self.applied_log);
         let supported = self.upgrades.supported(program);
         Machine::new(member + 1, machine, limits, log, supported, self.upgrades.is_mixed)
     }
@@ -122,6 +124,7 @@ impl<W: Workload> World<W> {
         if program < before {
             self.marks.hit(Mark::RolledBack);
         }
+
         if salt.is_multiple_of(3) {
             self.crash(member, Crash { steps: 0, down, salt });
         } else {
@@ -134,6 +137,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_unsupported(&mut self, member: usize, error: UnsupportedVersion) -> Time {
         self.check_unsupported(member, error);
         self.trace.append(format_args!(" needs version {}", error.needed));
+
         self.members[member].program = self.upgrades.program_for(error.needed);
         let timeouts = if self.healing.is_some() { 0 } else { 4 };
         self.upgrades
@@ -146,7 +150,9 @@ impl<W: Workload> World<W> {
         let at = self.local(member);
         let here = &mut self.members[member];
         let greeting = here.replica.as_ref().map(|replica| replica.greeting(at));
-        let (from, incarnation) = (here.id, here.incarnation);
+        let from = here.id;
+        let incarnation = here.incarnation;
+
         let own = greeting.map(|greeting| Greeted { from, incarnation, greeting, at });
         here.greetings = Greetings { own, ..Greetings::default() };
     }
@@ -154,13 +160,16 @@ impl<W: Workload> World<W> {
     /// Passes a peer's greeting to a member. As in production, a member connects only to the peers
     /// that it knows.
     pub(crate) fn greet(&mut self, member: usize, peer: usize) {
-        let (at, there) = (self.local(member), &self.members[peer]);
+        let at = self.local(member);
+        let there = &self.members[peer];
         let Some(first) = there.greetings.own else { return };
+
         let current = there.replica.as_ref().map(|replica| replica.greeting(self.local(peer)));
         let mut greeting = current.unwrap_or(first.greeting);
         if self.upgrades.has_silent_greetings {
             greeting.cluster = Version::FIRST;
         }
+
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else { return };
         let is_known = |slot: usize| replica.raft().peers().any(|id| slot_of(id.value()) == slot);
@@ -174,8 +183,10 @@ impl<W: Workload> World<W> {
     /// Records a message that is about to reach a member. In production, a response arrives on a
     /// connection that began with a greeting, so a missing greeting is delivered first.
     pub(crate) fn before_receiving(&mut self, member: usize, message: &PeerMessage) {
-        let (now, peer) = (self.local(member), slot_of(message.from.value()));
+        let now = self.local(member);
+        let peer = slot_of(message.from.value());
         self.members[member].greetings.heard_at.insert(peer, now);
+
         let is_response = matches!(
             message.body,
             Body::Raft(
@@ -184,6 +195,7 @@ impl<W: Workload> World<W> {
                     | Message::HeartbeatReply { .. }
             )
         );
+
         let known = self.members[member].greetings.peers.get(&peer);
         let latest = self.members[peer].greetings.own;
         if is_response && known.map(|it| it.incarnation) != latest.map(|it| it.incarnation) {
@@ -195,7 +207,9 @@ impl<W: Workload> World<W> {
     pub(crate) fn run_finalization(&mut self, number: usize) {
         let fault = &self.schedule.faults[number];
         let Action::Finalize { lasting, down, salt } = fault.action else { return };
-        let (until, mut random) = (fault.at + lasting, Random::new(u64::from(salt), 55));
+        let until = fault.at + lasting;
+        let mut random = Random::new(u64::from(salt), 55);
+
         let leader = self.leader().filter(|at| self.members[*at].paused_until <= self.now);
         let Some((leader, before)) = leader.and_then(|at| Some((at, self.finalize(at)?))) else {
             let again = self.now + self.schedule.settings.election_timeout / 4;
@@ -204,15 +218,17 @@ impl<W: Workload> World<W> {
             }
             return;
         };
+
         // The leader may fail now, and a rollback of any member may race with the new entry.
         if down > 0 && random.below(2) == 0 {
             self.plan_crash(leader, ChangeKind::Same, down, &mut random);
         }
         self.process_effects(leader);
+
         if down > 0 && random.below(3) > 0 {
             self.marks.hit(Mark::RollbackRaced);
-            let (member, old) =
-                (random.index(self.members.len()), self.upgrades.program_for(before));
+            let member = random.index(self.members.len());
+            let old = self.upgrades.program_for(before);
             self.change_program(member, old, random.magnitude(1, down), salt);
         }
     }
@@ -222,9 +238,12 @@ impl<W: Workload> World<W> {
         let now = self.local(leader);
         let here = &mut self.members[leader];
         let replica = here.replica.as_mut()?;
-        let (before, last) = (replica.members().version, replica.raft().last());
+        let before = replica.members().version;
+        let last = replica.raft().last();
+
         let result = replica.finalize_upgrade(now);
         self.trace.append(format_args!(" finalizes: {result:?}"));
+
         let is_raised = before != replica.members().version;
         let entry = (replica.raft().last() != last).then(|| replica.raft().last());
         ensure!(
@@ -235,9 +254,11 @@ impl<W: Workload> World<W> {
             leader + 1,
             replica.members().version
         );
+
         if let Err(ChangeRejected::NotUpgraded { .. }) = result {
             self.marks.hit(Mark::FinalizedTooEarly);
         }
+
         self.upgrades.requested = Some(entry?);
         self.accepted.await_outcome(leader, here.incarnation, entry?);
         Some(before)

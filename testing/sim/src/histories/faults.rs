@@ -21,6 +21,7 @@ impl Site<'_> {
         if self.random.below(2 * timeout) >= self.settings.heartbeat.div_ceil(4) {
             return;
         }
+
         // The first host is the only one that can be a sole founder.
         let host = self.random.index(HOSTS + 1) % HOSTS;
         match self.random.below(12) {
@@ -59,6 +60,7 @@ impl Site<'_> {
             if count == 0 {
                 return;
             }
+
             let directory = self.unmounted.remove(count - 1 - self.random.index(count.min(4)));
             self.mount(slot_of(directory.id.value()), Some(directory), "gets an earlier directory");
         }
@@ -72,8 +74,9 @@ impl Site<'_> {
     fn restore(&mut self, host: usize, backup: u32) {
         let empty = self.empty_directory(host);
         let (_, setup) = self.setup(empty.id, None);
-        let (ledger, last_included) =
-            (Ledger(vec![backup]), EntryId::new(Term::new(1), Index::new(1)));
+
+        let ledger = Ledger(vec![backup]);
+        let last_included = EntryId::new(Term::new(1), Index::new(1));
         let members = setup.founders.restored([ledger.digest()]);
         bootstrap(
             &empty.disk,
@@ -84,6 +87,7 @@ impl Site<'_> {
             ledger.snapshot(),
         )
         .expect("the disk works");
+
         let directory = Directory { is_restored: true, is_only_founder: false, ..empty };
         self.mount(host, Some(directory), &format!("is restored from backup {backup}"));
     }
@@ -113,12 +117,15 @@ impl Site<'_> {
             self.hosts[host].cut_until = 0;
             self.mount(host, None, "stops");
         }
+
         if self.random.below(2) == 0 {
             (0..self.settings.members).for_each(|host| self.restore(host, BACKUPS[0]));
         } else {
             (0..self.settings.members).for_each(|host| self.wipe(host));
         }
+
         self.await_three_voters("a new history");
+
         self.wipe(0);
         self.await_three_voters("the loss of a founder's disk");
         self.marks.hit(Mark::FounderRejoined);
@@ -126,8 +133,8 @@ impl Site<'_> {
 
     /// Runs until all hosts are voters and have applied a new command.
     fn await_three_voters(&mut self, after: &str) {
-        let (ends_at, counter) =
-            (self.now + RECOVERY_TIMEOUTS * self.settings.election_timeout, self.counter);
+        let ends_at = self.now + RECOVERY_TIMEOUTS * self.settings.election_timeout;
+        let counter = self.counter;
         let is_done = |site: &Self| {
             site.hosts.iter().all(|host| {
                 let (Some(process), Some(directory)) = (&host.process, &host.directory) else {
@@ -140,6 +147,7 @@ impl Site<'_> {
                     && directory.ledger.last().is_some_and(is_new)
             })
         };
+
         while !is_done(self) {
             ensure!(self.now < ends_at, Liveness, "three voters do not serve after {after}");
             self.tick();

@@ -54,6 +54,7 @@ impl Site<'_> {
             setup.founders = Members::default();
             setup.bootstrap = joined.unwrap_or_default();
         }
+
         (incarnation, setup)
     }
 
@@ -65,6 +66,7 @@ impl Site<'_> {
         if self.now < *down_until {
             return;
         }
+
         let disk = directory.disk.clone();
         let (incarnation, setup) = self.setup(directory.id, directory.joined.clone());
         match Replica::open(setup, disk, Ledger::default(), self.instant()) {
@@ -93,11 +95,13 @@ impl Site<'_> {
 
     /// Runs a host's timers and jobs, sends its messages, and checks its ledger.
     pub(super) fn poll(&mut self, host: usize) {
-        let (now, is_synced) = (self.instant(), self.is_healed || self.random.below(4) > 0);
+        let now = self.instant();
+        let is_synced = self.is_healed || self.random.below(4) > 0;
         let Host { process: Some(process), directory: Some(directory), .. } = &mut self.hosts[host]
         else {
             return;
         };
+
         let replica = &mut process.replica;
         if let Some(job) = process.job.take_if(|_| is_synced) {
             replica.synced(now, job.run().expect("the disk works"));
@@ -105,20 +109,24 @@ impl Site<'_> {
         if replica.deadline() <= now {
             replica.timeout(now);
         }
+
         let effects = match replica.poll_blocking(now) {
             Ok(effects) => effects,
             Err(fatal) => return self.on_fatal(host, &fatal),
         };
+
         process.job = process.job.take().or(effects.job);
         self.messages.extend(effects.messages);
         for job in effects.snapshot_jobs {
             replica.snapshot_done(now, job.run());
         }
+
         for peer in replica.peers().collect::<Vec<_>>() {
             while let Some(message) = replica.pull_blocking(now, peer).expect("the disk works") {
                 self.messages.push(message);
             }
         }
+
         directory.is_only_founder &=
             replica.raft().membership().members().all(|id| id == directory.id);
         if directory.is_restored && !replica.raft().is_blank() {
@@ -131,6 +139,7 @@ impl Site<'_> {
                 host + 1
             );
         }
+
         if let Some(ledger) = replica.machine() {
             self.ledgers.check(host, &mut directory.ledger, ledger);
         }
@@ -144,6 +153,7 @@ impl Site<'_> {
             "member {} stopped: {fatal}",
             host + 1
         );
+
         self.marks.hit(Mark::FounderSuperseded);
         self.note(host, format_args!("stops: {fatal}"));
         self.crash(host);
@@ -151,7 +161,8 @@ impl Site<'_> {
 
     /// Sometimes proposes a command at a leader.
     pub(super) fn maybe_propose(&mut self, host: usize) {
-        let (now, command) = (self.instant(), self.next_number());
+        let now = self.instant();
+        let command = self.next_number();
         if let Some(Process { replica, .. }) = &mut self.hosts[host].process
             && replica.raft().can_propose().is_ok()
             && self.random.below(10) == 0
@@ -162,9 +173,11 @@ impl Site<'_> {
 
     /// Lets a leader promote a learner, or add a missing host with a new directory.
     pub(super) fn maybe_grow(&mut self, host: usize) {
-        let (now, new) = (self.instant(), self.random.index(HOSTS));
+        let now = self.instant();
+        let new = self.random.index(HOSTS);
         let here = &mut self.hosts[host];
         let Some(Process { replica, called_at, .. }) = &mut here.process else { return };
+
         // A founder that adds a member need not stop any more, so that would end its check.
         let is_only_founder = here.directory.as_ref().is_some_and(|it| it.is_only_founder);
         if is_only_founder && (called_at.is_some() || self.now < here.cut_until) {
@@ -174,9 +187,10 @@ impl Site<'_> {
         if !replica.raft().is_leader() || !self.is_healed && self.random.below(8) > 0 {
             return;
         }
+
         let members = replica.members_applied().clone();
-        let (mut voters, mut learners) =
-            (members.membership.incoming.clone(), members.membership.learners.clone());
+        let mut voters = members.membership.incoming.clone();
+        let mut learners = members.membership.learners.clone();
         let is_new = |learner: &NodeId| !voters.iter().any(|id| id.value() == learner.value());
         let learner = learners.iter().copied().find(|id| id.directory() != 0 && is_new(id));
         match learner {
@@ -185,6 +199,7 @@ impl Site<'_> {
             None if has_number(&members.membership, id(new)) => return,
             None => _ = learners.insert(id(new)),
         }
+
         let change = MembershipChange { voters, learners, expected: None };
         if replica.change_membership(now, &change, BTreeMap::new()).is_ok() && learner.is_none() {
             let directory = Directory { joined: Some(members), ..self.empty_directory(new) };

@@ -56,6 +56,7 @@ impl Ledgers {
             History,
             "another history overwrote member {member}: it had {known:?}, and now has {ledger:?}"
         );
+
         for &number in ledger.iter().skip(known.len()) {
             let previous = known.last().copied();
             let first = *self.0.entry(number).or_insert(previous);

@@ -62,6 +62,7 @@ pub(crate) fn run(settings: &Settings, seed: u64, marks: &mut Marks, trace: &mut
         segment_bytes: 2 << 10,
         ..settings.clone()
     };
+
     let mut site = Site {
         settings,
         now: 0,
@@ -75,11 +76,13 @@ pub(crate) fn run(settings: &Settings, seed: u64, marks: &mut Marks, trace: &mut
         marks,
         trace,
     };
+
     site.reinstall();
     while site.now < FAULT_TIMEOUTS * site.settings.election_timeout {
         site.maybe_inject();
         site.tick();
     }
+
     site.recover();
 }
 
@@ -87,6 +90,7 @@ impl Site<'_> {
     /// Advances the time by a fraction of a heartbeat interval.
     fn tick(&mut self) {
         self.now += self.settings.heartbeat.div_ceil(4);
+
         for message in std::mem::take(&mut self.messages) {
             match if self.is_healed { 100 } else { self.random.below(100) } {
                 0..2 => {}
@@ -94,6 +98,7 @@ impl Site<'_> {
                 _ => self.deliver(message),
             }
         }
+
         for host in 0..HOSTS {
             self.maybe_start(host);
             for peer in (0..HOSTS).filter(|peer| *peer != host) {
@@ -109,8 +114,10 @@ impl Site<'_> {
     /// Delivers a message even if a handshake has failed, as a connection that is older than both
     /// histories would.
     fn deliver(&mut self, message: PeerMessage) {
-        let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
-        let (now, is_open) = (self.instant(), self.is_open(from, to));
+        let from = slot_of(message.from.value());
+        let to = slot_of(message.to.value());
+        let now = self.instant();
+        let is_open = self.is_open(from, to);
         if let Some(process) = &mut self.hosts[to].process
             && is_open
             && reaches(&message, process.replica.raft().id())
@@ -121,17 +128,23 @@ impl Site<'_> {
 
     /// Connects a host to a peer that its replica knows, as the transport does.
     fn maybe_call(&mut self, host: usize, peer: usize) {
-        let (now, is_open) = (self.instant(), self.is_open(host, peer));
-        let (is_due, is_checked) = (self.random.below(4) == 0, self.random.below(8) > 0);
+        let now = self.instant();
+        let is_open = self.is_open(host, peer);
+        let is_due = self.random.below(4) == 0;
+        let is_checked = self.random.below(8) > 0;
+
         let [caller, callee] = self.hosts.get_disjoint_mut([host, peer]).expect("they differ");
         let (Some(from), Some(to)) = (&mut caller.process, &mut callee.process) else { return };
-        let (id, history) = (from.replica.raft().id(), from.replica.history());
+        let id = from.replica.raft().id();
+        let history = from.replica.history();
+
         let mut known = from.replica.peers().chain(from.replica.raft().leader());
         let is_known = known.any(|id| slot_of(id.value()) == peer);
         drop(known);
         if !is_due || !is_open || !is_known || from.connected[peer] == to.incarnation {
             return;
         }
+
         if is_checked || self.is_healed {
             if matches!(history, HistoryId::Founded(_)) && history != to.replica.history() {
                 to.called_at.get_or_insert(self.now);
@@ -141,6 +154,7 @@ impl Site<'_> {
                 return;
             }
         }
+
         from.connected[peer] = to.incarnation;
         from.replica.connected(now, to.replica.raft().id());
     }
@@ -154,6 +168,7 @@ impl Site<'_> {
         let Some(called_at) = process.called_at.filter(|_| directory.is_only_founder) else {
             return;
         };
+
         ensure!(
             self.now < called_at + self.settings.election_timeout
                 || process.replica.raft().can_propose().is_err(),
@@ -177,7 +192,8 @@ impl Site<'_> {
 
     /// Adds an event to the trace. All these events precede the main simulation.
     fn note(&mut self, host: usize, what: Arguments<'_>) {
-        let (now, number) = (self.now, host + 1);
+        let now = self.now;
+        let number = host + 1;
         self.trace.begin(0, "-", format_args!("histories, at {now} us: m{number} {what}"));
         self.trace.add(now);
         self.trace.end();

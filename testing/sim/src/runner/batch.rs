@@ -99,6 +99,7 @@ impl Batch {
         each: &mut dyn FnMut(&Finished) -> ControlFlow<()>,
     ) -> Summary {
         let shared = Shared { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
+
         thread::scope(|scope| {
             let (sender, receiver) = sync_channel(self.jobs.get());
             for _ in 0..self.jobs.get() {
@@ -106,6 +107,7 @@ impl Batch {
                 scope.spawn(|| self.work(workload, &shared, sender));
             }
             drop(sender);
+
             self.gather(&shared, &receiver, each)
         })
     }
@@ -127,6 +129,7 @@ impl Batch {
         each: &mut dyn FnMut(&Finished) -> ControlFlow<()>,
     ) -> Summary {
         let mut summary = Summary::default();
+
         for finished in receiver {
             let is_bad = finished.failure.is_some();
             if each(&finished).is_break() || is_bad && !self.keep_going {
@@ -134,6 +137,7 @@ impl Batch {
             }
             summary.add(finished);
         }
+
         summary.failures.sort_by_key(|(seed, _)| *seed);
         summary
     }
@@ -143,6 +147,7 @@ impl Batch {
         let schedule = Schedule::generate(&self.profile, seed, self.duration);
         let every = if self.twice { COMPARED_EVERY } else { 0 };
         let run = || run_workload(workload, &schedule, None, every);
+
         let outcome = run();
         let difference = if self.twice { outcome.compare(&run()) } else { None };
         let failure = difference.or_else(|| outcome.failure.clone().map(SeedFailure::Failed));
@@ -165,6 +170,7 @@ impl Outcome {
         if self.hash == other.hash && self.failure == other.failure {
             return None;
         }
+
         let same = self.hashes.iter().zip(&other.hashes).take_while(|(one, other)| one == other);
         let same = u64::try_from(same.count()).expect("hashes are few");
         Some(SeedFailure::NotDeterministic {
@@ -183,6 +189,7 @@ impl Summary {
         self.events += outcome.events;
         self.operations += outcome.operations;
         self.marks.merge(&outcome.marks);
+
         // A sum does not depend on the order in which the runs finish.
         self.hash = self.hash.wrapping_add(mix(outcome.hash ^ mix(seed)));
     }
@@ -214,15 +221,20 @@ mod tests {
                 seeds.push(finished.seed);
                 ControlFlow::Continue(())
             });
+
             seeds.sort_unstable();
             assert_eq!(seeds, [10, 11, 12, 13, 14, 15]);
             assert_eq!((summary.seeds, &summary.failures[..]), (6, &[][..]));
             summary
         };
-        let (one, three) = (run(&batch(1)), run(&batch(3)));
+
+        let one = run(&batch(1));
+        let three = run(&batch(3));
+
         let sums = |sum: &Summary| (sum.hash, sum.events, sum.operations, sum.simulated);
         assert_eq!(sums(&one), sums(&three));
         assert_eq!(one.marks, three.marks);
+
         let twice = run(&Batch { twice: true, ..batch(3) });
         assert_eq!(sums(&one), sums(&twice));
     }
@@ -235,6 +247,7 @@ mod tests {
             seeds.push(finished.seed);
             ControlFlow::Continue(())
         });
+
         assert_eq!(seeds, [u64::MAX, 0]);
     }
 
@@ -252,14 +265,17 @@ mod tests {
             let failure = Failure { checker: Checker::Liveness, message, at: 1, event: 1 };
             Finished { seed, failure: Some(SeedFailure::Failed(failure)), outcome }
         };
+
         for keep_going in [false, true] {
             let shared = Shared { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
             let (sender, receiver) = sync_channel(2);
             sender.send(finished(9)).expect("the channel has capacity");
             sender.send(finished(3)).expect("the channel has capacity");
             drop(sender);
+
             let batch = Batch { keep_going, ..batch(1) };
             let summary = batch.gather(&shared, &receiver, &mut |_| ControlFlow::Continue(()));
+
             assert_eq!(shared.is_over.into_inner(), !keep_going);
             let seeds: Vec<_> = summary.failures.iter().map(|(seed, _)| *seed).collect();
             assert_eq!(seeds, [3, 9], "in order of the seeds");
@@ -273,8 +289,12 @@ mod tests {
             schedule.settings.duration = duration;
             run_traced(&schedule, None, COMPARED_EVERY)
         };
-        let (one, same, other) = (run(2_000_000), run(2_000_000), run(1_000_000));
+
+        let one = run(2_000_000);
+        let same = run(2_000_000);
+        let other = run(1_000_000);
         assert_eq!(one.compare(&same), None);
+
         let Some(SeedFailure::NotDeterministic { same, runs }) = one.compare(&other) else {
             panic!("the difference was not detected");
         };

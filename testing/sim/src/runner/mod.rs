@@ -86,6 +86,7 @@ pub fn run_workload<W: Workload>(
     let mut world = World::new(workload.clone(), schedule.clone(), lines, every);
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     IS_RUNNING.set(false);
+
     let failure = result.err().map(|payload| {
         let (checker, message) = classify_panic(payload.as_ref());
         Failure { checker, message, at: world.now, event: world.trace.events() }
@@ -94,6 +95,7 @@ pub fn run_workload<W: Workload>(
         world.trace.append(format_args!(" FAILED {}: {}", failure.checker, failure.message));
         world.trace.end();
     }
+
     let outcome = Outcome {
         failure,
         hash: world.trace.hash(),
@@ -104,15 +106,18 @@ pub fn run_workload<W: Workload>(
         trace_error: world.trace.finish(),
         hashes: world.trace.recorded(),
     };
+
     // A failed assertion may poison a store's lock. Each watch stream would then panic in its
     // destructor, and the second panic would abort the process.
     if outcome.failure.as_ref().is_some_and(|failure| failure.checker == Checker::Assertion) {
         std::mem::forget(world.coordination.take());
     }
+
     // After a failure, destructors may find inconsistent state and panic too.
     IS_RUNNING.set(true);
     drop(catch_unwind(AssertUnwindSafe(|| drop(world))));
     IS_RUNNING.set(false);
+
     outcome
 }
 
@@ -133,6 +138,7 @@ pub(crate) fn record_workload<W: Workload>(
     let events = run_workload(workload, schedule, None, 0).events;
     let every = events.div_ceil(RECORDED_MAX).next_power_of_two().max(1);
     let outcome = run_workload(workload, schedule, None, every);
+
     let recording = Recording {
         failure: outcome
             .failure
@@ -156,10 +162,12 @@ pub fn divergence(recording: &Recording, hashes: &[u64], events: u64) -> Option<
         .take_while(|(known, hash)| u64::from_str_radix(known, 16) == Ok(**hash));
     let count = u64::try_from(same.count()).expect("hashes are few");
     let from = count * recording.every;
+
     let known = u64::try_from(recording.hashes.len()).expect("hashes are few");
     if count == known && events == recording.events {
         return None;
     }
+
     Some((from + 1, (from + recording.every).min(events.max(recording.events))))
 }
 
@@ -174,6 +182,7 @@ thread_local! {
 /// Installs a panic hook that silences panics inside runs.
 fn install_panic_hook() {
     static INSTALLED: Once = Once::new();
+
     INSTALLED.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info: &PanicHookInfo<'_>| {
@@ -192,6 +201,7 @@ pub fn classify_panic(payload: &(dyn Any + Send)) -> (Checker, String) {
     if let Some(Violation { checker, message }) = payload.downcast_ref() {
         return (*checker, message.clone());
     }
+
     let text = payload.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| payload.downcast_ref::<&str>().copied());
     let location = PANIC_LOCATION.take();

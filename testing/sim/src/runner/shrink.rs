@@ -78,6 +78,7 @@ pub(crate) fn shrink_workload<W: Workload>(
 ) -> Shrunk {
     let mut best = Schedule { recording: None, ..schedule.clone() };
     best.faults.sort_by_key(|fault| fault.at);
+
     let mut search = Search {
         workload,
         best,
@@ -88,8 +89,10 @@ pub(crate) fn shrink_workload<W: Workload>(
         budget,
         progress,
     };
+
     while search.round() || search.try_other_seeds() {}
     let is_smallest = !search.is_spent();
+
     let (schedule, outcome) = record_workload(workload, &search.best);
     Shrunk { schedule, failure: outcome.failure, runs: search.runs, is_smallest }
 }
@@ -113,6 +116,7 @@ impl<W: Workload> Search<'_, W> {
     /// Tries every simplification once, and returns whether any succeeded.
     fn round(&mut self) -> bool {
         let before = self.best.clone();
+
         // Without some faults, the failure may occur later. A shortened run would then miss it.
         self.drop_faults();
         self.shorten();
@@ -123,6 +127,7 @@ impl<W: Workload> Search<'_, W> {
         self.try_each(SETTINGS);
         self.try_faults(sooner);
         self.try_faults(weaker);
+
         self.best != before
     }
 
@@ -140,6 +145,7 @@ impl<W: Workload> Search<'_, W> {
         let first = 0..self.best.faults.len().min(MOVED_MAX);
         candidates.extend(first.flat_map(|number| sooner(&self.best, number)));
         candidates.retain(|candidate| *candidate != self.best);
+
         candidates.into_iter().any(|candidate| {
             (1..=SEED_TRIALS).any(|trial| {
                 let seed = mix(self.first_seed ^ trial);
@@ -154,6 +160,7 @@ impl<W: Workload> Search<'_, W> {
         if self.failure.at < duration {
             self.attempt(until(&self.best, self.failure.at + 1));
         }
+
         // Also try to end the fault phase earlier. The run may still fail, for example during the
         // healing.
         self.try_all(shorter);
@@ -172,6 +179,7 @@ impl<W: Workload> Search<'_, W> {
                     at = end;
                 }
             }
+
             size /= 2;
         }
     }
@@ -206,20 +214,24 @@ impl<W: Workload> Search<'_, W> {
         if self.is_spent() || candidate == self.best || !self.tried.insert(candidate.to_text()) {
             return false;
         }
+
         self.runs += 1;
         let outcome = run_workload(self.workload, &candidate, None, 0);
         let failure = outcome.failure.filter(|failure| is_same(failure, &self.failure));
+
         let is_better = failure.is_some();
         if let Some(failure) = failure {
             self.failure = failure;
             self.best = candidate;
         }
+
         (self.progress)(&Progress {
             runs: self.runs,
             budget: self.budget,
             faults: self.best.faults.len(),
             events: self.failure.event,
         });
+
         is_better
     }
 
@@ -361,6 +373,7 @@ fn without_members(schedule: &Schedule) -> Vec<Schedule> {
         let faults = schedule.faults.iter().filter(|fault| fault.action.names().contains(member));
         (faults.count(), usize::MAX - member)
     });
+
     let sizes = [3, 5].into_iter().filter(|size| *size < members);
     let smaller = sizes.map(|size| {
         let mut gone = order[..members - size].to_vec();
@@ -402,12 +415,14 @@ fn forget(schedule: &mut Schedule, gone: usize) {
             links.retain(|(from, to)| *from != gone && *to != gone);
         }
     }
+
     schedule.faults.retain(|fault| {
         if let Action::Cut { links, .. } = &fault.action {
             return !links.is_empty();
         }
         !fault.action.names().contains(&gone)
     });
+
     let move_up = |member: &mut usize| *member -= usize::from(*member > gone);
     for fault in &mut schedule.faults {
         fault.action.for_each_name(move_up);
@@ -421,6 +436,7 @@ fn sooner(schedule: &Schedule, number: usize) -> Vec<Schedule> {
     if gap < schedule.settings.election_timeout / 2 {
         return Vec::new();
     }
+
     let by = |cut: Time| {
         let mut sooner = schedule.clone();
         for fault in &mut sooner.faults[number..] {
@@ -436,6 +452,7 @@ fn sooner(schedule: &Schedule, number: usize) -> Vec<Schedule> {
 fn weaker(schedule: &Schedule, number: usize) -> Vec<Schedule> {
     let fault = &schedule.faults[number];
     let mut weaker: Vec<Action> = Vec::new();
+
     if let Action::Cut { links, lasting } = &fault.action
         && links.len() > 1
     {
@@ -444,11 +461,13 @@ fn weaker(schedule: &Schedule, number: usize) -> Vec<Schedule> {
             weaker.push(Action::Cut { links: links.to_vec(), lasting: *lasting });
         }
     }
+
     if let Action::Change { change, of_any, lasting, down, salt } = fault.action
         && (of_any || 0 < down)
     {
         weaker.push(Action::Change { change, of_any: false, lasting, down: 0, salt });
     }
+
     let mut shorter = fault.action.clone();
     if let Some(time) = shorter.time_mut()
         && *time > schedule.settings.election_timeout / 2
@@ -456,6 +475,7 @@ fn weaker(schedule: &Schedule, number: usize) -> Vec<Schedule> {
         *time /= 2;
         weaker.push(shorter);
     }
+
     let with = |action| {
         let mut candidate = schedule.clone();
         candidate.faults[number] = Fault { at: fault.at, action };
@@ -488,6 +508,7 @@ mod tests {
             Action::Reset { from: 3, to: 1 },
             Action::CrashAll { down: 1, salt: 1 },
         ]);
+
         remove(&mut schedule, 2);
         assert_eq!(schedule.settings.members, 4);
         let left: Vec<_> = schedule.faults.into_iter().map(|fault| fault.action).collect();
@@ -511,6 +532,7 @@ mod tests {
             Action::Pause { member: 8, lasting: 1 },
         ]);
         schedule.settings.spares = 3;
+
         let fewer = without_spares(&schedule);
         let left = |schedule: &Schedule| (schedule.settings.spares, schedule.faults.len());
         assert_eq!(fewer.iter().map(left).collect::<Vec<_>>(), [(0, 2), (1, 3), (2, 3)]);
@@ -546,6 +568,7 @@ mod tests {
     fn every_step_is_valid_and_terminates() {
         for seed in 1..5 {
             let first = Schedule::generate(&Profile::Storm, seed, Some(10_000_000));
+
             for change in [CLIENTS, RATES, SETTINGS].concat() {
                 let mut schedule = first.clone();
                 let mut times = 0;
@@ -560,6 +583,7 @@ mod tests {
                     assert!(times < 40, "it does not end");
                 }
             }
+
             let all = [without_spares(&first), without_members(&first), shorter(&first)].concat();
             let each = (0..first.faults.len())
                 .flat_map(|number| [sooner(&first, number), weaker(&first, number)].concat());

@@ -48,8 +48,10 @@ impl Trace {
     pub(crate) fn begin(&mut self, now: Time, who: &str, what: Arguments<'_>) {
         self.events += 1;
         self.add(now);
+
         if self.lines.is_some() {
-            let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
+            let seconds = now / 1_000_000;
+            let micros = now % 1_000_000;
             self.line.clear();
             let line = format_args!("{seconds:>5}.{micros:06} {:>8} {who:<4} {what}", self.events);
             self.line.write_fmt(line).expect("writing to a string succeeds");
@@ -73,6 +75,7 @@ impl Trace {
         if self.every > 0 && self.events.is_multiple_of(self.every) {
             self.recorded.push(mix(self.hash));
         }
+
         if let Some(lines) = &mut self.lines {
             self.line.push('\n');
             if let Err(error) = lines.write_all(self.line.as_bytes()) {
@@ -240,9 +243,11 @@ impl<M: Tested> fmt::Display for MemberSummary<'_, M> {
             self.replica.applied().index,
             self.replica.machine().map_or(0, RawStateMachine::digest)
         )?;
+
         if raft.membership_index() == Index::ZERO {
             return Ok(());
         }
+
         let Membership { incoming, outgoing, learners, learners_next } = raft.membership();
         write!(f, " members since {}: {}", raft.membership_index(), Ids(incoming))?;
         if !outgoing.is_empty() {
@@ -254,6 +259,7 @@ impl<M: Tested> fmt::Display for MemberSummary<'_, M> {
         if !learners_next.is_empty() {
             write!(f, ", next learners {}", Ids(learners_next))?;
         }
+
         Ok(())
     }
 }

@@ -338,11 +338,13 @@ impl Fault {
                 self.at
             ));
         }
+
         if let Action::Upgrade { program, .. } = self.action
             && NEWEST < program
         {
             return Err(format!("the fault at {} names program {program} of {NEWEST}", self.at));
         }
+
         let names = self.action.names();
         match names.into_iter().find(|member| !(1..=members).contains(member)) {
             Some(member) => {

@@ -38,6 +38,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     let mut of_snapshots = Random::new(seed, 23);
     let mut of_files = Random::new(seed, 27);
     let mut of_upgrades = Random::new(seed, 57);
+
     let mut intensities: Vec<Intensity> = Kind::ALL
         .iter()
         .map(|kind| {
@@ -58,6 +59,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
         })
         .collect();
     profile.maybe_focus(&mut intensities, &mut Random::new(seed, 31));
+
     let mut generator = Generator {
         intensities,
         settings: settings(profile, &mut random),
@@ -68,6 +70,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     };
     generator.settings.duration = duration.unwrap_or(profile.duration());
     draw_snapshots(&mut generator.settings, &mut Random::new(seed, 7));
+
     if generator.intensity(Kind::Membership) > 0 {
         let most = of_members.between(2, 6);
         generator.settings.spares = usize::try_from(most).expect("small");
@@ -76,11 +79,13 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
             generator.settings.members = 1;
         }
     }
+
     if generator.intensity(Kind::SlowLink) > 0 {
         // Small values would not saturate the links.
         let value_bytes = usize::try_from(of_links.magnitude(500, 8_000)).expect("small");
         generator.settings.value_bytes = generator.settings.value_bytes.max(value_bytes);
     }
+
     draw_sessions(&mut generator.settings, &mut Random::new(seed, 21));
     let clocks = draw_lease(profile, &mut generator.settings, &mut Random::new(seed, 22));
     generator.clocks = clocks;
@@ -90,6 +95,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     if matches!(profile, Profile::Standard | Profile::Mixed) {
         draw_clients(&mut generator.settings, &mut Random::new(seed, 52));
     }
+
     let rates = generator.rates();
     for kind in Kind::ALL {
         generator.faults_of(*kind);
@@ -100,6 +106,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     if generator.intensity(Kind::Late) > 0 {
         generator.start_late(&mut Random::new(seed, 25));
     }
+
     let Generator { settings, mut faults, .. } = generator;
     faults.sort_by_key(|fault| fault.at);
     Schedule {
@@ -121,10 +128,12 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
     // short, or the clients would overload the cluster.
     let slowest = if is_tight { 2 * MILLISECOND } else { election_timeout / 40 };
     let even = random.below(3) == 0;
+
     // In some runs, values are large enough that a log record spans several disk sectors.
     let value_bytes =
         if random.below(8) == 0 { random.between(300, 2000) } else { random.magnitude(8, 200) };
     let coordination = *profile == Profile::Coordination;
+
     Settings {
         members: profile.members(random),
         spares: 0,
@@ -183,13 +192,16 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
 /// Lowers each limit of the replica in a quarter of the runs.
 fn draw_limits(settings: &mut Settings, random: &mut Random) {
     let mut draw = |first, last| (random.below(4) == 0).then(|| random.magnitude(first, last));
-    let (limits, value_bytes) = (&mut settings.limits, wide(settings.value_bytes));
+    let limits = &mut settings.limits;
+    let value_bytes = wide(settings.value_bytes);
+
     limits.proposal_bytes = draw(value_bytes, 40 * value_bytes).unwrap_or(limits.proposal_bytes);
     let entries = draw(1, 8).map(|count| u32::try_from(count).expect("small"));
     limits.batch_entries = entries.unwrap_or(limits.batch_entries);
     limits.batch_bytes = draw(1, 8 * value_bytes).unwrap_or(limits.batch_bytes);
     limits.apply_bytes = draw(16, 40 * value_bytes).unwrap_or(limits.apply_bytes);
     limits.incarnations = draw(1, 8).map_or(limits.incarnations, narrow);
+
     settings.one_read = random.below(3) == 0;
     if random.below(8) == 0 && !settings.coordination {
         limits.idempotency_keys = random.magnitude(1, 200);
@@ -202,15 +214,19 @@ fn draw_requests(settings: &mut Settings, random: &mut Random) {
     if settings.coordination || random.below(3) > 0 {
         return;
     }
+
     settings.all_requests = true;
     if random.below(4) == 0 {
         settings.key_bytes = narrow(random.magnitude(8, 4000));
     }
+
     if random.below(3) > 0 {
         let most = (400_000 / (wide(settings.key_bytes) + 100)).max(100);
         settings.keys = u16::try_from(random.magnitude(64, most)).expect("small");
     }
-    let (keys, limits) = (u64::from(settings.keys), &mut settings.limits);
+
+    let keys = u64::from(settings.keys);
+    let limits = &mut settings.limits;
     let mut draw = |first, last| (random.below(3) == 0).then(|| random.magnitude(first, last));
     limits.txn_ops = draw(4, 64).map_or(limits.txn_ops, narrow);
     limits.reply_bytes = draw(100, 1000 + 50 * keys).map_or(limits.reply_bytes, narrow);
@@ -222,13 +238,19 @@ fn draw_clients(settings: &mut Settings, random: &mut Random) {
     if settings.all_requests {
         return;
     }
+
     // Client leases would not survive slow disks, and shared idempotency keys reject most writes.
     let can_coordinate = settings.slow_writes == 0
         && settings.limits.idempotency_keys == Limits::STANDARD.idempotency_keys;
+
     match random.below(4) {
-        0 => (settings.all_requests, settings.users) = (true, true),
+        0 => {
+            settings.all_requests = true;
+            settings.users = true;
+        }
         1 if can_coordinate => {
-            (settings.coordination, settings.operations) = (true, COORDINATION_OPERATIONS);
+            settings.coordination = true;
+            settings.operations = COORDINATION_OPERATIONS;
         }
         _ => {}
     }
@@ -244,13 +266,16 @@ fn draw_snapshots(settings: &mut Settings, random: &mut Random) {
     if random.below(4) == 0 {
         return;
     }
+
     settings.snapshot_bytes = random.magnitude(4 << 10, 512 << 10);
     settings.trailing_bytes = match random.below(3) {
         0 => 0,
         _ => random.magnitude(1, settings.snapshot_bytes),
     };
+
     let segment_bytes = random.magnitude(2 << 10, settings.snapshot_bytes);
     settings.segment_bytes = settings.segment_bytes.min(segment_bytes);
+
     // Vary the part size, but keep it well above the size of a value. Each part costs a round trip
     // and a write, so tiny parts would delay the recovery too much.
     settings.part_bytes = random.magnitude(512, 64 << 10).max(4 * wide(settings.value_bytes));
@@ -262,6 +287,7 @@ fn draw_sessions(settings: &mut Settings, random: &mut Random) {
     settings.sessions = random.between(50, 95);
     settings.retry = random
         .magnitude((settings.request_timeout / 32).max(10 * MILLISECOND), settings.request_timeout);
+
     if random.below(3) == 0 {
         settings.sessions_max = random.between(2, 14);
     }
@@ -296,6 +322,7 @@ impl Generator {
         if has_snapshot_faults > 0 && random.below(2) == 0 {
             self.settings.slow_jobs = random.magnitude(5, 100);
         }
+
         // With tight limits or large values, each slow write would store only a few entries.
         let is_tight = self.settings.inflight < 16 || 2000 < self.settings.value_bytes;
         if self.intensity(Kind::SlowDisk) > 0 && !is_tight && random.below(2) == 0 {
@@ -319,11 +346,13 @@ impl Generator {
             damage: rate(Kind::Damage, MILLION / 50),
             delay: rate(Kind::Jitter, MILLION / 20),
         };
+
         if self.intensity(Kind::Jitter) > 0 {
             self.settings.jitter += self.settings.latency * self.intensity(Kind::Jitter) / 10;
             self.settings.in_order = false;
             self.settings.even = false;
         }
+
         rates
     }
 
@@ -341,6 +370,7 @@ impl Generator {
         if intensity == 0 {
             return;
         }
+
         // Each kind has its own stream, so that it does not affect the other kinds.
         let mut random = Random::new(self.random.next(), 2);
         let mut at = random.exponential(mean * 100 / intensity);
@@ -348,6 +378,7 @@ impl Generator {
             self.fault(kind, at, &mut random);
             at += random.exponential(mean * 100 / intensity).max(1);
         }
+
         if kind == Kind::Wipe && random.below(2) == 0 {
             // Also wipe disks before and during the founding.
             for _ in 0..random.between(1, 6) {
@@ -355,9 +386,11 @@ impl Generator {
                 self.fault(kind, at.min(self.settings.duration - 1), &mut random);
             }
         }
+
         if kind == Kind::SlowDisk && random.below(2) == 0 {
             self.slow_for_long(&mut random);
         }
+
         if kind == Kind::DiskFull && random.below(2) == 0 {
             // Also fill all disks near the end, so that they are still full when the healing
             // begins.
@@ -374,6 +407,7 @@ impl Generator {
             if kind.is_damage() { self.victim(at) } else { 1 + random.index(self.settings.all()) };
         let lasting = random.magnitude(election / 4, 20 * election);
         let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
+
         let action = match kind {
             Kind::Loss
             | Kind::Duplicate
@@ -404,8 +438,8 @@ impl Generator {
             Kind::CrashAll => Action::CrashAll { down: random.magnitude(1000, 4 * election), salt },
             Kind::CrashLoop => {
                 for _ in 1..random.between(3, 10) {
-                    let (after, steps) = (random.below(6 * election), random.below(16));
-                    let steps = u32::try_from(steps).expect("small");
+                    let after = random.below(6 * election);
+                    let steps = u32::try_from(random.below(16)).expect("small");
                     let down = random.magnitude(1000, election);
                     let salt = salt.wrapping_add(steps);
                     let action = Action::Crash { member, steps, down, salt };
@@ -430,7 +464,8 @@ impl Generator {
             Kind::CutLeader => {
                 let (inbound, outbound) =
                     [(true, true), (true, true), (true, false), (false, true)][random.index(4)];
-                let (stopped, late) = (random.below(2) == 0, inbound && random.below(2) == 0);
+                let stopped = random.below(2) == 0;
+                let late = inbound && random.below(2) == 0;
                 Action::CutLeader { inbound, outbound, late, stopped, lasting }
             }
             Kind::CutTransfer | Kind::RotSnapshot | Kind::Snapshot | Kind::CrashInstalling
@@ -495,6 +530,7 @@ impl Generator {
             Kind::Misdirect => Action::Misdirect { member, salt },
             Kind::LostWrite => Action::LostWrite { member, salt },
         };
+
         if kind.is_damage() {
             self.then_crash(member, at, 10 * SECOND, random);
         }
@@ -507,6 +543,7 @@ impl Generator {
         let election = self.settings.election_timeout;
         let has_crashes = self.intensity(Kind::Crash) + self.intensity(Kind::CrashElected) > 0;
         let has_crash = has_crashes && random.below(3) == 0;
+
         Action::Change {
             change: ChangeKind::draw(random),
             of_any: random.below(4) == 0,
@@ -521,6 +558,7 @@ impl Generator {
         let slowest = random.magnitude(20_000, 1_000_000);
         let only = if random.below(3) == 0 { Some(self.pair(random).0) } else { None };
         let is_slow = |from, to| only.is_none_or(|only| only == from || only == to);
+
         for (from, to) in self.links(is_slow) {
             let bandwidth = slowest + random.below(slowest);
             self.faults
@@ -537,11 +575,13 @@ impl Generator {
         } else {
             random.magnitude(10 * MILLISECOND, 20 * SECOND)
         };
+
         if is_quiet {
             self.settings.quiet = down - random.below(10 * SECOND);
             self.settings.duration += self.settings.quiet;
             self.faults.iter_mut().for_each(|fault| fault.at += self.settings.quiet);
         }
+
         for _ in 0..random.between(1, 3) {
             let member = 1 + random.index(self.settings.members);
             self.faults.push(Fault { at: 0, action: Action::Late { member, down } });
@@ -554,6 +594,7 @@ impl Generator {
         let at = random.below(duration / 4 + 1);
         let factor = (random.magnitude(election_timeout / 4, election_timeout * 4) / disk).max(2);
         let member = 1 + random.index(self.settings.members);
+
         let action = Action::SlowDisk { member, factor, lasting: duration - at };
         self.faults.push(Fault { at, action });
     }
@@ -583,8 +624,9 @@ impl Generator {
         if random.below(3) == 0 {
             return;
         }
-        let (at, salt) = (at + random.magnitude(1000, within), random.below(1 << 32));
-        let salt = u32::try_from(salt).expect("32 bits");
+
+        let at = at + random.magnitude(1000, within);
+        let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
         let action = Action::Crash { member, steps: 0, down: random.magnitude(1000, SECOND), salt };
         self.faults.push(Fault { at, action });
     }
@@ -607,6 +649,7 @@ impl Generator {
         let members = self.settings.all();
         let first = random.index(members);
         let position = move |member: usize| (member - 1 + first) % members;
+
         match random.below(4) {
             // Isolate one member.
             0 => self.links(|from, to| (position(from) == 0) != (position(to) == 0)),
@@ -625,7 +668,8 @@ impl Generator {
             }
             // Form two groups with one member as a bridge.
             _ => self.links(|from, to| {
-                let (from, to) = (position(from), position(to));
+                let from = position(from);
+                let to = position(to);
                 from != 0 && to != 0 && (from <= members / 2) != (to <= members / 2)
             }),
         }
@@ -633,7 +677,8 @@ impl Generator {
 
     fn one_way(&self, random: &mut Random) -> Vec<(usize, usize)> {
         let members = self.settings.all();
-        let (first, size) = (random.index(members), 1 + random.index(members));
+        let first = random.index(members);
+        let size = 1 + random.index(members);
         let is_in = move |member: usize| (member - 1 + first) % members < size;
         self.links(|from, to| is_in(from) && !is_in(to))
     }
@@ -676,5 +721,6 @@ const fn mean_interval(kind: Kind) -> Option<Time> {
         Kind::CrashAll | Kind::CrashLoop | Kind::DiskFull => 40,
         Kind::Rot | Kind::Unreadable | Kind::Misdirect | Kind::LostWrite => 20,
     };
+
     Some(seconds * SECOND)
 }

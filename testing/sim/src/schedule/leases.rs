@@ -112,12 +112,14 @@ pub(crate) fn draw_lease(
             return Clocks::Any;
         }
     };
+
     settings.cut_is_noticed = is_noticed || !matches!(profile, Profile::Standard | Profile::Mixed);
     let drift = match random.below(3) {
         0 => random.magnitude(10, 300),
         _ => random.between(300, 1000),
     };
     settings.clock_drift = u32::try_from(drift).expect("small");
+
     // A follower supports the leader for the lease duration plus the drift margin. That time must
     // stay below the shortest election timeout.
     let longest = (settings.election_timeout - 1) * NORMAL_RATE / (NORMAL_RATE + drift) - 1;
@@ -126,13 +128,16 @@ pub(crate) fn draw_lease(
     if !keeps_bound {
         return Clocks::Any;
     }
+
     // Round the slowest rate up and the fastest rate down, so that their ratio stays within the
     // drift bound.
     let slowest =
         random.between(NORMAL_RATE * NORMAL_RATE / (NORMAL_RATE + drift) + 1, NORMAL_RATE);
     let fastest =
         (slowest * (NORMAL_RATE + drift) / NORMAL_RATE).saturating_sub(1).max(NORMAL_RATE);
-    (settings.clock_slowest, settings.clock_fastest) = (slowest, fastest);
+    settings.clock_slowest = slowest;
+    settings.clock_fastest = fastest;
+
     Clocks::Bound { slowest, fastest }
 }
 
@@ -154,6 +159,7 @@ mod tests {
                     continue;
                 }
                 leased += 1;
+
                 let settings = &schedule.settings;
                 let mut rates = vec![NORMAL_RATE, settings.clock_slowest, settings.clock_fastest];
                 for fault in &schedule.faults {
@@ -163,7 +169,9 @@ mod tests {
                     let is_wild = matches!(&fault.action, Action::ClockJump { by: 0.., .. });
                     assert!(!is_wild, "seed {seed}: {fault:?}");
                 }
-                let (slowest, fastest) = (rates.iter().min(), rates.iter().max());
+
+                let slowest = rates.iter().min();
+                let fastest = rates.iter().max();
                 let (Some(slowest), Some(fastest)) = (slowest, fastest) else { continue };
                 let drift = u64::from(schedule.settings.clock_drift);
                 assert!(
@@ -172,6 +180,7 @@ mod tests {
                 );
             }
         }
+
         assert!(400 < leased, "{leased}");
     }
 }

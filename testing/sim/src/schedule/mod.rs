@@ -272,11 +272,13 @@ impl Schedule {
         struct Head {
             version: i64,
         }
+
         let damaged = |error: toml::de::Error| ScheduleError::Damaged(one_line(&error.to_string()));
         let head: Head = toml::from_str(text).map_err(damaged)?;
         if head.version != i64::from(VERSION) {
             return Err(ScheduleError::Version { found: head.version });
         }
+
         let schedule: Self = toml::from_str(text).map_err(damaged)?;
         schedule.check().map_err(ScheduleError::Impossible)?;
         Ok(schedule)
@@ -306,9 +308,11 @@ impl Schedule {
             }
             Err(format!("settings.{name} is {value}; it must be from {first} to {last}"))
         };
+
         let settings = &self.settings;
         const HOUR: Time = 3_600_000_000;
         const WIDE: u64 = 1 << 30;
+
         in_range("members", wide(members), 1, wide(MEMBERS_MAX))?;
         in_range("spares", wide(settings.spares), 0, wide(SPARES_MAX))?;
         in_range("clients", wide(clients), 0, wide(CLIENTS_MAX))?;
@@ -345,19 +349,23 @@ impl Schedule {
         in_range("slow_jobs", settings.slow_jobs, 0, 100)?;
         in_range("slow_writes", settings.slow_writes, 0, HOUR)?;
         in_range("upgrade_delay", settings.upgrade_delay, 0, 30 * SECOND)?;
+
         let limits = &settings.limits;
         in_range("limits.proposal_bytes", limits.proposal_bytes, 1, WIDE)?;
         in_range("limits.batch_entries", u64::from(limits.batch_entries), 1, WIDE)?;
         in_range("limits.apply_bytes", limits.apply_bytes, 1, WIDE)?;
         in_range("limits.idempotency_keys", limits.idempotency_keys, 1, WIDE)?;
         in_range("limits.txn_ops", wide(limits.txn_ops), 1, 1 << 16)?;
+
         settings.check_lease()?;
+
         let Rates { loss, duplicate, replay, damage, delay } = self.rates;
         for rate in [loss, duplicate, replay, damage, delay] {
             if rate > MILLION {
                 return Err(format!("a rate is {rate}; the maximum is {MILLION}"));
             }
         }
+
         let all = settings.all();
         self.faults.iter().try_for_each(|fault| fault.check(all))
     }
@@ -374,6 +382,7 @@ impl Settings {
         if self.lease == 0 {
             return Ok(());
         }
+
         let raft = setup(self, 0, id(0), 0).raft;
         raft.check().map_err(|error| format!("settings.lease: {error}"))
     }

@@ -117,6 +117,7 @@ impl Profile {
         let Some(theme) = theme.filter(|_| matches!(self, Self::Standard | Self::Mixed)) else {
             return;
         };
+
         for (kind, intensity) in Kind::ALL.iter().zip(intensities) {
             *intensity = if theme.contains(kind) { 100 } else { *intensity * random.below(2) };
         }

@@ -55,6 +55,7 @@ impl Random {
         let zeros = number.leading_zeros();
         let rest = (number << zeros) >> 54;
         let log = (u64::from(zeros) << 9) + (1024 - rest);
+
         // `log` is in units of 1/512. Multiplying by ln 2, about 710 / 1024, converts it to a
         // natural logarithm.
         mean.saturating_mul(log) / 512 * 710 / 1024

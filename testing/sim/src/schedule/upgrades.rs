@@ -11,6 +11,7 @@ pub(super) fn draw_upgrades(settings: &mut Settings, random: &mut Random) -> Vec
     if random.below(3) > 0 {
         settings.upgrade_delay = random.magnitude(unit / 4, 8 * unit);
     }
+
     let mut plan = Plan { faults: Vec::new(), at: 0, unit, members: settings.all(), random };
     if plan.random.below(2) == 0 {
         for member in 1..=plan.members {
@@ -18,11 +19,13 @@ pub(super) fn draw_upgrades(settings: &mut Settings, random: &mut Random) -> Vec
             plan.install(member, program);
         }
     }
+
     let mut program = 0;
     while program < NEWEST {
         let next = NEWEST.min(program + 1 + plan.random.index(2));
         plan.at += plan.random.below(6 * unit);
         plan.roll(next, plan.members);
+
         if plan.random.below(2) == 0 {
             // The rollback may precede the finalization, or come too late.
             plan.at += plan.random.below(3 * unit);
@@ -30,8 +33,10 @@ pub(super) fn draw_upgrades(settings: &mut Settings, random: &mut Random) -> Vec
             plan.roll(program, count);
             plan.roll(next, plan.members);
         }
+
         program = next;
     }
+
     plan.faults.retain(|fault| fault.at < settings.duration);
     plan.faults
 }
@@ -49,12 +54,15 @@ impl Plan<'_> {
     /// Gives `count` members a program, one after the other. The operator may try to finalize
     /// meanwhile.
     fn roll(&mut self, program: usize, count: usize) {
-        let (first, began) = (self.random.index(self.members), self.at);
+        let first = self.random.index(self.members);
+        let began = self.at;
         let pace = self.random.magnitude(self.unit / 16, self.unit);
+
         for step in 0..count {
             self.at += 1 + self.random.below(pace);
             self.install(1 + (first + step) % self.members, program);
         }
+
         if self.random.below(2) == 0 {
             let at = self.random.between(began, self.at);
             let lasting = self.at - at + self.random.magnitude(self.unit, 8 * self.unit);

@@ -24,6 +24,7 @@ impl<W: Workload> World<W> {
         if self.healing.is_some() && apply_bytes < 4 * self.clients.command_bytes_max {
             duration = duration.div_ceil(4);
         }
+
         let at = self.now + duration;
         let here = &mut self.members[member];
         here.apply = Some(job);
@@ -60,6 +61,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let Some(job) = here.apply.take_if(|_| here.incarnation == incarnation) else { return };
         let Some(replica) = &mut here.replica else { return };
+
         match replica.apply_done(local, job.run()) {
             Ok(()) => self.process_effects(member),
             Err(fatal) => self.on_fatal(member, &fatal),
@@ -70,6 +72,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let job = here.append_reads.pop_front_if(|_| here.incarnation == incarnation);
         let (Some(job), Some(replica)) = (job, &mut here.replica) else { return };
+
         match replica.append_read(job.run()) {
             Ok(Some(append)) => self.send(member, append),
             Ok(None) => self.marks.hit(Mark::AppendReadObsolete),

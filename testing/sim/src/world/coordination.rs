@@ -18,6 +18,7 @@ impl<W: Workload> World<W> {
         self.update_coordination();
         let Some(coordination) = &mut self.coordination else { return };
         self.queue.push(coordination.tick(&mut self.trace), Event::Tick);
+
         while self.send_call().is_some() {}
         for member in 0..self.members.len() {
             if self.serve_tasks(member) == Some(true) {
@@ -31,8 +32,10 @@ impl<W: Workload> World<W> {
         let (Some(coordination), Some(access)) = (&mut self.coordination, W::SERVER) else {
             return;
         };
+
         let cluster = &mut coordination.cluster;
-        (cluster.now.at, cluster.is_closing) = (self.now, self.is_closing);
+        cluster.now.at = self.now;
+        cluster.is_closing = self.is_closing;
         for (member, here) in self.members.iter().enumerate() {
             cluster.now.clocks[member] = here.clock.monotonic(self.now);
             // An isolated leader with a stopped clock would retry its expiry forever.
@@ -49,12 +52,14 @@ impl<W: Workload> World<W> {
                 cluster.servers[member].measure((access.state)(machine.inner()));
             }
         }
+
         for call in cluster.open.extract_if(.., |call| !self.clients.is_open(*call)) {
             let outcome = &self.clients.history[call].outcome;
             if let Outcome::Returned { response: Response::Reply(reply), .. } = outcome {
                 cluster.calls[call].reply = Some((access.reply)(reply).clone());
             }
         }
+
         let log = self.applied_log.borrow();
         for (index, applied) in log.effects_after(coordination.applied()) {
             let call = usize::try_from(applied.operation).expect("operations are few");
@@ -65,16 +70,19 @@ impl<W: Workload> World<W> {
 
     /// Starts the operation for the next unsent command, if there is one.
     fn send_call(&mut self) -> Option<()> {
-        let (operation, settings) = (self.clients.operations(), &self.schedule.settings);
+        let operation = self.clients.operations();
+        let settings = &self.schedule.settings;
         let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
         let principal = call.proposal.map_or(Principal::Anonymous, |_| Principal::System);
         let entry = Entry { principal, ..call.operation.clone().into() };
         let request = Request::Command((W::SERVER?.command)(entry));
         let client = operation % self.clients.count();
+
         self.queue.push(self.now + settings.request_timeout, Event::GiveUp { operation });
         if let Some(proposal) = call.proposal {
             self.clients.record(self.now, client, request, None);
-            let ((attempt, _), member) = (self.clients.send(operation), proposal.member);
+            let (attempt, _) = self.clients.send(operation);
+            let member = proposal.member;
             self.queue.push(self.now + proposal.delay, Event::Request { attempt, member });
         } else {
             let here = &mut self.clients.clients[client];
@@ -82,6 +90,7 @@ impl<W: Workload> World<W> {
             self.clients.record(self.now, client, request, ticket);
             self.send_first(operation);
         }
+
         Some(())
     }
 
@@ -91,6 +100,7 @@ impl<W: Workload> World<W> {
         let server = &mut self.coordination.as_mut()?.cluster.servers[member];
         let replica = self.members[member].replica.as_mut()?;
         let Requests { read, members, snapshot } = std::mem::take(&mut server.requests);
+
         if read {
             server.reads.tickets.push(replica.read(local));
         }
@@ -100,6 +110,7 @@ impl<W: Workload> World<W> {
         if snapshot {
             self.request_snapshot(member);
         }
+
         Some(read || snapshot)
     }
 }

@@ -249,7 +249,8 @@ impl<M: Tested> Member<M> {
         self.id = self.next_id();
         self.directories += 1;
         self.health = Health::Healthy;
-        (self.damages, self.lacks_only_a_file) = (0, false);
+        self.damages = 0;
+        self.lacks_only_a_file = false;
     }
 
     /// Switches to a new, empty data directory.
@@ -308,6 +309,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
     let ahead = (settings.segment_bytes / 4).clamp(8 << 10, 64 << 10).min(settings.segment_bytes);
     let is_timed = has_timed_snapshots(settings, seed);
     let time = |micros| if is_timed { Duration::from_micros(micros) } else { Duration::MAX };
+
     Setup {
         identity: Identity { cluster: 7, member: id.value(), directory: id.directory() },
         raft: Config {

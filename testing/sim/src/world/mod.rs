@@ -176,10 +176,12 @@ impl<W: Workload> World<W> {
         every: u64,
     ) -> Self {
         let settings = &schedule.settings;
-        let (seed, all) = (schedule.seed, settings.all());
+        let seed = schedule.seed;
+        let all = settings.all();
         let is_coordinated = settings.coordination && settings.clients > 0 && W::SERVER.is_some();
         workload.prepare(settings, seed);
         let upgrades = Upgrades::new(&schedule, workload.machine().version());
+
         let mut world = Self {
             now: 0,
             queue: Queue::new(),
@@ -213,6 +215,7 @@ impl<W: Workload> World<W> {
             is_closing: false,
             schedule,
         };
+
         world.prepare();
         world
     }
@@ -223,10 +226,12 @@ impl<W: Workload> World<W> {
         if let Some(coordination) = &self.coordination {
             marks.merge(&coordination.cluster.marks);
         }
+
         // A state machine that panicked may still hold the borrow.
         if let Ok(applied_log) = self.applied_log.try_borrow() {
             marks.merge(&applied_log.marks);
         }
+
         marks
     }
 
@@ -241,15 +246,18 @@ impl<W: Workload> World<W> {
             let first = self.random.below(INSPECT_INTERVAL);
             self.queue.push(first, Event::Inspect { member });
         }
+
         for client in 0..self.clients.count() {
             let at = self.schedule.settings.quiet + self.clients.pause(client);
             self.queue.push(at, Event::Begin { client });
         }
+
         for (number, fault) in self.schedule.faults.iter().enumerate() {
             if fault.at < duration {
                 self.queue.push(fault.at, Event::Fault { number });
             }
         }
+
         if self.coordination.is_some() {
             self.queue.push(self.schedule.settings.quiet, Event::Tick);
         }
@@ -276,7 +284,8 @@ impl<W: Workload> World<W> {
 
     /// Runs until the time `end`, or until the run is over.
     pub(crate) fn run_until(&mut self, end: Time) {
-        let (mut moment, mut events) = (0, 0);
+        let mut moment = 0;
+        let mut events = 0;
         while !self.is_over {
             let Some((at, event)) = self.queue.pop() else {
                 violated(Checker::Liveness, "the event queue is empty".to_owned());
@@ -286,6 +295,7 @@ impl<W: Workload> World<W> {
                 self.now = end;
                 return;
             }
+
             events = if at == moment { events + 1 } else { 0 };
             ensure!(
                 events < MOMENT_EVENTS_MAX,
@@ -294,6 +304,7 @@ impl<W: Workload> World<W> {
             );
             let queued = self.queue.len();
             ensure!(queued < QUEUED_EVENTS_MAX, Liveness, "{queued} events are waiting");
+
             moment = at;
             self.now = at;
             self.process_event(event);
@@ -314,15 +325,18 @@ impl<W: Workload> World<W> {
             self.inspect(member);
             return;
         }
+
         self.begin(&event);
         let member = event.member();
         if let Some(member) = member {
             self.on_waking(member);
         }
+
         self.dispatch(event);
         if let Some(member) = member {
             self.trace_state(member);
         }
+
         self.trace.end();
     }
 
@@ -333,12 +347,14 @@ impl<W: Workload> World<W> {
         if until <= self.now || matches!(event, Event::Start { .. } | Event::Inspect { .. }) {
             return Some(event);
         }
+
         if let Event::Timer { .. } = event {
             if self.members[member].timer_at != Some(self.now) {
                 return None;
             }
             self.members[member].timer_at = Some(until);
         }
+
         self.queue.push(until, event);
         None
     }
@@ -348,6 +364,7 @@ impl<W: Workload> World<W> {
         if std::mem::take(&mut self.members[member].paused_until) == 0 {
             return;
         }
+
         let term = self.safety.seen[member].term;
         let is_deposed = self.safety.seen.iter().any(|seen| seen.is_leader && term < seen.term);
         if self.members[member].is_leader() && is_deposed {
@@ -398,17 +415,20 @@ impl<W: Workload> World<W> {
     }
 
     fn arrive(&mut self, message: PeerMessage, connection: Option<u32>) {
-        let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
+        let from = slot_of(message.from.value());
+        let to = slot_of(message.to.value());
         if !self.network.arrives(from, to, connection) {
             self.marks.hit(Mark::CutOff);
             return;
         }
+
         if connection.is_none() && message.term < self.safety.seen[to].term {
             self.marks.hit(Mark::ReplayedTerm);
         }
         if connection.is_none() && self.healing.is_none() {
             self.maybe_forge(to, message.from);
         }
+
         let now = self.local(to);
         if !reaches(&message, self.members[to].id) {
             if message.to.directory() > 0 {
@@ -416,7 +436,9 @@ impl<W: Workload> World<W> {
             }
             return;
         }
+
         self.reach_old_copy(to, &message);
+
         // A member with a full disk may drop an append before its core sees it.
         let is_full = |replica: &Replica<_, _>| replica.log().disk_space() == DiskSpace::Full;
         let may_drop = matches!(message.body, Body::Append(_))
@@ -426,6 +448,7 @@ impl<W: Workload> World<W> {
         if !may_drop {
             timers.on_received(receiver, &message);
         }
+
         self.before_receiving(to, &message);
         let Some(replica) = &mut self.members[to].replica else { return };
         replica.receive(now, message);
@@ -436,9 +459,11 @@ impl<W: Workload> World<W> {
         if self.members[member].timer_at != Some(self.now) {
             return;
         }
+
         self.members[member].timer_at = None;
         let now = self.local(member);
         let Some(replica) = &mut self.members[member].replica else { return };
+
         if replica.deadline() <= now {
             replica.timeout(now);
             self.count_wake(member);
@@ -457,6 +482,7 @@ impl<W: Workload> World<W> {
     fn begin(&mut self, event: &Event) {
         let member = event.member();
         let number = member.map_or(0, |member| member + 1);
+
         if self.trace.is_enabled() {
             let who = match (member, event) {
                 (Some(_), _) => format!("m{number}"),
@@ -468,6 +494,7 @@ impl<W: Workload> World<W> {
         } else {
             self.trace.begin(self.now, "", format_args!(""));
         }
+
         self.trace.add(event.code() << 8 | u64::try_from(number).expect("small"));
     }
 
@@ -478,10 +505,12 @@ impl<W: Workload> World<W> {
     /// Adds a member's state to the trace.
     fn trace_state(&mut self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
-        let (raft, applied) = (replica.raft(), replica.applied());
+        let raft = replica.raft();
+        let applied = replica.applied();
         self.trace.add(raft.term().value() << 2 | crate::runner::trace::role_code(raft.role()));
         self.trace.add(raft.last().index.value() << 32 | raft.commit_index().value());
         self.trace.add(applied.index.value() << 32 | raft.membership_index().value());
+
         if self.trace.is_enabled() {
             let state = MemberSummary { replica }.to_string();
             self.trace.append(format_args!(" | {state}"));

@@ -80,6 +80,7 @@ impl Link {
         if class == ConnectionClass::Data && now < self.data.free_at {
             marks.hit(Mark::Queued);
         }
+
         // The bandwidth is shared, so control messages also delay the data connection.
         self.data.free_at += duration;
         match class {
@@ -132,6 +133,7 @@ impl Network {
         let links = (0..settings.all() * settings.all())
             .map(|_| link(if settings.even { latency } else { latency + random.below(latency) }))
             .collect();
+
         Self {
             members: settings.all(),
             links,
@@ -173,7 +175,8 @@ impl Network {
     /// Limits a link to `bandwidth` bytes per second until `until`.
     pub(crate) fn slow_down(&mut self, from: usize, to: usize, bandwidth: u64, until: Time) {
         let link = self.link(from, to);
-        (link.bandwidth, link.slow_until) = (bandwidth, until);
+        link.bandwidth = bandwidth;
+        link.slow_until = until;
     }
 
     /// Adds `lag` to the latency of a link.
@@ -192,7 +195,8 @@ impl Network {
             let link = self.link(from, to);
             link.connection += 1;
             // Queued messages are lost.
-            (link.control, link.data) = (Connection::default(), Connection::default());
+            link.control = Connection::default();
+            link.data = Connection::default();
         }
     }
 
@@ -249,8 +253,10 @@ impl Network {
         marks: &mut Marks,
         deliveries: &mut Vec<Delivery>,
     ) -> SendResult {
-        let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
+        let from = slot_of(message.from.value());
+        let to = slot_of(message.to.value());
         let mut link = self.links[from * self.members + to].clone();
+
         if link.is_healed && link.cuts > 0 {
             return SendResult::Sent;
         }
@@ -265,11 +271,13 @@ impl Network {
             });
             return SendResult::Sent;
         }
+
         self.remember(now, &message, incarnation, deliveries);
         if link.cuts > 0 || link.ends <= now {
             marks.hit(Mark::CutOff);
             return SendResult::Sent;
         }
+
         if self.random.chance(self.rates.loss) {
             marks.hit(Mark::Lost);
             return SendResult::Sent;
@@ -277,12 +285,15 @@ impl Network {
         if self.random.chance(self.rates.damage) {
             return SendResult::Damaged(message);
         }
+
         if self.random.chance(self.rates.duplicate) {
             marks.hit(Mark::Duplicated);
             let at = now + self.travel(&link);
-            let (message, connection) = (message.clone(), Some(link.connection));
+            let message = message.clone();
+            let connection = Some(link.connection);
             deliveries.push(Delivery { at, message, connection, incarnation });
         }
+
         let class = message.connection_class();
         let left_at = if now < link.slow_until {
             let bytes = u64::try_from(quorate_wire::to_bytes(&message).len()).expect("small");
@@ -295,6 +306,7 @@ impl Network {
             at = at.max(link.clogged_until);
             marks.hit(Mark::Clogged);
         }
+
         let carrier = match class {
             ConnectionClass::Control => &mut link.control,
             ConnectionClass::Data => &mut link.data,
@@ -307,6 +319,7 @@ impl Network {
             }
         }
         carrier.last_arrival = carrier.last_arrival.max(at);
+
         let connection = Some(link.connection);
         self.links[from * self.members + to] = link;
         deliveries.push(Delivery { at, message, connection, incarnation });
@@ -329,21 +342,25 @@ impl Network {
         if self.rates.replay == 0 {
             return;
         }
+
         if self.random.chance(self.rates.replay) && !self.old.is_empty() {
             let which = self.random.index(self.old.len());
             let (message, incarnation) = self.old[which].clone();
-            let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
+            let from = slot_of(message.from.value());
+            let to = slot_of(message.to.value());
             if !self.links[from * self.members + to].is_healed {
                 let at = now + self.random.exponential(self.latency * 4);
                 deliveries.push(Delivery { at, message, connection: None, incarnation });
             }
         }
+
         // Keep only a sample, so that the kept messages vary in age. Read confirmations are rare,
         // so keep more of them.
         let is_rare = matches!(message.body, Body::Raft(Message::ReadIndexReply { .. }));
         if self.random.below(if is_rare { 2 } else { 8 }) > 0 {
             return;
         }
+
         if self.old.len() < REMEMBERED {
             self.old.push((message.clone(), incarnation));
         } else {
@@ -389,9 +406,12 @@ impl<W: Workload> World<W> {
         if self.members[member].incarnation != incarnation || !self.can_connect(member, peer) {
             return;
         }
-        let (now, id) = (self.local(member), self.members[peer].id);
+
+        let now = self.local(member);
+        let id = self.members[peer].id;
         let peer_incarnation = self.members[peer].incarnation;
         self.greet(member, peer);
+
         let here = &mut self.members[member];
         here.connected.insert(peer, peer_incarnation);
         if let Some(replica) = &mut here.replica {
@@ -408,17 +428,20 @@ impl<W: Workload> World<W> {
         else {
             return;
         };
+
         replica.disconnected(now, peer);
         self.promises.on_disconnected(member);
         self.timers.on_disconnected(member);
         here.connected.remove(&slot_of(peer.value()));
+
         self.process_effects(member);
     }
 
     /// Notifies both ends of a broken connection, at random times between `from` and `until`.
     pub(crate) fn disconnect(&mut self, one: usize, other: usize, from: u64, until: u64) {
         for (member, peer) in [(one, other), (other, one)] {
-            let (incarnation, peer) = (self.members[member].incarnation, self.members[peer].id);
+            let incarnation = self.members[member].incarnation;
+            let peer = self.members[peer].id;
             let at = from + self.random.below(until - from);
             self.queue.push(at, Event::Disconnected { member, peer, incarnation });
         }

@@ -22,7 +22,8 @@ pub(crate) const RESTART: Time = 500_000;
 impl<W: Workload> World<W> {
     /// Starts a member's process, unless it is running or was removed.
     pub(crate) fn start(&mut self, member: usize, incarnation: u32) {
-        let (now, local) = (self.now, self.local(member));
+        let now = self.now;
+        let local = self.local(member);
         let here = &mut self.members[member];
         if here.is_up() || here.incarnation != incarnation || here.health == Health::Removed {
             return;
@@ -35,10 +36,12 @@ impl<W: Workload> World<W> {
         let Some(witness) = self.witness_for(member) else {
             return self.start_later(member, RETRY);
         };
+
         self.members[member].incarnation += 1;
         self.read_identity(member);
         let program = self.members[member].program;
         let setup = self.setup_of(member, self.members[member].id, program);
+
         let machine = match (&mut self.coordination, W::SERVER) {
             (Some(coordination), Some(access)) => {
                 let machine = (access.machine)(coordination.new_store());
@@ -48,17 +51,20 @@ impl<W: Workload> World<W> {
             _ => self.clients.workload().machine(),
         };
         let machine = self.machine_of(member, program, machine);
+
         let here = &mut self.members[member];
         here.disk.limit_space(here.space);
         here.is_fresh = true;
         if let Some(salt) = here.fails_next.take() {
             fail(&here.disk, 3, &mut Random::new(u64::from(salt), 9));
         }
+
         // Let a member with a damaged log rejoin with a new data directory, without asking its
         // peers. `disk_loss.rs` limits the damage, so the peers always keep a quorum.
         let next = (here.health == Health::Damaged).then(|| here.next_id().directory());
         let mut may_rejoin = |_: u64, _: &str| next;
         let disk = here.disk.clone();
+
         let cut = here.crashes_starting.take().map(|salt| Random::new(u64::from(salt), 16));
         if let Some(mut random) = cut {
             disk.cut_power_after(random.magnitude(1, 40) - 1);
@@ -67,6 +73,7 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::CrashedRecovering);
             return self.start_later(member, RETRY);
         }
+
         match Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin) {
             Ok((mut replica, notes)) => {
                 if let Some((peer, history)) = witness {
@@ -93,11 +100,14 @@ impl<W: Workload> World<W> {
     pub(crate) fn setup_of(&self, member: usize, id: NodeId, program: usize) -> Setup {
         let here = &self.members[member];
         let mut setup = setup(&self.schedule.settings, self.schedule.seed, id, here.incarnation);
-        (setup.upgrades, setup.checks) = (self.upgrade_policy(program), self.checks);
+        setup.upgrades = self.upgrade_policy(program);
+        setup.checks = self.checks;
+
         if let Some(joined) = &here.joined {
             setup.founders = Members::default();
             setup.bootstrap = joined.clone();
         }
+
         setup
     }
 
@@ -127,11 +137,13 @@ impl<W: Workload> World<W> {
         for note in notes {
             self.on_note(member, note);
         }
+
         let here = &self.members[member];
         let segments = here.disk.files().iter().filter(|(name, _)| name.ends_with(".seg")).count();
         if segments > 2 {
             self.marks.hit(Mark::ManySegments);
         }
+
         let replica = here.replica.as_ref().expect("it was started just now");
         let raft = replica.raft();
         if raft.commit_index() > Index::ZERO {
@@ -146,10 +158,12 @@ impl<W: Workload> World<W> {
         if self.safety.memberships.last_committed().removed.contains(&raft.id()) {
             self.marks.hit(Mark::StartedRemoved);
         }
+
         let durable = self.safety.seen[member].durable;
         if durable.last < raft.last() {
             self.marks.hit(Mark::UnsyncedKept);
         }
+
         if here.health == Health::Damaged && !SafetyChecker::has(durable, raft) {
             // The member has lost synced data without noticing. That is allowed for the last write,
             // where damage looks like a torn write (docs/internals/log-format.md). It is also
@@ -171,14 +185,18 @@ impl<W: Workload> World<W> {
             self.start_later(member, RESTART);
             return;
         }
+
         self.safety.on_start(member, raft);
         self.promises.on_disconnected(member);
         self.timers.on_start(member);
+
         // Recovery syncs every entry that it keeps, so the whole recovered log is durable.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
         self.safety.on_synced(member, durable);
+
         self.reset_greetings(member);
         self.connect(member);
+
         let local = self.local(member);
         let here = &mut self.members[member];
         here.catching_up = here.replica.as_mut().map(|replica| replica.read(local));
@@ -220,6 +238,7 @@ impl<W: Workload> World<W> {
             "member {} cannot start, though its disk is undamaged: {error}",
             member + 1
         );
+
         self.marks.hit(Mark::DirectoryUnusable);
         self.trace.append(format_args!(" unusable: {error}"));
         self.lose_disk(member);
@@ -237,6 +256,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let Some(replica) = &here.replica else { return };
         let Some(at) = here.clock.when(now, replica.deadline()) else { return };
+
         if here.timer_at.is_none_or(|set| at < set) {
             here.timer_at = Some(at);
             self.queue.push(at, Event::Timer { member });
@@ -247,10 +267,12 @@ impl<W: Workload> World<W> {
     pub(crate) fn die(&mut self, member: usize, down: Time) {
         self.on_leaving(member);
         self.members[member].forget();
+
         // The operator repairs the disk before the restart.
         if self.members[member].health == Health::Healthy {
             self.members[member].disk.recover();
         }
+
         self.after_death(member, down);
     }
 
@@ -260,8 +282,10 @@ impl<W: Workload> World<W> {
         if !self.members[member].is_up() {
             return;
         }
+
         self.marks.hit(Mark::Crashed);
         self.on_leaving(member);
+
         let here = &mut self.members[member];
         if here.catching_up.is_some() {
             self.marks.hit(Mark::CrashedStarting);
@@ -269,10 +293,13 @@ impl<W: Workload> World<W> {
         if here.apply.as_ref().is_some_and(|job| job.is_restore()) {
             self.marks.hit(Mark::CrashedMidRestore);
         }
-        let (job, snapshot_jobs) = (here.job.take(), std::mem::take(&mut here.snapshot_jobs));
+
+        let job = here.job.take();
+        let snapshot_jobs = std::mem::take(&mut here.snapshot_jobs);
         if job.is_some() || !snapshot_jobs.is_empty() {
             here.disk.cut_power_after(u64::from(salt % 13));
         }
+
         // Run the pending disk jobs until the power is cut, so each completes or fails midway. The
         // member never receives their results.
         if salt.is_multiple_of(2) {
@@ -285,6 +312,7 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::CrashedMidJob);
             drop(job.run());
         }
+
         here.forget();
         if salt.is_multiple_of(4) {
             // Only the process was killed, so the operating system still has its unsynced writes.
@@ -294,9 +322,11 @@ impl<W: Workload> World<W> {
             let mut choices = Choices::seeded(mix(u64::from(salt)));
             here.disk = here.disk.crash(&mut choices);
         }
+
         if here.health == Health::Healthy {
             here.disk.recover();
         }
+
         self.after_death(member, down);
     }
 
@@ -320,6 +350,7 @@ impl<W: Workload> World<W> {
         self.members[member].down_until = until;
         self.safety.seen[member].is_leader = false;
         self.start_later(member, down);
+
         if self.schedule.settings.death_is_noticed {
             self.break_connections(member);
         }
@@ -332,6 +363,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn reset(&mut self, one: usize, other: usize) {
         self.network.reset(one, other);
         self.marks.hit(Mark::ResetInFlight);
+
         let latency = self.network.latency();
         self.disconnect(one, other, self.now, self.now + latency);
         for (member, peer) in [(one, other), (other, one)] {
@@ -360,10 +392,12 @@ impl<W: Workload> World<W> {
             self.on_durable(member, covers);
             replica = self.members[member].replica.take().expect("the replica was just stored");
         }
+
         // Ignore a failure to close the log. The next start must be able to open it anyway.
         if replica.into_log().close().is_ok() {
             self.marks.hit(Mark::RestartedCleanly);
         }
+
         self.members[member].forget();
         self.after_death(member, down);
     }

@@ -23,23 +23,28 @@ impl<W: Workload> World<W> {
         let latency =
             self.schedule.settings.disk.div_ceil(if self.steady.is_some() { 16 } else { 1 });
         let is_long = job.is_long();
-        let (long, short) = (self.random.between(1, WRITE_FACTOR), self.random.between(1, 2));
+        let long = self.random.between(1, WRITE_FACTOR);
+        let short = self.random.between(1, 2);
         let delay = self.snapshot_delay(&job);
+
         let is_transfer = matches!(job, SnapshotJob::Begin { .. });
         if is_transfer && delay.is_some() {
             self.request_snapshot(member);
         }
+
         let here = &mut self.members[member];
         if is_transfer {
             here.snapshots.on_disturbed();
         }
         here.snapshots.was_served |= matches!(job, SnapshotJob::Read { .. });
+
         ensure!(
             here.snapshot_jobs.iter().all(|other| other.is_long != is_long),
             Assertion,
             "member {} has two snapshot jobs of the same kind",
             member + 1
         );
+
         here.jobs += 1;
         let number = here.jobs;
         here.snapshot_jobs.push(PendingSnapshotJob {
@@ -47,6 +52,7 @@ impl<W: Workload> World<W> {
             is_long,
             number,
         });
+
         let usual = latency * if is_long { long } else { short };
         let at = match here.disk_factor {
             0 => here.disk_until.max(self.now) + usual,
@@ -86,10 +92,12 @@ impl<W: Workload> World<W> {
             ControlFlow::Continue(job) => job,
             ControlFlow::Break(done) => return self.deliver_snapshot_result(member, done),
         };
+
         let delay = self.snapshot_delay(&job);
         if matches!(&job, SnapshotJob::Write(write) if write.is_merging()) {
             self.marks.hit(Mark::DeltasMerged);
         }
+
         let is_first_file = matches!(job, SnapshotJob::Finish { .. });
         let is_prune = matches!(job, SnapshotJob::Prune { .. });
         let before = is_prune.then(|| self.members[member].disk.fork());
@@ -101,7 +109,9 @@ impl<W: Workload> World<W> {
                 return self.begin_snapshot_job(member, rest);
             }
         };
+
         self.check_deltas(member, &done, before.as_ref());
+
         let moment = if let SnapshotDone::Finished(Ok(Fetched::Complete(_))) = done {
             Moment::Fetched
         } else if let SnapshotDone::Written(_) | SnapshotDone::Pruned(_) = done {
@@ -113,6 +123,7 @@ impl<W: Workload> World<W> {
         if let SnapshotDone::Finished(_) = done {
             self.maybe_overtake_transfer(member);
         }
+
         match &done {
             SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
             SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
@@ -130,6 +141,7 @@ impl<W: Workload> World<W> {
             | SnapshotDone::Verified { .. }
             | SnapshotDone::Pruned(_) => {}
         }
+
         let Some(delay) = delay else { return self.deliver_snapshot_result(member, done) };
         let job = ControlFlow::Break(done);
         self.members[member].snapshot_jobs.push(PendingSnapshotJob { job, is_long, number });
@@ -150,6 +162,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = here.replica.as_ref().filter(|_| here.health == Health::Healthy) else {
             return;
         };
+
         // A local checkpoint is obsolete if a newer one was installed while it was written.
         let oldest = if let SnapshotDone::Pruned(_) = done {
             EntryId::ZERO
@@ -158,6 +171,7 @@ impl<W: Workload> World<W> {
         } else {
             return;
         };
+
         for last_included in self.incomplete_checkpoints(member, &self.members[member].disk) {
             let was_incomplete =
                 |disk| self.incomplete_checkpoints(member, disk).contains(&last_included);
@@ -176,6 +190,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn incomplete_checkpoints(&self, member: usize, disk: &MemDisk) -> Vec<EntryId> {
         let here = &self.members[member];
         let identity = setup(&self.schedule.settings, 0, here.id, 0).identity;
+
         let names = disk.files().into_iter().filter(|(name, _)| name.starts_with("snapshot-"));
         let incomplete = names.filter_map(|(name, _)| {
             let file = SnapshotFile::open(disk, identity, &name).ok()?;
@@ -193,6 +208,7 @@ impl<W: Workload> World<W> {
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" ({note})"));
         }
+
         let mark = match note {
             Notice::DeltaReplaced { .. } => Mark::DeltaReplaced,
             Notice::Taken { last_included, bytes, written } => {
@@ -210,6 +226,7 @@ impl<W: Workload> World<W> {
                 if here.snapshot_jobs.iter().any(|job| job.is_long) {
                     self.marks.hit(Mark::SnapshotOverlapped);
                 }
+
                 if here
                     .replica
                     .as_ref()
@@ -217,6 +234,7 @@ impl<W: Workload> World<W> {
                 {
                     self.marks.hit(Mark::SnapshotOvertaken);
                 }
+
                 self.maybe_rehearse(member, Moment::Reset);
                 let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
                 if leader.is_some_and(|leader| *last_included < leader.last_included()) {
@@ -277,6 +295,7 @@ impl<W: Workload> World<W> {
                 return;
             }
         };
+
         self.marks.hit(mark);
     }
 
@@ -299,6 +318,7 @@ impl<W: Workload> World<W> {
         let last_included = intact_checkpoints(disk, identity)
             .next()
             .map_or(Index::ZERO, |one| one.last_included().index);
+
         ensure!(
             base <= last_included,
             Durability,

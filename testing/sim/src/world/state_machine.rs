@@ -104,6 +104,7 @@ impl<M: Tested> Machine<M> {
         if !self.has_stamps {
             return write;
         }
+
         let stamp = self.cluster_version().to_number().to_le_bytes();
         Box::new(move |out| out.write_all(&stamp).and_then(|()| write(out)))
     }
@@ -112,6 +113,7 @@ impl<M: Tested> Machine<M> {
         if took_effect {
             return ReplySource::New;
         }
+
         let number = usize::try_from(operation).expect("operations are few");
         if self.applied_log.borrow().index_of(number) < self.first {
             ReplySource::FromSnapshot
@@ -132,11 +134,13 @@ pub(crate) fn known_part(version: Version, machine: &impl RawStateMachine) -> Ve
 pub(crate) fn encode_command(head: Option<&RequestHeader>, operation: u64, body: &Bytes) -> Bytes {
     let before = if head.is_some() { RequestHeader::BYTES_MAX } else { 0 };
     let mut bytes = BytesMut::with_capacity(before + body.len() + NUMBER_BYTES);
+
     if let Some(head) = head {
         head.put(&mut bytes);
     }
     bytes.extend_from_slice(body);
     bytes.put_u64_le(operation);
+
     let bytes = bytes.freeze();
     if head.is_some() { bytes } else { plain(bytes) }
 }
@@ -157,6 +161,7 @@ impl<M: Tested> RawStateMachine for Machine<M> {
             let effects = self.sessions.machine().effects;
             self.sessions.apply(std::slice::from_ref(command), &mut self.responses);
             let took_effect = effects < self.sessions.machine().effects;
+
             let is_wanted = command.reply_mode == ReplyMode::Reply;
             ensure!(
                 self.responses.len() == usize::from(is_wanted),
@@ -167,6 +172,7 @@ impl<M: Tested> RawStateMachine for Machine<M> {
                 self.responses.len(),
                 usize::from(is_wanted)
             );
+
             let response =
                 self.responses.pop().map(|response| response.map(|token| token.operation));
             self.applied_log.borrow_mut().on_applied(&ApplyReport {
@@ -178,6 +184,7 @@ impl<M: Tested> RawStateMachine for Machine<M> {
                 version: self.cluster_version(),
                 digest: self.state_digest(),
             });
+
             self.first.get_or_insert(command.index.value());
             if let Some(result) = response {
                 let source = match result {
@@ -228,9 +235,11 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         if self.has_stamps {
             from.read_exact(&mut stamp)?;
         }
+
         self.sessions.restore_checkpoint(deltas, from)?;
         let version = Version::from_number(u64::from_le_bytes(stamp));
         self.sessions.machine().check_supported(version, "a snapshot");
+
         self.first = None;
         Ok(())
     }
@@ -280,9 +289,11 @@ impl<M: Tested> RawStateMachine for Inner<M> {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {
         for command in commands {
             let (body, operation) = split_command(&command.body);
-            let (index, reply_mode) = (command.index, command.reply_mode);
+            let index = command.index;
+            let reply_mode = command.reply_mode;
             self.machine.apply(&[Command { body, ..*command }], &mut self.replies);
             self.effects += 1;
+
             let wanted = usize::from(reply_mode == ReplyMode::Reply);
             ensure!(
                 self.replies.len() == wanted,
@@ -292,6 +303,7 @@ impl<M: Tested> RawStateMachine for Inner<M> {
                 self.member,
                 self.replies.len()
             );
+
             let reply = self.replies.pop();
             let mut applied_log = self.applied_log.borrow_mut();
             applied_log.on_effect(self.member, index.value(), operation, reply.as_ref());
@@ -316,6 +328,7 @@ impl<M: Tested> RawStateMachine for Inner<M> {
             "the version of member {} fell from {before} to {version}",
             self.member
         );
+
         self.machine.set_version(known_part(version, &self.machine));
     }
 

@@ -30,6 +30,7 @@ impl<W: Workload> World<W> {
             crash.steps = left;
             return false;
         }
+
         let crash = *crash;
         self.marks.hit(Mark::CrashedMidSteps);
         self.crash(member, crash);
@@ -41,6 +42,7 @@ impl<W: Workload> World<W> {
         if self.dies(member) {
             return;
         }
+
         let local = self.local(member);
         let Some(replica) = &mut self.members[member].replica else { return };
         let effects = match replica.poll(local) {
@@ -48,6 +50,7 @@ impl<W: Workload> World<W> {
             Err(fatal) => return self.on_fatal(member, &fatal),
         };
         self.check(member, &effects.events, &effects.notices);
+
         let Effects {
             messages,
             job,
@@ -63,6 +66,7 @@ impl<W: Workload> World<W> {
         for note in &notes {
             self.on_note(member, note);
         }
+
         if let Some(job) = job {
             self.begin_job(member, job);
         }
@@ -72,12 +76,14 @@ impl<W: Workload> World<W> {
         for job in snapshot_jobs {
             self.begin_snapshot_job(member, job);
         }
+
         for message in messages {
             if self.dies(member) {
                 return;
             }
             self.send(member, message);
         }
+
         if self.dies(member) {
             return;
         }
@@ -86,6 +92,7 @@ impl<W: Workload> World<W> {
                 return;
             }
         }
+
         for (sequence, reply) in replies {
             if self.dies(member) {
                 return;
@@ -96,9 +103,11 @@ impl<W: Workload> World<W> {
             self.members[member].has_abandoned = true;
             self.on_unanswered(member, through);
         }
+
         if let Some(ticket) = reads {
             self.serve_reads(member, ticket);
         }
+
         if more {
             let incarnation = self.members[member].incarnation;
             self.queue.push(self.now, Event::Continue { member, incarnation });
@@ -109,11 +118,13 @@ impl<W: Workload> World<W> {
     /// Sends a peer all appends that flow control allows. Returns false if the member crashed.
     fn replicate(&mut self, member: usize, peer: usize) -> bool {
         for _ in 0..APPENDS_MAX {
-            let (local, id) = (self.local(member), self.members[peer].id);
+            let local = self.local(member);
+            let id = self.members[peer].id;
             let Some(replica) = &mut self.members[member].replica else { return false };
             if !replica.raft().is_leader() {
                 return true;
             }
+
             match replica.pull(local, id) {
                 Ok(Some(Pulled::Read(job))) => self.begin_append_read(member, job),
                 Ok(Some(Pulled::Message(message))) => {
@@ -129,6 +140,7 @@ impl<W: Workload> World<W> {
                 }
             }
         }
+
         let reason =
             format!("member {} sends appends to member {} endlessly", member + 1, peer + 1);
         violated(Checker::Liveness, reason)
@@ -137,21 +149,25 @@ impl<W: Workload> World<W> {
     pub(crate) fn send(&mut self, member: usize, message: PeerMessage) {
         self.observe_message(member, &message);
         self.observe(|| Observation::Sent(message.clone()));
+
         let to = slot_of(message.to.value());
         let now = self.now;
         let incarnation = self.members[to].incarnation;
         let mut deliveries = std::mem::take(&mut self.deliveries);
         let result = self.network.send(now, message, incarnation, &mut self.marks, &mut deliveries);
+
         for delivery in deliveries.drain(..) {
             if delivery.incarnation
                 != self.members[slot_of(delivery.message.to.value())].incarnation
             {
                 self.marks.hit(Mark::ReplayedIncarnation);
             }
-            let (message, connection) = (delivery.message, delivery.connection);
+            let message = delivery.message;
+            let connection = delivery.connection;
             self.queue.push(delivery.at, Event::Arrive { message, connection });
         }
         self.deliveries = deliveries;
+
         if let SendResult::Damaged(message) = result {
             self.damage_frame(member, to, &message);
         }
@@ -164,6 +180,7 @@ impl<W: Workload> World<W> {
             let at = self.random.index(bytes.len());
             bytes[at] ^= 1 << self.random.below(8);
         }
+
         let route = Route { from: message.from, to: message.to };
         if let Ok(message) = quorate_wire::from_bytes(route, &bytes) {
             // The decoder accepted the frame, so deliver the result.
@@ -178,6 +195,7 @@ impl<W: Workload> World<W> {
     /// Reports an outgoing message to the checkers, the triggered faults and the coverage marks.
     fn observe_message(&mut self, member: usize, message: &PeerMessage) {
         self.count_message(member, message);
+
         match &message.body {
             Body::Raft(Message::Vote { by_transfer, .. }) => {
                 if *by_transfer {
@@ -222,6 +240,7 @@ impl<W: Workload> World<W> {
             | Body::SnapshotChunk(_)
             | Body::Digest { .. } => {}
         }
+
         if let Some((promises, timers, sender)) = self.party(member) {
             promises.on_sent(sender, message);
             timers.on_sent(sender, message);
@@ -246,15 +265,18 @@ impl<W: Workload> World<W> {
         let replica = here.replica.as_ref().expect("a job comes from a process");
         let covers = Durable { last: replica.log().last(), hard_state: replica.log().hard_state() };
         ensure!(here.job.is_none(), Assertion, "member {} has two jobs", member + 1);
+
         let before = self.safety.seen[member].durable;
         if before.hard_state.term < covers.hard_state.term && before.last < covers.last {
             self.on_new_term(member);
         }
+
         let here = &mut self.members[member];
         here.jobs += 1;
         let number = here.jobs;
         here.job = Some(Job { job, number, covers });
         here.is_rewriting |= std::mem::take(&mut here.has_lost_entries);
+
         let usual = if self.schedule.settings.even || self.steady.is_some() {
             latency
         } else {
@@ -275,12 +297,14 @@ impl<W: Workload> World<W> {
         let Some(Job { job, number, covers }) = here.job.take_if(|job| job.number == number) else {
             return;
         };
+
         match job.run() {
             Ok(synced) => {
                 self.on_durable(member, covers);
                 let is_rewritten = std::mem::take(&mut self.members[member].is_rewriting);
                 let moment = if is_rewritten { Moment::Rewritten } else { Moment::Written };
                 self.maybe_rehearse(member, moment);
+
                 let Some(replica) = &mut self.members[member].replica else { return };
                 replica.synced(local, synced);
                 self.process_effects(member);
@@ -313,6 +337,7 @@ impl<W: Workload> World<W> {
             member + 1,
             covers.last
         );
+
         self.safety.on_synced(member, covers);
     }
 
@@ -322,6 +347,7 @@ impl<W: Workload> World<W> {
             let down = self.on_unsupported(member, *error);
             return self.die(member, down);
         }
+
         let reason = fatal.to_string();
         // A damaged disk cannot cause this error.
         assert!(!matches!(fatal, Fatal::UnexpectedProposal { .. }), "{reason}");
@@ -332,6 +358,7 @@ impl<W: Workload> World<W> {
             "member {} stopped, though its disk is undamaged: {reason}",
             member + 1
         );
+
         self.marks.hit(Mark::ReadDamaged);
         self.trace.append(format_args!(" stopped: {reason}"));
         self.die(member, RESTART);
@@ -351,6 +378,7 @@ impl<W: Workload> World<W> {
                 ),
             );
         };
+
         let operation = self.clients.operation_of(attempt);
         let number = u64::try_from(operation).expect("operations are few");
         ensure!(
@@ -359,10 +387,12 @@ impl<W: Workload> World<W> {
             "member {} answers operation {operation}, its proposal {sequence}, with {response:?}",
             member + 1
         );
+
         self.mark_retry(member, operation, response.source);
         if response.source != ReplySource::New {
             self.observe(|| Observation::Repeated);
         }
+
         let answer = match response.result {
             Ok(_) => {
                 let reply = self.applied_log.borrow().reply_to(operation).cloned();
@@ -382,6 +412,7 @@ impl<W: Workload> World<W> {
                 true
             }
         };
+
         if is_repeated {
             self.marks.hit(Mark::RetryAnswered);
             if self.clients.first_term_of(operation) < self.safety.seen[member].term {
@@ -405,12 +436,14 @@ impl<W: Workload> World<W> {
     pub(crate) fn answer(&mut self, member: usize, attempt: usize, answer: Answer<W>) {
         let Some(replica) = &self.members[member].replica else { return };
         let index = replica.applied().index;
+
         if let Answer::Response(response) = &answer {
             let request = self.clients.request_of(self.clients.operation_of(attempt));
             if let Some(mark) = self.clients.workload().mark(request, response) {
                 self.marks.hit(mark);
             }
         }
+
         self.observe(|| Observation::Answered { attempt });
         self.clients.on_answer_sent(attempt, answer, index);
         let at = self.now + self.network.latency();

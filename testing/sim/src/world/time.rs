@@ -41,6 +41,7 @@ impl<E> Queue<E> {
                 self.events.len() - 1
             }
         };
+
         self.order.push(Reverse((time, self.pushed, slot)));
         self.pushed += 1;
     }
@@ -152,6 +153,7 @@ impl Clock {
         if self.show(now) >= deadline {
             return Some(now);
         }
+
         let wait = left.checked_mul(NORMAL_RATE)?.checked_add(self.rate.saturating_sub(1))?;
         Some(now.max(self.at.checked_add(wait.checked_div(self.rate)?)?))
     }
@@ -222,8 +224,10 @@ mod tests {
         let mut clock = Clock::new();
         clock.jump(10, 5_000_000);
         let shown = clock.now(20);
+
         clock.jump(20, -9_000_000);
         assert!(clock.now(20) < shown);
+
         clock.heal(30);
         assert!(clock.now(30) >= shown);
     }
@@ -233,6 +237,7 @@ mod tests {
         let mut clock = Clock::new();
         clock.jump(10, -1_000_000);
         clock.run_at(10, 500);
+
         let shown = clock.now(30);
         clock.heal_without_jump(30);
         assert_eq!(clock.now(30), shown);
@@ -245,8 +250,10 @@ mod tests {
         for (time, event) in [(5, "c"), (1, "a"), (5, "d"), (1, "b")] {
             queue.push(time, event);
         }
+
         let order: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
         assert_eq!(order, [(1, "a"), (1, "b"), (5, "c"), (5, "d")]);
+
         queue.push(9, "e");
         assert_eq!(queue.events.len(), 4, "slots are used again");
     }

@@ -9,7 +9,8 @@ use crate::membership::run_all;
 
 #[test]
 fn watchers_leases_and_locks_reach_all_their_situations() {
-    let (mut marks, mut seeds) = (Marks::default(), 1..=80);
+    let mut marks = Marks::default();
+    let mut seeds = 1..=80;
     loop {
         let Some(missing) = marks.missing().find(|mark| mark.needs_coordination()) else { break };
         let seed = seeds.next().unwrap_or_else(|| panic!("never: {}", missing.name()));
@@ -41,7 +42,9 @@ fn original(seed: u64) -> Schedule {
         )
     });
     let settings = &mut schedule.settings;
-    (settings.limits, settings.one_read, settings.slow_jobs) = (Limits::STANDARD, false, 0);
+    settings.limits = Limits::STANDARD;
+    settings.one_read = false;
+    settings.slow_jobs = 0;
     schedule
 }
 

@@ -74,7 +74,8 @@ fn the_same_schedule_gives_the_same_run() {
 
 #[test]
 fn a_schedule_depends_only_on_its_seed() {
-    let (first, second): (Vec<_>, Vec<_>) = (schedules().collect(), schedules().collect());
+    let first: Vec<_> = schedules().collect();
+    let second: Vec<_> = schedules().collect();
     assert_eq!(first, second);
     let hashes: Vec<u64> = first.iter().map(|schedule| run(schedule).hash).collect();
     for (position, hash) in hashes.iter().enumerate() {

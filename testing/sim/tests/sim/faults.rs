@@ -27,7 +27,8 @@ fn seeds(profile: Profile) -> impl Iterator<Item = (u64, Schedule)> {
 fn failure(profile: Profile, seed: u64, schedule: &Schedule) -> Option<String> {
     let outcome = run(schedule);
     let failure = outcome.failure?;
-    let (seconds, micros) = (failure.at / SECOND, failure.at % SECOND);
+    let seconds = failure.at / SECOND;
+    let micros = failure.at % SECOND;
     let name = profile.name();
     Some(format!(
         "{name}, seed {seed}: {} at {seconds}.{micros:06} s, event {}: {}\n  again: cargo sim run \
@@ -78,9 +79,14 @@ fn a_lagging_member_has_time_to_catch_up() {
     for seed in 1..=3 {
         let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(150 * SECOND));
         let settings = &mut schedule.settings;
-        (settings.members, settings.snapshot_bytes) = (3, 0);
-        (settings.append_entries, settings.inflight, settings.proposals) = (1, 1, 10);
-        (settings.latency, settings.jitter, settings.disk) = (4_000, 500, 2_000);
+        settings.members = 3;
+        settings.snapshot_bytes = 0;
+        settings.append_entries = 1;
+        settings.inflight = 1;
+        settings.proposals = 10;
+        settings.latency = 4_000;
+        settings.jitter = 500;
+        settings.disk = 2_000;
         let action = Action::Restart { member: 3, down: 148 * SECOND };
         schedule.faults = vec![Fault { at: 2 * SECOND, action }];
         let outcome = run(&schedule);

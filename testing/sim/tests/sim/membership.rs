@@ -29,7 +29,8 @@ fn half_of_the_standard_schedules_change_the_members() {
     for duration in [None, Some(10 * SECOND)] {
         let draw = |seed| Schedule::generate(&Profile::Standard, seed, duration);
         let with = (1..=1000).map(draw).filter(|schedule| changes(schedule) > 0);
-        let (mut count, mut beside) = (0, 0);
+        let mut count = 0;
+        let mut beside = 0;
         for schedule in with {
             count += 1;
             let has_more = changes(&schedule) < schedule.faults.len();

@@ -16,7 +16,8 @@ fn stale(seed: u64) -> Schedule {
     schedule.rates = Rates::default();
     let fault = |number: u64| {
         let member = |number: u64| usize::try_from(number % 5).expect("small") + 1;
-        let (one, other) = (member(number), member(number / 5 * 2));
+        let one = member(number);
+        let other = member(number / 5 * 2);
         let action = match number % 5 {
             0 => Action::Reset { from: one, to: other },
             1 => Action::Pause { member: other, lasting: SECOND / 5 },
@@ -27,7 +28,10 @@ fn stale(seed: u64) -> Schedule {
         Fault { at: SECOND + number * SECOND / 4, action }
     };
     schedule.faults = (0..32).map(fault).collect();
-    let (inbound, outbound, late, stopped) = (true, true, false, true);
+    let inbound = true;
+    let outbound = true;
+    let late = false;
+    let stopped = true;
     let action = Action::CutLeader { inbound, outbound, late, stopped, lasting: 10 * SECOND };
     schedule.faults.push(Fault { at: 4 * SECOND, action });
     schedule.faults.sort_by_key(|fault| fault.at);
@@ -70,7 +74,8 @@ fn a_shrunk_schedule_is_small_and_fails_in_the_same_way() {
 fn the_search_is_deterministic_and_keeps_to_its_budget() {
     let (schedule, failure) = failing().next().expect("the iterator is infinite");
     let search = |budget| shrink(&schedule, &failure, budget, &mut |_| ());
-    let (one, other) = (search(12), search(12));
+    let one = search(12);
+    let other = search(12);
     assert_eq!((one.runs, one.is_smallest), (12, false));
     assert_eq!(one.schedule, other.schedule);
     let none = search(0);

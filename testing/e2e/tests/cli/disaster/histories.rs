@@ -26,7 +26,8 @@ fn unmount(member: &mut Member, extension: &str) {
 /// Stops a member, and copies its directory to the sibling with the extension `copy`.
 fn stop_and_copy(member: &mut Member) -> PathBuf {
     member.kill();
-    let (from, to) = (&member.data_dir, member.data_dir.with_extension("copy"));
+    let from = &member.data_dir;
+    let to = member.data_dir.with_extension("copy");
     assert!(
         std::process::Command::new("cp").arg("-a").args([from, &to]).status().unwrap().success()
     );
@@ -144,7 +145,8 @@ fn a_sole_founder_rejoins_after_a_change_of_its_url() {
     let first = &mut cluster.members[0];
     first.peer_port = ports::free();
     first.peer_listener_port = first.peer_port;
-    let (url, endpoint) = (first.peer_url(), first.client_url());
+    let url = first.peer_url();
+    let endpoint = first.client_url();
     succeeds(&["member", "update", "n1", "--peer-urls", &url, "--endpoints", &endpoint]);
     first.initial_cluster = format!("n1={url}");
     unmount(first, "lost");
@@ -329,7 +331,8 @@ fn an_old_copy_whose_learners_have_become_voters_rejoins_or_stops() {
     unmount(first, "current");
     mount(first, "copy");
     // If the leader's entries arrive before the rejection, the copy learns of its replacement.
-    let (rejoins, stops) = ("the log was quarantined", "replaced by a newer one");
+    let rejoins = "the log was quarantined";
+    let stops = "replaced by a newer one";
     if first.process().stderr.wait_for_any(&[rejoins, stops]).contains(stops) {
         assert!(!first.ended().success());
     } else {

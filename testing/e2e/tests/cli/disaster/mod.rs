@@ -81,7 +81,8 @@ fn save_under_writes(
     file: &Path,
     runtime: &Runtime,
 ) -> (Vec<Known>, [usize; 2]) {
-    let (writer, queried) = (&cluster.members[0], &cluster.members[1]);
+    let writer = &cluster.members[0];
+    let queried = &cluster.members[1];
     let client = writer.client(WAIT_MAX);
     let before = runtime.block_on(async {
         for number in 0..KEYS {
@@ -193,7 +194,8 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     let runtime = runtime();
     let mut cluster = Cluster::start(3);
     let leader = runtime.block_on(cluster.leader());
-    let [wiped, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let wiped = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let client = cluster.members[leader].client(WAIT_MAX);
     runtime.block_on(put(&client, "early", "1"));
     // Kill one follower, so that only the leader and `wiped` store the next writes.
@@ -235,7 +237,8 @@ fn a_member_with_a_damaged_log_recovers_from_its_peers() {
     let runtime = runtime();
     let mut cluster = Cluster::start(3);
     let leader = runtime.block_on(cluster.leader());
-    let [damaged, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let damaged = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let client = cluster.members[leader].client(WAIT_MAX);
     runtime.block_on(put(&client, "early", "1"));
     cluster.members[damaged].kill();

@@ -16,7 +16,8 @@ struct Backup(TempDir);
 
 impl Backup {
     fn of(member: &Member) -> Self {
-        let (backup, url) = (Self(tempfile::tempdir().unwrap()), member.client_url());
+        let backup = Self(tempfile::tempdir().unwrap());
+        let url = member.client_url();
         succeeds(&["put", "key", "saved", "--endpoints", &url]);
         succeeds(&["snapshot", "save", &backup.path(), "--endpoints", &url]);
         backup
@@ -127,7 +128,8 @@ fn a_cluster_is_restored_under_its_own_token() {
 
 #[test]
 fn hosts_that_were_restored_as_single_members_do_not_become_separate_clusters() {
-    let (backup, mut cluster) = (Backup::new(), Cluster::new(2));
+    let backup = Backup::new();
+    let mut cluster = Cluster::new(2);
     cluster.members.iter().for_each(|member| backup.restore_default(member));
     assert_refused(&cluster.members[0], "--initial-cluster lists n2, but");
     assert_refused(&cluster.members[1], "--keep-restored-members");
@@ -159,7 +161,8 @@ fn a_directory_that_was_restored_for_another_member_is_refused() {
 
 #[test]
 fn a_second_restore_says_what_to_move_away() {
-    let (backup, cluster) = (Backup::new(), Cluster::new(1));
+    let backup = Backup::new();
+    let cluster = Cluster::new(1);
     let member = &cluster.members[0];
     backup.restore_default(member);
     let data_dir = member.data_dir.to_str().unwrap();

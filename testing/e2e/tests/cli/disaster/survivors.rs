@@ -170,7 +170,9 @@ fn only_the_newest_of_several_forced_survivors_continues() {
 
 #[test]
 fn a_member_that_is_cut_off_sends_a_backup_only_on_request() {
-    let (runtime, mut cluster, healthy) = (runtime(), Cluster::start(2), Cluster::start(1));
+    let runtime = runtime();
+    let mut cluster = Cluster::start(2);
+    let healthy = Cluster::start(1);
     cluster.members[1].kill();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup");
@@ -178,7 +180,8 @@ fn a_member_that_is_cut_off_sends_a_backup_only_on_request() {
         let save = ["snapshot", "save", file.to_str().unwrap(), "--force", "--command-timeout=3s"];
         run(&[&save[..], &["--endpoints", endpoints], flags].concat())
     };
-    let (cut_off, current) = (cluster.members[0].client_url(), healthy.members[0].client_url());
+    let cut_off = cluster.members[0].client_url();
+    let current = healthy.members[0].client_url();
     let refused = save(&cut_off, &[]);
     assert!(refused.code == Some(1) && refused.stderr.contains("--allow-stale"), "{refused:?}");
     assert!(!file.exists());

@@ -23,7 +23,8 @@ pub(super) fn strings(list: &Yaml) -> Vec<&str> {
 
 /// Creates the certificates and keys that the fixtures name. Returns the settings of a client.
 fn create_keys(site: &Site) -> TlsConfig {
-    let (path, validity) = (|name| site.home("keys").join(name), Validity::from_now(LIFETIME));
+    let path = |name| site.home("keys").join(name);
+    let validity = Validity::from_now(LIFETIME);
     let authority = Authority::new("etcd-ca", validity).unwrap();
     fs::write(path("ca.crt"), authority.cert_pem()).unwrap();
     let member = Subject { usage: Usage::Peer, ..Subject::server("node", &["127.0.0.1"]) };

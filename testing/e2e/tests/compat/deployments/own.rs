@@ -63,7 +63,8 @@ fn assignments(map: &Yaml) -> String {
 
 #[test]
 fn compose_is_healthy_under_mutual_tls() {
-    let (mut site, hosts) = (Site::quorate(), ["n1", "n2", "n3"]);
+    let mut site = Site::quorate();
+    let hosts = ["n1", "n2", "n3"];
     let home = site.home("administrator");
     let members = hosts.map(|host| format!("{host}=127.0.0.1"));
     run_command(quorate(&["certs", "create"]).args(members).current_dir(&home));

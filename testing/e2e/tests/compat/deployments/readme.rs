@@ -71,7 +71,8 @@ fn the_commands_of_try_it_and_the_tour_work() {
     let dev = Process::spawn(&mut shell(&format!("quorate dev --client-ports {list}")));
     dev.stdout.wait_for("ready after");
 
-    let (mut output, mut watch) = (String::new(), None);
+    let mut output = String::new();
+    let mut watch = None;
     let script = [blocks(README, "Try it"), blocks(TOUR, "Commands")].concat();
     for block in script.iter().map(|block| with_ports(block, ports)) {
         if !block.starts_with("from quorate import") {

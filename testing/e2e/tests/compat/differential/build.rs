@@ -121,7 +121,8 @@ pub(crate) fn is_missing(key: impl AsRef<[u8]>) -> Compare {
 
 /// Returns a watch with `prev_kv` set.
 pub(crate) fn watch(key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> WatchCreateRequest {
-    let (key, range_end) = (bytes(key), bytes(range_end));
+    let key = bytes(key);
+    let range_end = bytes(range_end);
     WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
 }
 

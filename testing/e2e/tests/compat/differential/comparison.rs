@@ -98,7 +98,8 @@ pub(crate) fn compare(
     if theirs == ours {
         return Some(used);
     }
-    let (mut theirs, mut ours) = (theirs.clone(), ours.clone());
+    let mut theirs = theirs.clone();
+    let mut ours = ours.clone();
     match (request, &mut theirs, &mut ours) {
         (
             Request::Range(request) | Request::Stream(Exchange::RangeStream(request)),
@@ -174,7 +175,8 @@ pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
 
 /// Returns true if a transaction has put a key and has also deleted a range that contains it.
 pub(crate) fn has_changed_twice(request: &TxnRequest, answer: &TxnResponse) -> bool {
-    let (mut keys, mut removals) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut removals = Vec::new();
     let mut pending = vec![(request, answer)];
     while let Some((request, answer)) = pending.pop() {
         let ops = if answer.succeeded { &request.success } else { &request.failure };
@@ -308,7 +310,8 @@ fn exceptions_hide_no_other_difference() {
         let events = vec![Event { r#type: EventType::Delete.into(), kv: Some(pair(0)), prev_kv }];
         Answer::Watch(vec![WatchResponse { events, ..Default::default() }])
     };
-    let (without, with) = (event(None), event(Some(pair(0))));
+    let without = event(None);
+    let with = event(Some(pair(0)));
     let request = Exchange::WatchProgress(5).into();
     assert!(compare(&request, &without, &with).is_some());
     let older = event(Some(KeyValue { mod_revision: 4, ..pair(0) }));

@@ -44,7 +44,8 @@ async fn hand_written_requests_match_etcd() {
 #[test]
 #[ignore = "needs etcd"]
 fn random_requests_match_etcd() {
-    let (first, jobs) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_JOBS", 1));
+    let first = number("QUORATE_DIFF_SEED", 1);
+    let jobs = number("QUORATE_DIFF_JOBS", 1);
     let calls = number("QUORATE_DIFF_CALLS", 1500).div_ceil(jobs);
     let clusters = number("QUORATE_DIFF_CLUSTERS", jobs);
     let etcd = &require_etcd();

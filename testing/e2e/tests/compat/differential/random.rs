@@ -104,7 +104,9 @@ impl Generator {
 
     /// Looks up the holder of a lock or election, and returns a request that does not wait.
     async fn lock_call(&mut self, s: &mut Session) -> Request {
-        let (name, lease, value) = (self.pick(&NAMES), self.pick(&LEASES), self.value());
+        let name = self.pick(&NAMES);
+        let lease = self.pick(&LEASES);
+        let value = self.value();
         let Answer::Leader(response) = s.send(leader(name)).await else {
             let is_lock = self.chance(50);
             return if is_lock {
@@ -262,7 +264,8 @@ impl Generator {
     }
 
     fn span_with_end(&mut self, percent: u64) -> (Bytes, Bytes) {
-        let (key, end) = (self.key(), self.range_end());
+        let key = self.key();
+        let end = self.range_end();
         let is_allowed = self.has_empty_ranges || key < end || end[..] == [0];
         (key, if is_allowed && self.chance(percent) { end } else { Bytes::new() })
     }

@@ -251,7 +251,8 @@ impl Session {
         let results = join_all(runs).await;
         if let Some(late) = results.iter().position(Result::is_err) {
             self.check();
-            let (name, differences) = (self.targets[late].name, self.differences.join("\n\n"));
+            let name = self.targets[late].name;
+            let differences = self.differences.join("\n\n");
             panic!("{differences}\n\n{name} does not respond to {}", short(what, 0));
         }
         results.into_iter().flatten().collect()

@@ -159,7 +159,8 @@ impl Watchers {
 
     async fn receive(&mut self) {
         let mut response = self.stream.next().await;
-        let (id, revision) = (response.watch_id, response.header.unwrap().revision);
+        let id = response.watch_id;
+        let revision = response.header.unwrap().revision;
         if response.compact_revision != 0 {
             self.compacted.push(id);
             assert_eq!(self.delivered.insert(id, response), None, "a compacted watcher has events");

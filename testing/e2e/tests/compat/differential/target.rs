@@ -35,7 +35,8 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) async fn connect(name: &'static str, urls: &[String]) -> Self {
-        let (mut channels, mut renewals) = (Vec::new(), Vec::new());
+        let mut channels = Vec::new();
+        let mut renewals = Vec::new();
         for url in urls {
             let channel = channel(url).await.unwrap();
             let (sender, stream) = requests(LeaseKeepAliveRequest::default());
@@ -139,7 +140,8 @@ pub(crate) async fn merge_chunks(
     request: impl tonic::IntoRequest<RangeRequest>,
 ) -> tonic::Result<RangeResponse> {
     let mut chunks = KvClient::new(channel).range_stream(request).await?.into_inner();
-    let (mut last, mut kvs) = (RangeResponse::default(), Vec::new());
+    let mut last = RangeResponse::default();
+    let mut kvs = Vec::new();
     while let Some(chunk) = chunks.message().await? {
         assert_eq!(last, RangeResponse::default());
         last = chunk.range_response.unwrap();

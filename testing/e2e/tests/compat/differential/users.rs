@@ -66,25 +66,12 @@ async fn run(tokens: &str) {
         passwords: BTreeMap::new(),
         outdated: BTreeSet::new(),
     };
-    for name in [ADMIN, "root"] {
-        pair.send("", pb::AuthEnableRequest {}.into()).await;
-        let user = pb::AuthUserAddRequest {
-            name: name.into(),
-            password: SECRET.into(),
-            ..Default::default()
-        };
-        pair.send("", user.into()).await;
-        pair.send("", pb::AuthEnableRequest {}.into()).await;
-        pair.send(
-            "",
-            pb::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() }.into(),
-        )
-        .await;
-    }
+    pair.add_administrators().await;
     let mut random = Generator::new(seed);
     // An empty range touches no key. etcd's decision depends on the shape of the permissions.
     random.has_empty_ranges = false;
-    let (mut allowed, mut denied) = (0, 0);
+    let mut allowed = 0;
+    let mut denied = 0;
     while pair.summary.calls() < number("QUORATE_DIFF_CALLS", 2000) {
         let caller = if random.chance(2) { FORGER } else { random.pick(&USERS) };
         match random.below(100) {
@@ -134,8 +121,10 @@ fn log_in(name: &str, password: &str) -> Request {
 
 /// Returns a request that changes the users or the roles.
 fn change(random: &mut Generator) -> Request {
-    let (name, role) = (random.pick(&USERS).to_owned(), random.pick(&ROLES).to_owned());
-    let (password, hashed_password) = (random.pick(&PASSWORDS).to_owned(), String::new());
+    let name = random.pick(&USERS).to_owned();
+    let role = random.pick(&ROLES).to_owned();
+    let password = random.pick(&PASSWORDS).to_owned();
+    let hashed_password = String::new();
     let (key, range_end) =
         if random.chance(90) { random.span() } else { (random.span().1, random.span().0) };
     match random.below(100) {
@@ -197,11 +186,30 @@ struct Pair {
 }
 
 impl Pair {
+    /// Adds the users with the role `root`, and enables authentication.
+    async fn add_administrators(&mut self) {
+        for name in [ADMIN, "root"] {
+            self.send("", pb::AuthEnableRequest {}.into()).await;
+            let user = pb::AuthUserAddRequest {
+                name: name.into(),
+                password: SECRET.into(),
+                ..Default::default()
+            };
+            self.send("", user.into()).await;
+            self.send("", pb::AuthEnableRequest {}.into()).await;
+            self.send(
+                "",
+                pb::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() }.into(),
+            )
+            .await;
+        }
+    }
+
     /// Revokes a permission that a grant should replace, but that etcd would keep.
     async fn prevent_duplicate(&mut self, request: &Request) {
         let Request::RoleGrantPermission(grant) = request else { return };
-        let (role, Permission { key, range_end, .. }) =
-            (grant.name.clone(), grant.perm.clone().unwrap_or_default());
+        let role = grant.name.clone();
+        let Permission { key, range_end, .. } = grant.perm.clone().unwrap_or_default();
         if let Answer::RoleGet(known) =
             self.send(ADMIN, pb::AuthRoleGetRequest { role: role.clone() }.into()).await
             && known.perm.iter().any(|other| other.key == key && other.range_end != range_end)
@@ -227,7 +235,8 @@ impl Pair {
         let caller_first =
             || is_caller_first(&request, &theirs, &ours).then(|| [Exception::CallerFirst].into());
         let used = compare(&request, &theirs, &ours).or_else(caller_first).unwrap_or_else(|| {
-            let (call, seed) = (self.summary.calls(), self.seed);
+            let call = self.summary.calls();
+            let seed = self.seed;
             panic!("seed {seed}, call {call} by '{caller}': {request:?}\n{theirs:?}\n{ours:?}")
         });
         used.into_iter().for_each(|exception| self.summary.excuse(exception));
@@ -311,8 +320,8 @@ impl Side {
 
     async fn send(&mut self, caller: &str, request: &Request) -> Answer {
         self.channels.rotate_left(1);
-        let (channel, token) =
-            (self.channels[0].clone(), |name| self.tokens.get(name).map(String::as_str));
+        let channel = self.channels[0].clone();
+        let token = |name| self.tokens.get(name).map(String::as_str);
         if self.channels.len() > 1 {
             // A linearizable read brings the member up to date.
             Request::from(get("a")).call_with(channel.clone(), token(ADMIN)).await;

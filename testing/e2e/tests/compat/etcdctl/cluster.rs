@@ -103,7 +103,8 @@ pub(crate) fn membership(ctl: &Ctl, servers: &Servers) {
     let late = members.iter().find(is_late).expect("it is a learner");
     assert_eq!(late["peerURLs"], json!([url]));
     let hex = |member: &serde_json::Value| format!("{:x}", member["ID"].as_u64().unwrap());
-    let (id, voter) = (hex(late), hex(members.iter().find(|member| !is_late(member)).unwrap()));
+    let id = hex(late);
+    let voter = hex(members.iter().find(|member| !is_late(member)).unwrap());
     let peer_urls = &format!("--peer-urls={url},{host}:3");
     let error = ctl.fails(&["member", "add", "other", "--learner", peer_urls]);
     assert!(error.contains("etcdserver: Peer URLs already exists"), "{error}");

@@ -25,14 +25,16 @@ pub(crate) fn hashes(ctl: &Ctl, servers: &Servers) {
         let all = answer.as_array().unwrap().clone();
         assert_eq!(all.len(), servers.urls.len());
         for one in &all {
-            let [first, hash] = [&all[0]["HashKV"], &one["HashKV"]];
+            let first = &all[0]["HashKV"];
+            let hash = &one["HashKV"];
             assert_eq!(hash["hash"], first["hash"], "{answer}");
             assert_eq!(hash["compact_revision"], first["compact_revision"], "{answer}");
             assert_eq!(hash["header"]["revision"], revision.max(first_revision(first)), "{answer}");
         }
         all[0]["HashKV"]["hash"].as_u64().unwrap()
     };
-    let (before, after) = (at(revision), at(revision + 1));
+    let before = at(revision);
+    let after = at(revision + 1);
     assert_ne!(before, after);
     assert_eq!((at(revision), at(0)), (before, after));
     let text = ctl.stdout(&["endpoint", "hashkv"]);

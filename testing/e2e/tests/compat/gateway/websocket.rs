@@ -146,7 +146,8 @@ async fn a_socket_needs_an_allowed_page_and_a_permission() {
         "etcdserver: user name is empty"
     );
     assert_eq!(open(&[]).unwrap().send(WATCH).result()["canceled"], true);
-    let (listed, cookie) = (format!("Bearer, {token}"), format!("a=b; token={token}"));
+    let listed = format!("Bearer, {token}");
+    let cookie = format!("a=b; token={token}");
     let headers =
         [("sec-websocket-protocol", &*listed), ("cookie", &cookie), ("authorization", &token)];
     let watches = headers.map(|header| {
@@ -190,7 +191,8 @@ async fn a_page_of_another_origin_cannot_use_cookies_and_a_stop_ends_all_sockets
     let token =
         add_users(async |path, body| open(&format!("/v3/{path}"), &[]).send(body).json()).await;
     let page = ("origin", "http://page.example");
-    let (listed, cookie) = (format!("Bearer, {token}"), format!("token={token}"));
+    let listed = format!("Bearer, {token}");
+    let cookie = format!("token={token}");
     for header in [("cookie", &*cookie), ("authorization", &token)] {
         assert_eq!(open("/v3/watch", &[page, header]).send(WATCH).result()["canceled"], true);
     }

@@ -43,9 +43,12 @@ fn login(member: &Member, user: &str) -> String {
 
 /// Starts an etcd whose YAML file is named by a variable. All paths of TLS files are relative.
 async fn start_etcd(program: &Path, directory: &Path) -> Member {
-    let (pki, mut member) = (Arc::new(Pki::new(1)), Member::new("n1", directory));
+    let pki = Arc::new(Pki::new(1));
+    let mut member = Member::new("n1", directory);
     member.pki = Some(pki.clone());
-    let (client, peer, data) = (member.client_url(), member.peer_url(), member.data_dir.display());
+    let client = member.client_url();
+    let peer = member.peer_url();
+    let data = member.data_dir.display();
     let yaml = format!(
         "{{name: n1, data-dir: '{data}', initial-cluster: 'n1={peer}', log-level: error,
           listen-client-urls: '{client}', advertise-client-urls: '{client}', bcrypt-cost: 4,
@@ -107,8 +110,10 @@ async fn the_check_reads_a_running_etcd_and_predicts_the_usage() {
     let directory = temporary.path();
     let mut etcd = start_etcd(&program, directory).await;
     fill(&etcd.client(WAIT_MAX)).await;
-    let (pki, pid) = (etcd.pki.clone().unwrap(), etcd.process().id());
-    let (root, index) = (login(&etcd, "root"), etcd.status().await.unwrap().raft_index);
+    let pki = etcd.pki.clone().unwrap();
+    let pid = etcd.process().id();
+    let root = login(&etcd, "root");
+    let index = etcd.status().await.unwrap().raft_index;
 
     let (code, report) = check(directory, &format!("{root} --pid {pid} --memory-limit 1GiB"));
     assert_eq!((code, &report["result"]), (0, &"ready".into()), "{report:#}");
@@ -143,7 +148,8 @@ async fn the_check_reads_a_running_etcd_and_predicts_the_usage() {
 
 #[test]
 fn the_check_reports_every_error_of_the_flags_without_a_running_etcd() {
-    let (directory, pki) = (tempfile::tempdir().unwrap(), Pki::new(1));
+    let directory = tempfile::tempdir().unwrap();
+    let pki = Pki::new(1);
     fs::write(directory.path().join("short.key"), "short").unwrap();
     let peer = pki.folder("n1").display().to_string();
     let arguments = format!(
@@ -179,7 +185,8 @@ fn the_check_reports_every_error_of_the_flags_without_a_running_etcd() {
 
 #[test]
 fn the_files_of_a_container_are_found_below_its_root() {
-    let (data_dir, pki) = (tempfile::tempdir().unwrap(), Pki::new(1));
+    let data_dir = tempfile::tempdir().unwrap();
+    let pki = Pki::new(1);
     let yaml = "{listen-client-urls: 'https://localhost:1', \
                 auth-token: 'jwt,sign-method=ES256,priv-key=/n1/server.key', \
                 client-transport-security: {cert-file: /n1/server.crt, key-file: server.key}}";
@@ -202,7 +209,8 @@ fn the_check_names_weak_keys_and_signatures() {
     require_openssl();
 
     let directory = tempfile::tempdir().unwrap();
-    let (curve, issued) = ("ec -pkeyopt ec_paramgen_curve:P-256", "-CA ca.crt -CAkey ca.key");
+    let curve = "ec -pkeyopt ec_paramgen_curve:P-256";
+    let issued = "-CA ca.crt -CAkey ca.key";
     for (name, options) in [
         ("ca", curve.to_owned()),
         ("good", format!("{curve} {issued}")),

@@ -116,9 +116,11 @@ async fn members_start_from_the_output_of_etcdutl_whatever_their_flags_list() {
 }
 
 async fn start_from_etcdutl(release: &Release) {
-    let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(3));
+    let (file, _source) = release.snapshot().await;
+    let mut cluster = Cluster::new(3);
     let first = &cluster.members[0];
-    let (list, token) = (first.initial_cluster.clone(), first.token.clone());
+    let list = first.initial_cluster.clone();
+    let token = first.token.clone();
     let restored = quorate_server::Cluster::parse(&list, &token).unwrap();
     for member in &mut cluster.members {
         release.restore(&file, &member.identity());
@@ -149,7 +151,8 @@ async fn start_from_etcdutl(release: &Release) {
     let first = &mut cluster.members[0];
     first.kill();
     fs::remove_dir_all(&first.data_dir).unwrap();
-    (first.initial_cluster, first.token) = (list, token);
+    first.initial_cluster = list;
+    first.token = token;
     release.restore(&file, &first.identity());
     first.start();
     first.process().stderr.wait_for("A restored directory never joins an existing cluster");
@@ -165,7 +168,8 @@ async fn start_from_etcdutl(release: &Release) {
 #[ignore = "needs etcd and etcdutl"]
 async fn a_bump_is_kept_and_members_with_different_bumps_refuse_each_other() {
     let release = Release::current();
-    let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(2));
+    let (file, _source) = release.snapshot().await;
+    let mut cluster = Cluster::new(2);
     let restore = |member: &mut Member, bump: &str| {
         let wal_dir = format!("--wal-dir={}", member.data_dir.with_extension(bump).display());
         let flags = [wal_dir.clone(), format!("--bump-revision={bump}"), "--mark-compacted".into()];
@@ -189,7 +193,8 @@ async fn a_bump_is_kept_and_members_with_different_bumps_refuse_each_other() {
 #[ignore = "needs etcd and etcdutl"]
 async fn a_restore_of_one_member_starts_with_a_longer_list_only_if_it_named_that_member() {
     let release = Release::current();
-    let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(3));
+    let (file, _source) = release.snapshot().await;
+    let mut cluster = Cluster::new(3);
     let [named, unnamed, forced] = &mut cluster.members[..] else { unreachable!() };
     for member in [&mut *named, &mut *forced] {
         let only = format!("--initial-cluster={}={}", member.name, member.peer_url());
@@ -298,7 +303,8 @@ async fn a_member_of_a_larger_etcd_is_never_imported() {
 }
 
 async fn refuse_member_of_larger_etcd(release: &Release) {
-    let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(2));
+    let (file, _source) = release.snapshot().await;
+    let mut cluster = Cluster::new(2);
     cluster.members.iter().for_each(|member| release.restore(&file, &member.identity()));
     release.start(&mut cluster.members, &[]).await;
     let member = &mut cluster.members[0];

@@ -46,7 +46,8 @@ async fn move_under_load(
     restorer: Option<&dyn Fn() -> Command>,
 ) {
     source.start_all();
-    let (from, to) = (client(&source), client(&target));
+    let from = client(&source);
+    let to = client(&target);
     let lease = from.lease_grant(600).await.unwrap().id;
     fill(&from, "old", lease).await;
     if let Some(restorer) = restorer {
@@ -184,10 +185,12 @@ async fn a_foreign_write_stops_the_mirror_and_survives() {
 
 #[tokio::test]
 async fn a_copy_of_a_prefix_survives_a_compaction_and_low_limits() {
-    let (mut source, mut target) = (Cluster::start(1), Cluster::new(1));
+    let mut source = Cluster::start(1);
+    let mut target = Cluster::new(1);
     target.members[0].flags = vec!["--max-txn-ops=40".into()];
     target.start_all();
-    let (from, to) = (client(&source), client(&target));
+    let from = client(&source);
+    let to = client(&target);
     for prefix in ["a", "in/1", "z"] {
         fill(&from, prefix, 0).await;
     }
@@ -286,9 +289,11 @@ async fn it_is_not_safe_to_switch_while_the_target_misses_writes() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_mirror_waits_for_its_target_and_can_be_reversed() {
-    let (mut old, mut new) = (etcd(1), Cluster::new(1));
+    let mut old = etcd(1);
+    let mut new = Cluster::new(1);
     old.start_all();
-    let (from, to) = (client(&old), client(&new));
+    let from = client(&old);
+    let to = client(&new);
     let lease = from.lease_grant(600).await.unwrap().id;
     fill(&from, "old", lease).await;
     restore(&old, &new, &|| quorate(&[]));
@@ -333,9 +338,11 @@ fn etcd(count: usize) -> Cluster {
 
 /// Starts a source and a target with the same history, as after a restore.
 async fn twins() -> (Cluster, Cluster, Client, Client) {
-    let (mut source, target) = (etcd(1), Cluster::start(1));
+    let mut source = etcd(1);
+    let target = Cluster::start(1);
     source.start_all();
-    let (from, to) = (client(&source), client(&target));
+    let from = client(&source);
+    let to = client(&target);
     assert_eq!(put(&from, "first", "").await, put(&to, "first", "").await);
     (source, target, from, to)
 }
@@ -343,7 +350,8 @@ async fn twins() -> (Cluster, Cluster, Client, Client) {
 fn restore(source: &Cluster, target: &Cluster, restorer: &dyn Fn() -> Command) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("snapshot.db");
-    let (path, url) = (path.to_str().unwrap(), source.members[0].client_url());
+    let path = path.to_str().unwrap();
+    let url = source.members[0].client_url();
     let saved = run(&["snapshot", "save", path, "--format", "etcd", "--endpoints", &url]);
     assert_eq!(saved.code, Some(0), "{saved:?}");
     for member in &target.members {
@@ -372,7 +380,8 @@ fn signal(cluster: &mut Cluster, signal: Signal) {
 }
 
 fn mirror(source: &Cluster, target: &Cluster, flags: &[&str]) -> Process {
-    let (from, to) = (urls(source).join(","), urls(target).join(","));
+    let from = urls(source).join(",");
+    let to = urls(target).join(",");
     let arguments = ["mirror", "--from", &from, "--to", &to, "--quiet-period", "100ms"];
     Process::spawn(quorate(&arguments).args(flags))
 }
@@ -393,7 +402,8 @@ fn fails(mut process: Process, code: i32, text: &str) {
 
 /// Waits for output without blocking the test's clients.
 async fn printed(lines: &Lines, text: &str, times: usize) {
-    let (lines, text) = (lines.clone(), text.to_owned());
+    let lines = lines.clone();
+    let text = text.to_owned();
     tokio::task::spawn_blocking(move || lines.wait_for_times(&text, times)).await.unwrap();
 }
 

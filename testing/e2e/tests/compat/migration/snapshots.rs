@@ -109,7 +109,8 @@ fn run(command: &mut Command) -> Result<String, String> {
 
 /// Sends requests that must succeed, and returns the last revision.
 async fn send(servers: &Servers, requests: impl IntoIterator<Item = impl Into<Request>>) -> i64 {
-    let (channel, mut revision) = (channel(&servers.urls[0]).await.unwrap(), 0);
+    let channel = channel(&servers.urls[0]).await.unwrap();
+    let mut revision = 0;
     for request in requests {
         let mut answer = request.into().call(channel.clone()).await;
         revision = answer.revision().unwrap_or_else(|| panic!("{answer:?}"));
@@ -129,7 +130,9 @@ fn writes(seed: u64, count: usize) -> Vec<Request> {
     let grants = LEASES.iter().filter(|_| seed == 0);
     let mut requests: Vec<Request> = grants.map(|id| grant(*id, LONG_TTL).into()).collect();
     for _ in 0..count {
-        let (first, lease, value) = (below(1_000), LEASES[below(3)], "v".repeat(below(60)));
+        let first = below(1_000);
+        let lease = LEASES[below(3)];
+        let value = "v".repeat(below(60));
         let puts = (first..first + 120).rev().map(|number| op(put(key(number), &value)));
         match below(20) {
             0 => requests.extend([revoke(lease).into(), grant(lease, LONG_TTL + 1).into()]),

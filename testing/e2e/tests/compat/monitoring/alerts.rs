@@ -69,7 +69,8 @@ async fn a_nearly_full_quota_raises_its_alert() {
 
 async fn write_until_checkpoint(member: &Member) {
     let checkpoints = || Page::of(member).value("quorate_snapshots_taken_total");
-    let (client, before) = (member.client(WAIT_MAX), checkpoints());
+    let client = member.client(WAIT_MAX);
+    let before = checkpoints();
     while checkpoints() == before {
         client.put("key", vec![0; 20_000], PutOptions::new()).await.unwrap();
         client.get("key", RangeOptions::new()).await.unwrap();

@@ -178,7 +178,8 @@ fn differences(etcd: &Page, ours: &Page) -> Vec<String> {
         let is_listed = listed.iter().any(|name| {
             name.strip_suffix('*').map_or(name == family, |prefix| family.starts_with(prefix))
         });
-        let (expected, found) = (shape(etcd, family).filter(|_| !is_listed), shape(ours, family));
+        let expected = shape(etcd, family).filter(|_| !is_listed);
+        let found = shape(ours, family);
         (expected != found).then(|| format!("{family}: expected {expected:?}, found {found:?}"))
     };
     etcd.kinds.keys().filter_map(difference).collect()

@@ -41,7 +41,8 @@ async fn each_slow_request_has_one_line_with_its_parts() {
     const WRITE: &[&str] = &["leader", "log", "apply"];
     let mut cluster = super::start(1, &FLAGS);
     let member = &mut cluster.members[0];
-    let (mut kv, port) = (KvClient::new(member.channel()), member.client_port);
+    let mut kv = KvClient::new(member.channel());
+    let port = member.client_port;
     kv.put(put(&format!("a b\n{}", "x".repeat(200)))).await.unwrap();
     let line = expect_line(member, "/etcdserverpb.KV/Put", "OK", WRITE);
     assert_eq!(line["key"], format!(r"a\x20b\n{}...", "x".repeat(92)));
@@ -86,7 +87,8 @@ async fn requests_that_never_finish_show_the_stage_in_which_they_waited() {
         _ = page_where(member, "it waits", is_waiting) => {}
     }
     let slow_reads = Page::of(member).value(SLOW_READS);
-    let (mut reader, read) = (kv.clone(), RangeRequest { key: "k".into(), ..Default::default() });
+    let mut reader = kv.clone();
+    let read = RangeRequest { key: "k".into(), ..Default::default() };
     let (written, read) = tokio::join!(kv.put(put("unsent")), reader.range(read));
     assert!(written.is_err() && read.is_err());
     assert!(Page::of(member).value(SLOW_READS) > slow_reads);
@@ -98,7 +100,8 @@ async fn requests_that_never_finish_show_the_stage_in_which_they_waited() {
 async fn suppressed_lines_are_counted() {
     let mut cluster = super::start(1, &FLAGS);
     let member = &mut cluster.members[0];
-    let (kv, log) = (KvClient::new(member.channel()), member.process().stderr.clone());
+    let kv = KvClient::new(member.channel());
+    let log = member.process().stderr.clone();
     for sent in 0..100_000 {
         let read = RangeRequest { key: sent.to_string().into(), ..RangeRequest::default() };
         kv.clone().range(read).await.unwrap();

@@ -45,7 +45,8 @@ async fn the_audit_log_names_user_address_call_keys_and_result() {
     }
     expect(&path, json!({"call": "/v3lockpb.Lock/Lock", "result": "Canceled"})).await;
     close_shop(&world.root).await;
-    let (put, long) = ("/etcdserverpb.KV/Put", "b".repeat(256) + "...");
+    let put = "/etcdserverpb.KV/Put";
+    let long = "b".repeat(256) + "...";
     for fields in [
         json!({"user": "alice", "call": put, "keys": [{"key": r"shop/\n\xc3\xa9"}]}),
         json!({"user": null, "call": put, "keys": [{"key": "bank/k"}], "result": "OK"}),

@@ -12,7 +12,9 @@ async fn a_certificate_names_the_user_except_in_the_gateway_and_for_other_sites(
     let world = World::start_with(Cluster::new_tls(1), &["--cors=*"]).await;
     let holder =
         |name| Caller::new(world.cluster.members[0].channel_with(world.cluster.pki().client(name)));
-    let (alice, own, other) = (holder("alice"), json!({"key": "shop/k"}), json!({"key": "bank/k"}));
+    let alice = holder("alice");
+    let own = json!({"key": "shop/k"});
+    let other = json!({"key": "bank/k"});
     alice.ok("Put", own.clone()).await;
     alice.fails("Range", other.clone(), DENIED).await;
     holder("mallory").fails("Range", own.clone(), DENIED).await;

@@ -165,7 +165,8 @@ fn fill(text: &str) -> String {
 
 /// Returns the cases whose responses are never read, in the order of the tables.
 fn unread_cases() -> Vec<Case> {
-    let (routes, mut cases) = (Route::all(), Vec::new());
+    let routes = Route::all();
+    let mut cases = Vec::new();
     let case = |route: &Route, path: &str, headers, body: Vec<u8>, name: &str| Case {
         route: route.clone(),
         path: path.to_owned(),
@@ -176,7 +177,8 @@ fn unread_cases() -> Vec<Case> {
     };
     for line in GRPC.trim().lines() {
         let (name, request) = line.split_once(' ').unwrap();
-        let (method, request) = (name.trim_end_matches('!'), fill(request));
+        let method = name.trim_end_matches('!');
+        let request = fill(request);
         for route in routes.iter().filter(|route| route.method == Some(method)) {
             let request = request.parse().unwrap();
             let (headers, body) = match route.is_grpc {
@@ -253,8 +255,10 @@ impl Calls {
         let socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let handshake = h2::client::Builder::new().initial_window_size(0).handshake(socket);
         let (mut client, connection) = handshake.await.unwrap();
-        let (connection, sent) = (tokio::spawn(connection), Arc::<AtomicUsize>::default());
-        let (mut waiting, mut requests) = (Vec::new(), Vec::new());
+        let connection = tokio::spawn(connection);
+        let sent = Arc::<AtomicUsize>::default();
+        let mut waiting = Vec::new();
+        let mut requests = Vec::new();
         for _ in 0..CALLS {
             let uri = format!("http://127.0.0.1{}", case.path);
             let request = Request::builder().method(case.route.verb).uri(uri);
@@ -308,7 +312,8 @@ async fn start() -> World {
     cluster.members[0].timing = Some(Timing::SLOW);
     let world = World::start_with(cluster, &[]).await;
     // JSON needs six bytes for each of these.
-    let (large, name) = ("\u{1}".repeat(1_000_000), "n".repeat(30_000));
+    let large = "\u{1}".repeat(1_000_000);
+    let name = "n".repeat(30_000);
     let mut requests = vec![
         ("CreateTopic", json!({"topic": "large"})),
         ("RoleAdd", json!({"name": "large"})),
@@ -317,7 +322,8 @@ async fn start() -> World {
         ("Lock", json!({"name": fill("$"), "lease": 1})),
     ];
     for at in 0..20 {
-        let (name, no_password) = (format!("{name}{at}"), json!({"no_password": true}));
+        let name = format!("{name}{at}");
+        let no_password = json!({"no_password": true});
         requests.extend([
             ("Put", json!({"key": format!("large/{at}"), "value": large})),
             ("Append", json!({"topic": "large", "messages": [large]})),
@@ -348,7 +354,8 @@ async fn run(cases: impl Iterator<Item = Case>) {
     let large = json!({"key": "shop/large", "value": "v".repeat(1_000_000)});
     for case in cases {
         let started = Instant::now();
-        let (name, root) = (case.name(), nobody.login("root").await);
+        let name = case.name();
+        let root = nobody.login("root").await;
         root.ok("LeaseKeepAlive", json!({"ID": 1})).await;
         root.ok("LeaseKeepAlive", json!({"ID": 2})).await;
         let mut calls = Calls::open(member.client_port, &root, &case).await;
@@ -371,8 +378,9 @@ async fn run(cases: impl Iterator<Item = Case>) {
         serve("Range", json!({"key": "shop/large"})).await;
         assert_eq!(calls.error().filter(|_| !case.may_fail), None, "{name} is no valid call");
         let resident = process.status().unwrap().vmrss.unwrap() / 1024;
-        let (answered, waiting, time) =
-            (calls.answered.len(), calls.waiting.len(), started.elapsed());
+        let answered = calls.answered.len();
+        let waiting = calls.waiting.len();
+        let time = started.elapsed();
         eprintln!(
             "{resident:3} MiB, {answered:4} answered, {waiting:4} waiting, {time:.1?}: {name}"
         );

@@ -17,7 +17,8 @@ async fn the_command_line_saves_a_backup_with_a_password_and_without_a_quorum() 
     nobody.login("alice").await;
 
     let directory = tempfile::tempdir().unwrap();
-    let (url, user) = (cluster.members[0].client_url(), format!("root:{PASSWORD}"));
+    let url = cluster.members[0].client_url();
+    let user = format!("root:{PASSWORD}");
     let as_root = |words: &[&str]| run(&[&["--endpoints", &url, "--user", &user], words].concat());
     let file = directory.path().join("db");
     let saved = as_root(&["snapshot", "save", "--allow-stale", file.to_str().unwrap()]);

@@ -28,7 +28,9 @@ fn script() -> String {
 #[test]
 fn the_guide_leads_from_nothing_to_mutual_tls_and_users() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut exports, mut members, mut refusals) = (String::new(), Vec::new(), 0);
+    let mut exports = String::new();
+    let mut members = Vec::new();
+    let mut refusals = 0;
     for line in script().lines() {
         let mut shell = Command::new("/bin/sh");
         shell.arg("-c").arg(format!("{exports}exec {line}")).stdin(Stdio::null());

@@ -162,7 +162,8 @@ async fn version_1_and_other_certificates_that_etcd_accepts_work_in_both_roles()
             assert_eq!(server.certificate().unwrap().common_name(), Some(name));
         }
     }
-    let (old, any) = (fixture.presenting("old"), fixture.presenting("any"));
+    let old = fixture.presenting("old");
+    let any = fixture.presenting("any");
     assert_refused(&old, &any, ["refused", "not valid for the host"]).await;
     let revoking = TlsConfig { crl_file: Some(fixture.path("crl.pem")), ..any };
     assert_refused(&revoking, &old, ["revoked"; 2]).await;
@@ -207,7 +208,8 @@ async fn weak_keys_and_sha_1_are_named_at_startup_and_in_the_handshake() {
         cp weak.key short.key
         for name in sha1 child good; do cp root/client.key $name.key; done";
     let fixture = prepare(script);
-    let (short, sha_1) = ("has a weak RSA key of 1024 bits", "is signed with SHA-1");
+    let short = "has a weak RSA key of 1024 bits";
+    let sha_1 = "is signed with SHA-1";
     let weak_ca = TlsConfig { trusted_ca_file: Some(fixture.path("weak.crt")), ..fixture.server() };
     for (config, text) in [
         (fixture.presenting("short"), short),

@@ -66,7 +66,8 @@ impl Worker {
         let endpoint = Channel::from_shared(member.client_url()).unwrap();
         let connector = Connector::new(Some(tls.clone()));
         let connect = move || endpoint.connect_with_connector_lazy(connector.clone());
-        let (key, rounds) = (format!("{}/{reconnects}", member.name), Arc::new(AtomicU64::new(0)));
+        let key = format!("{}/{reconnects}", member.name);
+        let rounds = Arc::new(AtomicU64::new(0));
         let counter = rounds.clone();
         let task = tokio::spawn(async move {
             let kept = connect();
@@ -93,7 +94,8 @@ async fn assert_progress(workers: &[Worker], step: &str) {
 
 /// Returns the certificates that all ports present, which must be those in the files.
 async fn presented(cluster: &Cluster) -> Vec<Arc<Certificate>> {
-    let (pki, mut all) = (cluster.pki(), Vec::new());
+    let pki = cluster.pki();
+    let mut all = Vec::new();
     let peer = Tls::load(pki.peer("n1")).unwrap();
     for member in &cluster.members {
         for (url, tls, file) in
@@ -111,7 +113,8 @@ async fn presented(cluster: &Cluster) -> Vec<Arc<Certificate>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn all_certificates_and_cas_are_replaced_under_load_without_a_failed_request() {
     let cluster = Cluster::start_tls(3);
-    let (pki, members) = (cluster.pki(), &cluster.members);
+    let pki = cluster.pki();
+    let members = &cluster.members;
     let [cert, key] = ["client.crt", "client.key"].map(|file| {
         fs::copy(pki.folder("root").join(file), pki.path().join(file)).unwrap();
         pki.path().join(file)
@@ -161,8 +164,10 @@ async fn refusal(member: &Member, tls: &Tls) -> String {
 #[tokio::test]
 async fn a_revocation_closes_open_connections_even_of_an_earlier_certificate() {
     let cluster = Cluster::start_tls(1);
-    let (pki, member) = (cluster.pki(), &cluster.members[0]);
-    let (alice, root) = (member.channel_with(pki.client("alice")), member.channel());
+    let pki = cluster.pki();
+    let member = &cluster.members[0];
+    let alice = member.channel_with(pki.client("alice"));
+    let root = member.channel();
     write_and_read(&root, "key").await.unwrap();
     let idle = futures_util::stream::pending();
     let mut watch = WatchClient::new(alice).watch(idle).await.unwrap().into_inner();

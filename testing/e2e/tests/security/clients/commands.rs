@@ -135,7 +135,8 @@ fn commands_take_credentials_from_flags_and_variables() {
 #[ignore = "needs util-linux's script"]
 fn the_live_display_prompts_for_a_password() {
     let cluster = start_with_root(1, "secret");
-    let (url, certs) = (cluster.members[0].client_url(), cluster.pki().folder("guest"));
+    let url = cluster.members[0].client_url();
+    let certs = cluster.pki().folder("guest");
     let line = format!("status --watch --user root --endpoints {url} --certs {}", certs.display());
     let log_in = |keys, expected| {
         let mut screen = Screen::start(&[&line], 160, 30);
@@ -152,7 +153,8 @@ fn the_live_display_prompts_for_a_password() {
 
 #[test]
 fn a_mirror_has_separate_credentials_for_each_side() {
-    let (source, target) = (start_with_root(1, "secret"), start_with_root(1, "other"));
+    let source = start_with_root(1, "secret");
+    let target = start_with_root(1, "other");
     succeed(&source, "put k v --certs root");
     let mirror = format!(
         "mirror --exit-when-safe --quiet-period 1ms --from {} --certs guest --user root:secret \
@@ -171,7 +173,8 @@ fn a_mirror_has_separate_credentials_for_each_side() {
 
 #[test]
 fn a_probe_needs_no_credentials_and_notices_a_lost_quorum() {
-    let (mut cluster, port) = (Cluster::new_tls(2), ports::free());
+    let mut cluster = Cluster::new_tls(2);
+    let port = ports::free();
     cluster.members[0].flags.push(format!("--listen-metrics-urls=http://127.0.0.1:{port}"));
     cluster.start_all();
     succeed(&cluster, "user add root --no-password --certs root");

@@ -152,7 +152,8 @@ async fn a_client_renews_its_token_at_etcd() {
     let mut command = Command::new(require_etcd());
     command.env_clear().current_dir(cluster.pki().folder("n1"));
     let member = &mut cluster.members[0];
-    let (url, port) = (member.client_url(), member.peer_port);
+    let url = member.client_url();
+    let port = member.peer_port;
     let flags = format!(
         "--listen-client-urls={url} --advertise-client-urls={url} \
          --listen-peer-urls=http://127.0.0.1:{port} --heartbeat-interval=30 --election-timeout=300 \

@@ -44,7 +44,8 @@ async fn slow_clients_displace_only_each_other() {
     raise_file_limit();
     let mut cluster = Cluster::new_tls(1).with_memory_limit(MEMORY_BYTES);
     cluster.start_all();
-    let (pki, member) = (cluster.pki(), &cluster.members[0]);
+    let pki = cluster.pki();
+    let member = &cluster.members[0];
     let port = member.client_port;
     let socket = TcpStream::connect((HOST, port)).await.unwrap();
     let mut watch = pki.root.connect_http1(HOST, socket).await.unwrap();

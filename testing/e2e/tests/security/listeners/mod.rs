@@ -52,10 +52,12 @@ fn range() -> tonic::Request<RangeRequest> {
 
 #[tokio::test]
 async fn only_an_http_metrics_url_serves_clients_without_a_certificate() {
-    let (clear, secure) = (ports::free(), ports::free());
+    let clear = ports::free();
+    let secure = ports::free();
     let cluster =
         start(&format!("--listen-metrics-urls http://{HOST}:{clear},https://{HOST}:{secure}"));
-    let (pki, member) = (cluster.pki(), &cluster.members[0]);
+    let pki = cluster.pki();
+    let member = &cluster.members[0];
     let put = Request::new("POST", "/v3/kv/put").body(r#"{"key":"aw==","value":"dg=="}"#);
     assert_eq!(send(&pki.root, member.client_port, put).await.unwrap().status, 200);
     assert_eq!(get(member, "/kv/k").await.json()["value"], "v");
@@ -84,7 +86,8 @@ async fn http2_works_without_being_negotiated() {
 #[tokio::test]
 async fn a_foreign_page_cannot_use_the_certificate_of_a_browser() {
     let cluster = start("--cors https://app.example");
-    let (pki, member) = (cluster.pki(), &cluster.members[0]);
+    let pki = cluster.pki();
+    let member = &cluster.members[0];
     for (host, origin, status) in [
         ("localhost", "https://localhost", 200),
         ("localhost", "https://app.example", 200),

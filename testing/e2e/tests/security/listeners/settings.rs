@@ -14,7 +14,8 @@ use quorate_tls::{Tls, TlsConfig, Version};
 use super::{HOST, get, metrics, send, start};
 
 async fn admits(cluster: &Cluster, config: TlsConfig) -> bool {
-    let (tls, port) = (Tls::load(config).unwrap(), cluster.members[0].client_port);
+    let tls = Tls::load(config).unwrap();
+    let port = cluster.members[0].client_port;
     send(&tls, port, Request::new("GET", "/version")).await.is_ok()
 }
 
@@ -116,7 +117,8 @@ async fn unprotected_listeners_cause_warnings() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     let any = |scheme| format!("{scheme}://0.0.0.0:{}", ports::free());
-    let (http, https) = (|| any("http"), || any("https"));
+    let http = || any("http");
+    let https = || any("https");
     member.flags = vec![
         format!("--listen-client-urls={},{},{}", member.client_url(), http(), https()),
         format!("--listen-peer-urls={},{},{}", member.peer_url(), http(), https()),
@@ -139,10 +141,12 @@ async fn unprotected_listeners_cause_warnings() {
 
 #[test]
 fn a_restore_with_http_urls_and_a_start_with_https_cause_a_warning() {
-    let (old, mut new) = (Cluster::start(1), Cluster::new_tls(2));
+    let old = Cluster::start(1);
+    let mut new = Cluster::new_tls(2);
     let directory = tempfile::tempdir().unwrap();
     let members = format!("n1={},n2={}", new.members[0].peer_url(), new.members[1].peer_url());
-    let (members, member) = (members.replace("https", "http"), &mut new.members[0]);
+    let members = members.replace("https", "http");
+    let member = &mut new.members[0];
     let data_dir = member.data_dir.to_str().unwrap();
     for words in [
         &["save", "--endpoints", &old.members[0].client_url()][..],

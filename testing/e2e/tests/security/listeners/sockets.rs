@@ -31,7 +31,8 @@ fn succeeds(directory: &Path, line: &str) -> String {
 #[test]
 fn a_member_starts_with_the_flags_of_the_integration_tests_of_kubernetes() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, socket) = (directory.path(), directory.path().join("etcd.sock"));
+    let path = directory.path();
+    let socket = directory.path().join("etcd.sock");
     let url = format!("unix://{}", socket.display());
     let line = format!(
         "--data-dir data --listen-client-urls {url} --advertise-client-urls http://127.0.0.111:0 \
@@ -101,7 +102,8 @@ async fn one_port_serves_both_schemes_and_still_verifies_certificates() {
     let port = ports::free();
     let cluster =
         start(&format!("--listen-client-http-urls http://{HOST}:{port},https://{HOST}:{port}"));
-    let (pki, request) = (cluster.pki(), || Request::new("GET", "/version"));
+    let pki = cluster.pki();
+    let request = || Request::new("GET", "/version");
     let _silent = TcpStream::connect((HOST, port)).await.unwrap();
     assert_eq!(request().send(port).unwrap().status, 200);
     assert_eq!(send(&pki.root, port, request()).await.unwrap().status, 200);

@@ -102,7 +102,8 @@ fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, clients: &Clients, founder
 
 /// Adds and starts a pod, and waits until it is a voter.
 fn joins(pods: &Pods<'_>, pod: usize) {
-    let (name, url) = (Pods::name(pod), Pods::peer_url(pod));
+    let name = Pods::name(pod);
+    let url = Pods::peer_url(pod);
     let added = pods.exec(0, &["member", "add", &name, "--peer-urls", &url]);
     assert!(added.is_success, "{}", added.stderr);
     pods.start(pod);

@@ -169,7 +169,8 @@ impl<'a> Pods<'a> {
 
     /// Reconnects a member to the peer network.
     pub(crate) fn connect(&self, pod: usize) {
-        let (alias, container) = (Self::dns_name(pod), self.container(pod));
+        let alias = Self::dns_name(pod);
+        let container = self.container(pod);
         self.engine.must(&["network", "connect", "--alias", &alias, &self.members, &container]);
     }
 

@@ -50,11 +50,13 @@ pub(crate) fn kill_leaders(
         assert!(waited, "the cluster serves");
         *done.borrow()
     };
-    let (is_small, all) = (total <= MESSAGES_SMALL, 2 * total);
+    let is_small = total <= MESSAGES_SMALL;
+    let all = 2 * total;
     let part = all / 8;
     let mut reached = work(part);
     while reached < all && (!is_small || deaths < DEATHS_SMALL) {
-        let (round, leader) = (Instant::now(), runtime.block_on(cluster.leader()));
+        let round = Instant::now();
+        let leader = runtime.block_on(cluster.leader());
         cluster.members[leader].kill();
         deaths += 1;
         reached = work(all.min(reached + part.min(1_000)));
@@ -72,14 +74,16 @@ pub(crate) fn kill_leaders(
 
 /// Appends the messages of one producer, in batches of one to four.
 async fn produce(client: Client, producer: u64, count: u64, progress: watch::Sender<u64>) {
-    let (mut next, mut last_id) = (0, 0);
+    let mut next = 0;
+    let mut last_id = 0;
     while next < count {
         let batch = (next..count).take(usize::try_from(next % 4 + 1).unwrap());
         let batch: Vec<_> = batch.map(|number| format!("{producer}:{number}")).collect();
         let appended = u64::try_from(batch.len()).unwrap();
         let id = client.append(TOPIC, batch).await.expect("the request succeeds");
         assert!(last_id < id, "the answer of another request: {last_id}, {id}");
-        (last_id, next) = (id, next + appended);
+        last_id = id;
+        next += appended;
         progress.send_modify(|done| *done += appended);
     }
 }
@@ -137,14 +141,16 @@ fn check(taken: &[Taken], total: u64) -> Result<(), String> {
 
 #[test]
 fn leaders_die_and_each_message_is_taken_once_and_in_order() {
-    let (_guard, runtime) = (exclusive(), runtime());
+    let _guard = exclusive();
+    let runtime = runtime();
     let mut cluster = Cluster::start(3);
     let total = messages();
     runtime.block_on(client(&cluster, 0).create_topic(TOPIC)).unwrap();
     let (progress, done) = watch::channel(0_u64);
     let left = Arc::new(AtomicU64::new(total));
     let begun = Instant::now();
-    let (mut producers, mut consumers) = (JoinSet::new(), JoinSet::new());
+    let mut producers = JoinSet::new();
+    let mut consumers = JoinSet::new();
     for producer in 0..PRODUCERS {
         let client = client(&cluster, usize::try_from(producer % 3).unwrap());
         let work = produce(client, producer, total / PRODUCERS, progress.clone());

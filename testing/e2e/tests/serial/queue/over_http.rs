@@ -38,7 +38,8 @@ fn consume(
     left: &AtomicU64,
     progress: &watch::Sender<u64>,
 ) -> Taken {
-    let (who, path) = (format!("consumer-{consumer}"), format!("/message/{TOPIC}?wait_ms=50"));
+    let who = format!("consumer-{consumer}");
+    let path = format!("/message/{TOPIC}?wait_ms=50");
     let mut taken = Taken::new();
     for number in 0.. {
         if left.load(Ordering::Relaxed) == 0 {
@@ -87,13 +88,16 @@ fn check(taken: &[Taken], total: u64) -> Result<(), String> {
 
 #[test]
 fn idempotency_keys_ensure_exactly_once_during_failovers() {
-    let (_guard, runtime) = (exclusive(), runtime());
+    let _guard = exclusive();
+    let runtime = runtime();
     let mut cluster = Cluster::start(3);
     runtime.block_on(client(&cluster, 0).create_topic(TOPIC)).unwrap();
     let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
-    let (total, ports) = (messages(), &ports[..]);
+    let total = messages();
+    let ports = &ports[..];
     let (progress, done) = watch::channel(0_u64);
-    let (left, progress) = (&AtomicU64::new(total), &progress);
+    let left = &AtomicU64::new(total);
+    let progress = &progress;
     let (deaths, taken) = thread::scope(|scope| {
         for producer in 0..PRODUCERS {
             scope.spawn(move || produce(ports, producer, total / PRODUCERS, progress));

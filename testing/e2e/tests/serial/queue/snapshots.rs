@@ -11,7 +11,8 @@ const MESSAGE_BYTES: usize = 900_000;
 /// Topics survive the installation of a peer's snapshot and a restart from a snapshot.
 #[test]
 fn topics_come_with_snapshots() {
-    let (_guard, runtime) = (exclusive(), runtime());
+    let _guard = exclusive();
+    let runtime = runtime();
     let mut cluster = Cluster::new(3);
     for member in &mut cluster.members {
         let settings = ["--snapshot-log-bytes", "8000000", "--snapshot-trailing-bytes", "0"];
@@ -59,7 +60,8 @@ fn topics_come_with_snapshots() {
 /// A backup contains the topics, and a restored cluster has them.
 #[test]
 fn topics_come_with_backups() {
-    let (_guard, runtime) = (exclusive(), runtime());
+    let _guard = exclusive();
+    let runtime = runtime();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup");
     let file = file.to_str().unwrap();

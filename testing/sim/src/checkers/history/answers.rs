@@ -21,9 +21,11 @@ pub(super) fn check(order: &Order<'_>) -> Result<(), Anomaly> {
                 "it created the revision, though it had nothing to change".to_owned()
             }
         };
+
         let message = format!("{} at revision {}: {message}", recorded.request, step.revision);
         return Err(Anomaly::new(step.operation, message));
     }
+
     Ok(())
 }
 
@@ -92,6 +94,7 @@ impl Difference<'_> {
         let Some(changed) = self.model.changed(key, self.revision()) else {
             return format!("key {key} had never been put by then");
         };
+
         let by = match self.order.creator(changed) {
             Some(operation) => format!("by operation {operation}"),
             None => "by no known operation".to_owned(),

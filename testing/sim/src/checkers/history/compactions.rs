@@ -46,13 +46,16 @@ pub(super) fn check(order: &Order<'_>, earliest: &Earliest) -> Result<(), Anomal
     let mut reached = unknown(order, earliest, &below);
     reached.append(&mut known(order, earliest, &below)?);
     reached.sort_unstable_by_key(|reached| reached.bound);
+
     // For each bound, find the earliest compaction to that revision or a higher one.
     for at in (1..reached.len()).rev() {
-        let (next, this) = (reached[at], &mut reached[at - 1]);
+        let next = reached[at];
+        let this = &mut reached[at - 1];
         if next.earliest < this.earliest {
             *this = Reached { bound: this.bound, ..next };
         }
     }
+
     order.compacted.iter().try_for_each(|&fact| is_reached(order, &reached, fact))
 }
 
@@ -69,6 +72,7 @@ fn below(order: &Order<'_>) -> Vec<Below> {
         };
         Some(Below { bound, access, revision: step.revision, operation: step.operation })
     });
+
     let mut below: Vec<_> = below.collect();
     below.sort_unstable();
     below
@@ -79,6 +83,7 @@ fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<
     let mut reached: Vec<Reached> = Vec::new();
     let mut latest = None;
     let mut highest: Option<&Below> = None;
+
     for this in below {
         let recorded = &order.history[this.operation];
         if !recorded.is_serializable() {
@@ -88,6 +93,7 @@ fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<
         if highest.is_none_or(|highest| highest.revision < this.revision) {
             highest = Some(this);
         }
+
         if this.access == Access::Read {
             continue;
         }
@@ -101,9 +107,11 @@ fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<
         if recorded.returned().is_some_and(|returned| returned < latest.invoked) {
             return Err(out_of_order(order, latest.operation, this.operation));
         }
+
         let Below { bound, operation, .. } = *this;
         reached.push(Reached { bound, earliest: latest.invoked, operation });
     }
+
     Ok(reached)
 }
 
@@ -122,15 +130,18 @@ fn unknown(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Vec<Reach
             latest
         })
         .collect();
+
     let unknown = order.history.iter().enumerate().filter_map(|(operation, recorded)| {
         let Request::Compact { revision: bound } = recorded.request else { return None };
         let Outcome::Unknown { .. } = recorded.outcome else { return None };
         let count = below.partition_point(|below| below.bound <= bound);
         let before = before[..count].last().copied().unwrap_or(0);
+
         // A compaction to a revision that never existed had no effect.
         let earliest = earliest.of(bound)?.max(before).max(recorded.invoked);
         Some(Reached { bound, earliest, operation })
     });
+
     unknown.collect()
 }
 
@@ -142,11 +153,13 @@ fn is_reached(
 ) -> Result<(), Anomaly> {
     let recorded = &order.history[operation];
     let Some(returned) = recorded.returned() else { return Ok(()) };
+
     let first = reached.get(reached.partition_point(|reached| reached.bound < bound));
     // Even a new store rejects a compaction to a negative revision.
     if bound < 0 || first.is_some_and(|first| first.earliest <= returned) {
         return Ok(());
     }
+
     let first = match first {
         Some(first) => format!(
             "operation {} ({}) could have run at {} at the earliest",
@@ -177,6 +190,7 @@ fn out_of_order(order: &Order<'_>, operation: usize, compaction: usize) -> Anoma
             Outcome::Unknown { .. } | Outcome::Rejected => recorded.request.to_string(),
         }
     };
+
     let message = format!(
         "{}, succeeded, though operation {compaction} had compacted that before: {}",
         describe(operation),

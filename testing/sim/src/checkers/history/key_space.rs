@@ -59,6 +59,7 @@ impl KeySpace {
                     self.put(key, value);
                     also.map(|also| self.put(also, value));
                 }
+
                 let found = found.filter(|_| !succeeded);
                 Response::Swap { revision: self.revision, succeeded, found }
             }
@@ -82,6 +83,7 @@ impl KeySpace {
         if first >= end {
             return Vec::new();
         }
+
         let keys = self.keys.range(first..end);
         keys.filter_map(|(_, versions)| at(versions, revision)?.pair.clone()).collect()
     }
@@ -91,12 +93,14 @@ impl KeySpace {
         let modified = self.revision;
         let versions = self.keys.entry(key).or_default();
         let previous = versions.last().and_then(|version| version.pair.clone());
+
         let (created, version) = match &previous {
             Some(previous) => (previous.created, previous.version + 1),
             None => (modified, 1),
         };
         let pair = Some(Pair { key, value, created, modified, version });
         versions.push(Version { revision: modified, pair });
+
         previous
     }
 
@@ -106,10 +110,12 @@ impl KeySpace {
         if !deleted.is_empty() {
             self.revision += 1;
         }
+
         for Pair { key, .. } in &deleted {
             let versions = self.keys.entry(*key).or_default();
             versions.push(Version { revision: self.revision, pair: None });
         }
+
         deleted
     }
 }
@@ -120,6 +126,7 @@ fn at(versions: &[Version], revision: i64) -> Option<&Version> {
     if newest.revision <= revision {
         return Some(newest);
     }
+
     let newer = versions.partition_point(|version| version.revision <= revision);
     versions[..newer].last()
 }

@@ -53,8 +53,10 @@ impl<'h> Order<'h> {
     /// Fails if an answer does not fit its request, or if two writes created the same revision.
     /// Also fails if no write created an observed revision.
     pub(super) fn new(history: &'h [Operation]) -> Result<Self, Anomaly> {
-        let (mut makes, mut sees) = (Vec::new(), Vec::new());
-        let (mut future, mut compacted) = (Vec::new(), Vec::new());
+        let mut makes = Vec::new();
+        let mut sees = Vec::new();
+        let mut future = Vec::new();
+        let mut compacted = Vec::new();
         for (operation, recorded) in history.iter().enumerate() {
             let position = |revision, relation| Step { revision, relation, operation };
             match fact_of(recorded).map_err(|message| Anomaly::new(operation, message))? {
@@ -65,15 +67,19 @@ impl<'h> Order<'h> {
                 Fact::Nothing => {}
             }
         }
+
         makes.sort_unstable();
         let last = last_without_gap(history, &makes)?;
+
         // Drop the writes after the first missing revision. Their outcomes are unknown, and no
         // client has observed them.
         makes.retain(|step| step.revision <= last);
+
         let mut steps = makes;
         steps.append(&mut sees);
         steps.sort_unstable();
         future.sort_unstable();
+
         Ok(Self { history, steps, future, compacted })
     }
 
@@ -98,6 +104,7 @@ fn fact_of(operation: &Operation) -> Result<Fact, String> {
             "{request} returned at {returned}, before it was invoked at {invoked}"
         ));
     }
+
     let fact = match outcome {
         Outcome::Returned { response, .. } => fact_of_response(request, response),
         Outcome::Unknown { effect: None } | Outcome::Rejected => Some(Fact::Nothing),
@@ -108,6 +115,7 @@ fn fact_of(operation: &Operation) -> Result<Fact, String> {
             Request::Range { .. } | Request::Compact { .. } => None,
         },
     };
+
     let is_possible = match fact {
         // The store starts at revision 1, which no write creates.
         Some(Fact::Creates(revision) | Fact::Future(revision)) => revision > 1,
@@ -115,6 +123,7 @@ fn fact_of(operation: &Operation) -> Result<Fact, String> {
         Some(Fact::Compacted(_) | Fact::Nothing) => true,
         None => false,
     };
+
     fact.filter(|_| is_possible).ok_or_else(|| format!("{request} cannot result in {outcome:?}"))
 }
 
@@ -123,6 +132,7 @@ fn fact_of_response(request: &Request, response: &Response) -> Option<Fact> {
     let made = |made: bool, revision| {
         if made { Fact::Creates(revision) } else { Fact::Observes(revision) }
     };
+
     match (request, response) {
         (Request::Put { .. }, Response::Put { revision, .. }) => Some(Fact::Creates(*revision)),
         (Request::Range { .. }, Response::Range { revision, .. })
@@ -163,8 +173,10 @@ fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomal
             return Err(Anomaly::new(pair[1].operation, message));
         }
     }
+
     let last = (2..).zip(makes).take_while(|(next, make)| make.revision == *next).last();
     let last = last.map_or(1, |(revision, _)| revision);
+
     // Among the answers after the gap, report the one with the lowest revision. It is closest to
     // the missing write.
     let after_gap =

@@ -43,6 +43,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
     // The latest invocation among the writes only.
     let mut latest_write = None;
     let mut future = order.future.iter().copied().peekable();
+
     for steps in order.steps.chunk_by(|left, right| left.revision == right.revision) {
         // A `FutureRevision` error for this revision precedes the write that created it.
         while let Some((_, operation)) =
@@ -52,6 +53,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
                 Latest::raise(&mut latest, order.history[operation].invoked, operation);
             }
         }
+
         for step in steps.iter().filter(|step| step.relation == Relation::Creates) {
             let recorded = order.at(step);
             is_after(order, step, latest)?;
@@ -59,6 +61,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
             Latest::raise(&mut latest_write, recorded.invoked, step.operation);
             earliest.push(latest.map_or(0, |latest| latest.invoked));
         }
+
         // Operations between two writes may be in any order.
         let mut latest_here = latest;
         for step in steps.iter().filter(|step| step.relation == Relation::Observes) {
@@ -72,6 +75,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
         }
         latest = latest_here;
     }
+
     Ok(Earliest(earliest))
 }
 
@@ -82,6 +86,7 @@ fn is_after(order: &Order<'_>, step: &Step, latest: Option<Latest>) -> Result<()
     if latest.invoked <= returned {
         return Ok(());
     }
+
     let Operation { request, invoked, .. } = &order.history[latest.operation];
     let position = match order.steps.iter().find(|step| step.operation == latest.operation) {
         Some(Step { revision, relation: Relation::Creates, .. }) => {
@@ -92,6 +97,7 @@ fn is_after(order: &Order<'_>, step: &Step, latest: Option<Latest>) -> Result<()
         }
         None => "returned FutureRevision".to_owned(),
     };
+
     let message = format!(
         "{request} {position}, though it was invoked at {invoked}, after operation {} ({}) had \
          returned revision {} at {returned}",

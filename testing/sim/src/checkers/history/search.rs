@@ -34,10 +34,12 @@ pub enum Verdict {
 pub fn search(history: &[Operation], budget: u64) -> Verdict {
     let mut entries: Vec<_> = history.iter().filter_map(Entry::new).collect();
     assert!(entries.len() <= 64, "a search supports at most 64 operations, got {}", entries.len());
+
     // Sort by return time, with unknown operations last. That is usually the right order.
     entries.sort_by_key(|entry| (entry.returned(), entry.invoked));
     let answered = entries.iter().enumerate().filter(|(_, entry)| entry.answer.is_some());
     let answered = answered.fold(0, |set, (at, _)| set | bit(at));
+
     let mut search = Search { entries, answered, tried: BTreeMap::new(), budget };
     search.explore(0, State::new())
 }
@@ -58,6 +60,7 @@ impl<'h> Entry<'h> {
             Outcome::Unknown { .. } => None,
             Outcome::Rejected => return None,
         };
+
         let takes_part = match request {
             Request::Range { serializable, .. } => answer.is_some() && !serializable,
             Request::Put { .. }
@@ -65,6 +68,7 @@ impl<'h> Entry<'h> {
             | Request::Swap { .. }
             | Request::Compact { .. } => true,
         };
+
         takes_part.then_some(Self { invoked: *invoked, request, answer })
     }
 
@@ -99,6 +103,7 @@ impl Search<'_> {
     /// Searches for an order of the remaining operations, after those in `done` produced `state`.
     fn explore(&mut self, mut done: u64, state: State) -> Verdict {
         let mut ways = Vec::new();
+
         // Run operations that leave the state unchanged immediately, because doing so excludes no
         // valid order. Their successors in real time then become candidates, so repeat.
         loop {
@@ -112,22 +117,26 @@ impl Search<'_> {
                     Step::OutOfBudget => return Verdict::OutOfBudget,
                 }
             }
+
             if done == before {
                 break;
             }
         }
+
         if done & self.answered == self.answered {
             return Verdict::Linearizable;
         }
         if self.is_too_late(done, &state) || !self.is_new(done, state) {
             return Verdict::NotLinearizable;
         }
+
         for (at, next) in ways {
             match self.explore(done | bit(at), next) {
                 Verdict::NotLinearizable => {}
                 found @ (Verdict::Linearizable | Verdict::OutOfBudget) => return found,
             }
         }
+
         Verdict::NotLinearizable
     }
 
@@ -142,6 +151,7 @@ impl Search<'_> {
     fn step(&mut self, at: usize, state: &State) -> Step {
         let Some(budget) = self.budget.checked_sub(1) else { return Step::OutOfBudget };
         self.budget = budget;
+
         let entry = &self.entries[at];
         let (response, next) = state.step(entry.request);
         match (entry.answer, next) {

@@ -46,6 +46,7 @@ impl State {
                 if gone.is_empty() {
                     return (Response::Delete { revision, deleted: gone }, None);
                 }
+
                 let next = self.next(kept.into_iter().map(|pair| (pair.key, pair)).collect());
                 (Response::Delete { revision: revision + 1, deleted: gone }, Some(next))
             }
@@ -55,6 +56,7 @@ impl State {
                 if modified != expected {
                     return (Response::Swap { revision, succeeded: false, found }, None);
                 }
+
                 let keys: Vec<_> = [key].into_iter().chain(also).collect();
                 let next = self.with(&keys, value);
                 let revision = revision + 1;
@@ -67,6 +69,7 @@ impl State {
                 if wanted > revision {
                     return (Response::FutureRevision, None);
                 }
+
                 let next = Self { compacted: wanted, ..self.clone() };
                 (Response::Compact { revision }, Some(next))
             }
@@ -82,6 +85,7 @@ impl State {
         if at < self.compacted {
             return Response::Compacted;
         }
+
         let keys = usize::try_from(at - 1).ok().and_then(|at| self.revisions.get(at));
         let keys = keys.expect("every revision from 1 to the current one is kept");
         let pairs = keys.values().filter(|pair| (first..end).contains(&pair.key));
@@ -106,6 +110,7 @@ impl State {
             });
             *pair = Pair { value, modified, version: pair.version + 1, ..*pair };
         }
+
         self.next(all)
     }
 

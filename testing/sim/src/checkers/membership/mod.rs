@@ -88,6 +88,7 @@ impl MembershipChecker {
             self.founders
         );
         check_metadata(self.last_committed(), members, key.0);
+
         let before = (Index::ZERO, Term::ZERO);
         self.entries.insert(key, Entry { members: members.clone(), before });
     }
@@ -138,6 +139,7 @@ impl MembershipChecker {
         let Some(earlier) = self.entries.get(&before) else {
             violated_unknown(before, "a leader builds on");
         };
+
         ensure!(
             before.0 <= commit && self.is_committed(before),
             Membership,
@@ -151,6 +153,7 @@ impl MembershipChecker {
             "the leader of term {term} appends a membership at {index} before an entry of its term \
              is committed; the commit index is {commit} (thesis 4.1)"
         );
+
         let step = step(&earlier.members.membership, &members.membership);
         let Some(step) = step else {
             violated(
@@ -162,6 +165,7 @@ impl MembershipChecker {
                 ),
             );
         };
+
         check_metadata(&earlier.members, members, index);
         let before = Entry { members: members.clone(), before };
         let known = self.entries.entry((index, term)).or_insert(before);
@@ -170,6 +174,7 @@ impl MembershipChecker {
             Membership,
             "the leader of term {term} appends two memberships at {index}"
         );
+
         step
     }
 
@@ -179,6 +184,7 @@ impl MembershipChecker {
             // The membership has never changed.
             return self.last();
         }
+
         let base = raft.base().index;
         let has = |(index, term): Key| {
             // A compacted entry is committed, so the member had it if it is in the committed list.
@@ -186,6 +192,7 @@ impl MembershipChecker {
                 || raft.term_at(index) == Some(term)
                 || index == Index::ZERO
         };
+
         let mut keys = self.entries.keys().rev().copied();
         keys.find(|key| has(*key)).unwrap_or_default()
     }
@@ -203,6 +210,7 @@ impl MembershipChecker {
         if key.0 == Index::ZERO && self.founders <= member {
             return;
         }
+
         let known = &self.entries[&key].members;
         ensure!(
             *raft.membership() == known.membership && members == known,
@@ -219,6 +227,7 @@ impl MembershipChecker {
         if key.0 == Index::ZERO && self.founders <= member {
             return;
         }
+
         let known = &self.entries[&key].members;
         ensure!(
             members == known,
@@ -241,9 +250,11 @@ impl MembershipChecker {
         commit: Index,
         term_at: impl Fn(Index) -> Term,
     ) -> Vec<Key> {
-        let (first, end) = ((self.commit_index.next(), Term::ZERO), (commit.next(), Term::ZERO));
+        let first = (self.commit_index.next(), Term::ZERO);
+        let end = (commit.next(), Term::ZERO);
         let keys = self.entries.range(first..end).map(|(key, _)| *key);
         let new: Vec<Key> = keys.filter(|(index, term)| term_at(*index) == *term).collect();
+
         self.committed.extend_from_slice(&new);
         self.commit_index = commit;
         new
@@ -266,9 +277,11 @@ fn step(before: &Membership, after: &Membership) -> Option<Step> {
         let is_end = outgoing.is_empty() && learners_next.is_empty();
         return (is_end && *incoming == before.incoming && *learners == all).then_some(Step::Ended);
     }
+
     if *incoming == before.incoming {
         return (outgoing.is_empty() && learners_next.is_empty()).then_some(Step::Other);
     }
+
     let mut new = incoming.difference(&before.incoming);
     let is_begin = *outgoing == before.incoming
         && new.all(|voter| before.learners.contains(voter))
@@ -287,6 +300,7 @@ fn check_metadata(before: &Members, after: &Members, index: Index) {
         Membership,
         "member {is_back:?} is added again at {index}, although it was removed"
     );
+
     let forgotten = before
         .membership
         .members()
@@ -296,6 +310,7 @@ fn check_metadata(before: &Members, after: &Members, index: Index) {
         Membership,
         "the members at {index} do not list all removed members: {after:?}, previously {before:?}"
     );
+
     let unknown = after.membership.members().find(|id| !after.contexts.contains_key(id));
     ensure!(
         unknown.is_none(),
@@ -339,12 +354,15 @@ impl<W: Workload> World<W> {
             }
         }
         self.check_outcomes(member);
+
         let Some(replica) = &self.members[member].replica else { return };
-        let (raft, applied) = (replica.raft(), replica.applied().index);
+        let raft = replica.raft();
+        let applied = replica.applied().index;
         if raft.is_blank() {
             // The member belongs to no cluster yet.
             return;
         }
+
         let founding = (FOUNDING, raft.term());
         if raft.is_leader()
             && raft.membership_index() == FOUNDING
@@ -353,6 +371,7 @@ impl<W: Workload> World<W> {
         {
             self.safety.memberships.on_founded(founding, replica.members());
         }
+
         let key = self.safety.memberships.key_in(raft);
         let seen = &mut self.safety.seen[member];
         let before = seen.membership.replace(key);
@@ -363,6 +382,7 @@ impl<W: Workload> World<W> {
                 self.marks.hit(Mark::MembershipFetched);
             }
         }
+
         if applied < raft.base().index {
             // The member's state is damaged, and it is waiting for a peer's snapshot.
             return;
@@ -372,6 +392,7 @@ impl<W: Workload> World<W> {
         {
             self.check_version_of(member, machine, applied);
         }
+
         let key = self.safety.memberships.key_at(applied);
         let seen = &mut self.safety.seen[member];
         if seen.membership_applied.replace(key) != Some(key) {
@@ -387,24 +408,29 @@ impl<W: Workload> World<W> {
         if raft.is_blank() {
             return;
         }
+
         let before = self.safety.seen[member].membership.unwrap_or_default();
         let is_undone = raft.base().index < before.0 && raft.term_at(before.0) != Some(before.1);
         if is_undone {
             self.marks.hit(Mark::MembershipUndone);
         }
+
         if !raft.is_leader() || raft.term_at(index) != Some(raft.term()) {
             return;
         }
+
         let term = raft.term();
         let start = self.safety.start_of(term);
         let committed = (raft.commit_index(), start);
         let members = replica.members().clone();
         let step = self.safety.memberships.on_appended((index, term), before, &members, committed);
         self.safety.seen[member].membership = Some((index, term));
+
         if let Some(earlier) = self.safety.memberships.get(before).cloned() {
             self.check_raise(member, (index, term), &earlier.members, &members);
             self.check_cause((index, term), step, &earlier.members, &members);
         }
+
         let begun_by = self.safety.memberships.get((index, term)).map(|entry| entry.before.1);
         if step == Step::Ended && begun_by != Some(term) {
             self.marks.hit(Mark::EndedByAnother);
@@ -417,11 +443,14 @@ impl<W: Workload> World<W> {
         let memberships = &self.safety.memberships;
         let entry = memberships.get(key).expect("it was committed just now");
         let before = memberships.get(entry.before).expect("committed memberships are kept");
-        let (after, before) = (entry.members.clone(), before.members.clone());
+        let after = entry.members.clone();
+        let before = before.members.clone();
         self.clients.version = after.version.machine.min(self.upgrades.machine);
+
         if key.0 == FOUNDING {
             return;
         }
+
         self.mark_members(key, &before, &after);
         let is_gone = |id: &NodeId| !has_number(&after.membership, *id);
         for gone in before.membership.members().filter(is_gone) {
@@ -429,6 +458,7 @@ impl<W: Workload> World<W> {
             if !self.members[gone].is_up() {
                 self.marks.hit(Mark::RemovedDown);
             }
+
             // Half of the removed members keep running, possibly with an outdated membership.
             if self.random.below(2) == 0 {
                 let delay_max = 20 * self.schedule.settings.election_timeout;
@@ -436,6 +466,7 @@ impl<W: Workload> World<W> {
                 self.queue.push(at, Event::Decommission { member: gone });
             }
         }
+
         let has_gone = before.membership.members().any(|id| is_gone(&id));
         let notify_clients = !has_gone || self.random.below(4) > 0;
         if notify_clients && self.healing.is_none() {
@@ -448,19 +479,23 @@ impl<W: Workload> World<W> {
         if !outgoing.is_empty() {
             return;
         }
+
         let was = &before.membership;
         let voters = if was.outgoing.is_empty() { &was.incoming } else { &was.outgoing };
         let is_any = |mark, is: bool| is.then_some(mark);
+
         // Compare member numbers only, so that a member with a new data directory is not treated as
         // a new member.
         let numbers =
             |ids: &BTreeSet<NodeId>| -> BTreeSet<u64> { ids.iter().map(|id| id.value()).collect() };
-        let (old, new) = (numbers(voters), numbers(incoming));
+        let old = numbers(voters);
+        let new = numbers(incoming);
         let promoted = new.difference(&old).count();
         let demoted = old.intersection(&numbers(&after.membership.learners)).count();
         let is_added = |id| !has_number(was, id);
         let is_removed = |id: NodeId| has_number(was, id) && !has_number(&after.membership, id);
         let is_next = |id: &NodeId| !voters.contains(id) && old.contains(&id.value());
+
         let leader = self.safety.leader_of(key.1);
         let marks = [
             is_any(Mark::DirectoryReplaced, incoming.iter().any(is_next)),
@@ -486,6 +521,7 @@ impl<W: Workload> World<W> {
         if !replica.members().removed.contains(&replica.raft().id()) {
             return;
         }
+
         self.marks.hit(Mark::RemovedLearned);
         if self.random.below(2) == 0 {
             let delay_max = 2 * self.schedule.settings.election_timeout;
@@ -534,7 +570,8 @@ mod tests {
     }
 
     fn with_learners(voters: &[usize], learners: &[usize]) -> Membership {
-        let (incoming, learners) = (ids(voters), ids(learners));
+        let incoming = ids(voters);
+        let learners = ids(learners);
         Membership { incoming, learners, ..Membership::default() }
     }
 
@@ -564,6 +601,7 @@ mod tests {
         let before = with_learners(&[0, 1, 2], &[3]);
         let mut begun = joint(&[0, 1, 3], &[0, 1, 2]);
         begun.learners_next = ids(&[2]);
+
         assert_eq!(seen(before.clone(), begun.clone()), Ok(Step::Begun));
         assert_eq!(seen(begun, with_learners(&[0, 1, 3], &[2])), Ok(Step::Ended));
         assert_eq!(seen(before.clone(), with_learners(&[0, 1, 2], &[3, 4])), Ok(Step::Other));
@@ -589,6 +627,7 @@ mod tests {
             // No voter remains.
             (before, Membership { outgoing: ids(&[0, 1, 2]), ..Membership::default() }),
         ];
+
         for (before, after) in bad {
             let message = seen(before, after.clone()).expect_err("it must be rejected");
             assert!(message.contains("that is not a valid transition"), "{after:?}: {message}");
@@ -601,15 +640,19 @@ mod tests {
             let members = memberships.get(FIRST).expect("it is the first").members.clone();
             rejection(|| memberships.on_appended(at, before, &members, leads))
         };
+
         let mut memberships = MembershipChecker::new(founders(3), 3);
         assert_eq!(append(&mut memberships, AT, FIRST, LEADS), Ok(Step::Other));
+
         let next = (Index::new(6), Term::new(2));
         let message = append(&mut memberships, next, AT, LEADS).expect_err("4 is committed, not 5");
         assert!(message.contains("is not committed: the commit index is 4"), "{message}");
+
         let early = (Index::new(4), Some(Index::new(5)));
         let message =
             append(&mut memberships, next, FIRST, early).expect_err("its term begins at 5");
         assert!(message.contains("before an entry of its term"), "{message}");
+
         let unknown = (Index::new(3), Term::new(1));
         let message =
             append(&mut memberships, next, unknown, LEADS).expect_err("no leader appended it");
@@ -623,11 +666,14 @@ mod tests {
             let mut memberships = MembershipChecker::new(before.clone(), 3);
             rejection(|| memberships.on_appended(AT, FIRST, members, LEADS))
         };
+
         let good = then(&before, joint(&[0, 1], &[0, 1, 2]));
         assert_eq!(append(&good), Ok(Step::Begun));
+
         let mut bad = good.clone();
         bad.contexts.clear();
         assert!(append(&bad).expect_err("no contexts").contains("there is no context for member"));
+
         let mut first = then(&before, with_learners(&[0, 1, 2], &[3]));
         first.membership.learners.clear();
         first.removed.push(id(3));
@@ -636,6 +682,7 @@ mod tests {
         let message =
             rejection(|| memberships.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is back");
         assert!(message.contains("it was removed"), "{message}");
+
         bad = first.clone();
         bad.removed.clear();
         let message = rejection(|| memberships.on_appended(AT, FIRST, &bad, LEADS))
@@ -650,10 +697,13 @@ mod tests {
         memberships.on_appended(AT, FIRST, &learner, LEADS);
         let other = then(&founders(3), with_learners(&[0, 1, 2], &[4]));
         memberships.on_appended((AT.0, Term::new(3)), FIRST, &other, LEADS);
+
         assert_eq!((memberships.open().count(), memberships.last_committed()), (3, &founders(3)));
+
         assert_eq!(memberships.on_committed(AT.0, |_| AT.1), [AT]);
         assert_eq!((memberships.open().count(), memberships.last_committed()), (1, &learner));
         assert_eq!((memberships.key_at(AT.0.previous()), memberships.key_at(AT.0)), (FIRST, AT));
+
         assert_eq!(memberships.on_committed(Index::new(9), |_| AT.1), []);
     }
 
@@ -664,8 +714,10 @@ mod tests {
             let of = ids(slots);
             is_quorum(&both, |id| of.contains(&id))
         };
+
         assert!(is_of(&[1, 2, 3]));
         assert!(!is_of(&[0, 1, 2]) && !is_of(&[2, 3, 4]) && !is_of(&[0, 1, 3]));
+
         let even = with_learners(&[0, 1, 2, 3], &[4]);
         assert!(!is_quorum(&even, |member| id(1) < member), "half, and a learner");
     }

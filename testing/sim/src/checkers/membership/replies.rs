@@ -55,7 +55,9 @@ impl<W: Workload> World<W> {
         let ChangeRequest { member, target, contexts } = request;
         let here = &self.members[*member];
         let Some(replica) = &here.replica else { return };
-        let (raft, after) = (replica.raft(), &replica.members().membership);
+        let raft = replica.raft();
+        let after = &replica.members().membership;
+
         let flaw = flaws(request, before).next();
         ensure!(
             flaw.is_none() && target.expected.is_none_or(|expected| expected == index),
@@ -63,6 +65,7 @@ impl<W: Workload> World<W> {
             "member {} accepted {request:?} at the membership index {index}, despite {flaw:?}",
             member + 1
         );
+
         let learners = after.learners.union(&after.learners_next).copied().collect();
         let first = EntryId::new(raft.term(), raft.membership_index());
         ensure!(
@@ -71,6 +74,7 @@ impl<W: Workload> World<W> {
             "member {} received {request:?}, and returned {entry} for {after:?} at {first}",
             member + 1
         );
+
         let start = self.safety.start_of(raft.term()).unwrap_or_default();
         for voter in after.incoming.difference(&before.membership.incoming) {
             let durable = self.safety.durable_last(*voter);
@@ -83,6 +87,7 @@ impl<W: Workload> World<W> {
                 raft.commit_index()
             );
         }
+
         self.accepted.await_outcome(*member, here.incarnation, entry);
         self.accepted.contexts.insert((entry.index, entry.term), contexts.clone());
     }
@@ -90,10 +95,13 @@ impl<W: Workload> World<W> {
     /// Checks that the reason for a rejection is true.
     pub(crate) fn on_change_rejected(&mut self, request: &ChangeRequest, rejected: ChangeRejected) {
         let Some(replica) = &self.members[request.member].replica else { return };
-        let (raft, target) = (replica.raft(), &request.target);
-        let (index, commit_index) = (raft.membership_index(), raft.commit_index());
+        let raft = replica.raft();
+        let target = &request.target;
+        let index = raft.membership_index();
+        let commit_index = raft.commit_index();
         let has_flaw = flaws(request, replica.members()).any(|flaw| flaw == rejected);
         let is_promoted = |id| target.voters.contains(&id) && !raft.membership().is_voter(id);
+
         let (is_true, mark) = match rejected {
             ChangeRejected::WasRemoved { .. } => (has_flaw, Some(Mark::ChangeOfFormer)),
             ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
@@ -138,12 +146,14 @@ impl<W: Workload> World<W> {
                 }
             },
         };
+
         ensure!(
             is_true,
             Membership,
             "member {} rejects {request:?} with a wrong reason: {rejected}",
             request.member + 1
         );
+
         mark.into_iter().for_each(|mark| self.marks.hit(mark));
     }
 
@@ -151,11 +161,14 @@ impl<W: Workload> World<W> {
     pub(super) fn check_outcomes(&mut self, member: usize) {
         let here = &self.members[member];
         let Some(replica) = &here.replica else { return };
-        let (raft, memberships) = (replica.raft(), &self.safety.memberships);
+        let raft = replica.raft();
+        let memberships = &self.safety.memberships;
+
         self.accepted.awaited.retain(|&(owner, incarnation, entry)| {
             if (owner, incarnation) != (member, here.incarnation) {
                 return owner != member;
             }
+
             let key = (entry.index, entry.term);
             let has_outcome = entry.index <= raft.commit_index();
             let outcome = replica.change_outcome(entry);
@@ -169,6 +182,7 @@ impl<W: Workload> World<W> {
                     !has_outcome || is_open && memberships.is_committed(key)
                 }
             };
+
             ensure!(
                 is_correct,
                 Membership,
@@ -176,6 +190,7 @@ impl<W: Workload> World<W> {
                 member + 1,
                 raft.commit_index()
             );
+
             outcome != ChangeOutcome::Unknown
         });
     }
@@ -183,6 +198,7 @@ impl<W: Workload> World<W> {
     /// Checks the contexts and the members of a new entry against the cause of that entry.
     pub(super) fn check_cause(&self, key: Key, step: Step, before: &Members, after: &Members) {
         let supplied = self.accepted.contexts.get(&key);
+
         // A new data directory inherits the context of its member.
         let context = |id: NodeId| {
             let of_number = before.contexts.iter().find(|(known, _)| known.value() == id.value());
@@ -190,6 +206,7 @@ impl<W: Workload> World<W> {
             let context = context.or(before.contexts.get(&id)).or(of_number.map(|(_, it)| it));
             Some((id, context?.clone()))
         };
+
         let contexts = after.membership.members().filter_map(context).collect();
         let gone = || before.membership.members().filter(|id| !after.membership.is_member(*id));
         let removed = before.removed.iter().copied().chain(gone()).collect();
@@ -200,9 +217,11 @@ impl<W: Workload> World<W> {
             "the entry at {} has {after:?}, but {expected:?} follows from the previous one",
             key.0
         );
+
         if supplied.is_some() || step == Step::Ended {
             return;
         }
+
         let numbers = |members: &Members| -> [BTreeSet<u64>; 2] {
             let voters = members.membership.incoming.iter().map(|id| id.value()).collect();
             [voters, members.membership.members().map(NodeId::value).collect()]
@@ -225,6 +244,7 @@ fn flaws(request: &ChangeRequest, members: &Members) -> impl Iterator<Item = Cha
     let MembershipChange { voters, learners, .. } = &request.target;
     let mut flaws: Vec<ChangeRejected> = Vec::new();
     flaws.extend(voters.is_empty().then_some(ChangeRejected::Core(ChangeError::NoVoters)));
+
     for &member in voters.union(learners) {
         let is_member = members.membership.is_member(member);
         if voters.contains(&member) && learners.contains(&member) {
@@ -237,6 +257,7 @@ fn flaws(request: &ChangeRequest, members: &Members) -> impl Iterator<Item = Cha
             flaws.push(ChangeRejected::WasRemoved { member });
         }
     }
+
     for (&member, context) in &request.contexts {
         if CONTEXT_BYTES_MAX < context.len() {
             flaws.push(ChangeRejected::ContextTooLarge { member, bytes: context.len() });
@@ -245,5 +266,6 @@ fn flaws(request: &ChangeRequest, members: &Members) -> impl Iterator<Item = Cha
             flaws.push(ChangeRejected::NotAMember { member });
         }
     }
+
     flaws.into_iter()
 }

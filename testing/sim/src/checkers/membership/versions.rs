@@ -50,6 +50,7 @@ impl<W: Workload> World<W> {
             "member {} founds a cluster of version {version}; the founders support {supported:?}",
             leader + 1
         );
+
         if supported.iter().any(|supported| supported != version) {
             self.marks.hit(Mark::FoundedMixed);
         }
@@ -67,13 +68,16 @@ impl<W: Workload> World<W> {
         if version == before.version {
             return;
         }
+
         let name = format!("member {} sets the version {version} at {}", leader + 1, key.0);
         ensure!(
             version.covers(before.version) && *after == Members { version, ..before.clone() },
             Version,
             "{name}. The entry must only raise the version of {before:?}, but has {after:?}"
         );
-        let (here, now) = (&self.members[leader], self.local(leader));
+
+        let here = &self.members[leader];
+        let now = self.local(leader);
         let is_requested = self.upgrades.requested == Some(EntryId::new(key.1, key.0));
         let timeout = Duration::from_micros(self.schedule.settings.election_timeout);
         for id in after.membership.members() {
@@ -83,6 +87,7 @@ impl<W: Workload> World<W> {
                 Version,
                 "{name}, although the last greeting of member {id} is {greeted:?}"
             );
+
             if here.clock.was_rewound() {
                 continue;
             }
@@ -92,6 +97,7 @@ impl<W: Workload> World<W> {
                 Version,
                 "{name}, although member {id} does not respond"
             );
+
             let end = greeted.and_then(|greeted| Some(greeted.at.after(greeted.greeting.delay?)));
             ensure!(
                 is_requested || end.is_some_and(|end| end <= now),
@@ -99,6 +105,7 @@ impl<W: Workload> World<W> {
                 "{name} by itself, although the delay of member {id} has not ended"
             );
         }
+
         self.marks.hit(if is_requested {
             Mark::FinalizedByOperator
         } else {
@@ -113,8 +120,8 @@ impl<W: Workload> World<W> {
         machine: &Machine<W::Machine>,
         applied: Index,
     ) {
-        let (actual, expected) =
-            (machine.cluster_version(), self.safety.memberships.version_at(applied));
+        let actual = machine.cluster_version();
+        let expected = self.safety.memberships.version_at(applied);
         ensure!(
             actual == expected,
             Version,
@@ -126,7 +133,9 @@ impl<W: Workload> World<W> {
 
     /// Checks that a member stops or refuses to start only for a committed version that it lacks.
     pub(crate) fn check_unsupported(&self, member: usize, error: UnsupportedVersion) {
-        let (here, memberships) = (&self.members[member], &self.safety.memberships);
+        let here = &self.members[member];
+        let memberships = &self.safety.memberships;
+
         // A leader may commit the entry and stop in one step, which the checkers do not see.
         let is_committed = |&(index, term): &Key| {
             let raft = here.replica.as_ref().map(|replica| replica.raft());
@@ -134,6 +143,7 @@ impl<W: Workload> World<W> {
                 || raft
                     .is_some_and(|it| index <= it.commit_index() && it.term_at(index) == Some(term))
         };
+
         let mut committed = memberships.entries.iter().filter(|(key, _)| is_committed(key));
         let supported = self.upgrades.supported(here.program);
         ensure!(
@@ -152,8 +162,10 @@ impl<W: Workload> World<W> {
     pub(crate) fn is_upgrade_due(&self, leader: usize, healthy: &[usize]) -> bool {
         let Some(replica) = &self.members[leader].replica else { return false };
         let Members { membership, version, .. } = replica.members();
+
         let supported = |id: NodeId| {
-            let (slot, here) = (slot_of(id.value()), &self.members[slot_of(id.value())]);
+            let slot = slot_of(id.value());
+            let here = &self.members[slot_of(id.value())];
             let is_healthy = here.id == id && healthy.contains(&slot);
             if is_healthy { self.upgrades.supported(here.program) } else { *version }
         };

@@ -97,6 +97,7 @@ impl SafetyChecker {
     pub(crate) fn on_start(&mut self, member: usize, raft: &Raft) {
         self.check_durable_kept(member, raft);
         self.check_recovered_log(member, raft);
+
         let Observed { durable, sent_term, .. } = self.seen[member];
         self.seen[member] = Observed {
             id: raft.id(),
@@ -113,6 +114,7 @@ impl SafetyChecker {
     pub(crate) fn check_durable_kept(&self, member: usize, raft: &Raft) {
         let Durable { last, hard_state } = self.seen[member].durable;
         let name = member + 1;
+
         ensure!(
             hard_state.term <= raft.term(),
             Durability,
@@ -120,6 +122,7 @@ impl SafetyChecker {
             raft.term(),
             hard_state.term
         );
+
         let vote = raft.status().voted_for;
         ensure!(
             hard_state.term < raft.term()
@@ -130,6 +133,7 @@ impl SafetyChecker {
             raft.term(),
             hard_state.voted_for
         );
+
         let sent_term = self.seen[member].sent_term;
         ensure!(
             sent_term <= raft.term(),
@@ -137,6 +141,7 @@ impl SafetyChecker {
             "member {name} starts in term {}, but has sent messages in term {sent_term}",
             raft.term()
         );
+
         ensure!(
             has_entry(raft, last),
             Durability,
@@ -151,6 +156,7 @@ impl SafetyChecker {
         if !raft.is_blank() {
             self.check_starts(member, raft, 0);
         }
+
         // A new incarnation's commit index comes only from its snapshot.
         ensure!(
             raft.commit_index() <= self.commit(),
@@ -223,22 +229,19 @@ impl SafetyChecker {
         applied: Index,
         installed: Option<EntryId>,
     ) -> Changes {
-        let (term, commit, last) = (raft.term(), raft.commit_index(), raft.last());
-        let is_founder = raft.is_leader() && raft.is_blank();
-        let has_all = || raft.membership().members().all(|voter| self.has_vote(raft, voter));
-        ensure!(
-            !is_founder || has_all(),
-            ElectionSafety,
-            "member {} founds a cluster in term {term} without the votes of all of {:?}",
-            member + 1,
-            raft.membership()
-        );
+        let term = raft.term();
+        let commit = raft.commit_index();
+        let last = raft.last();
+
+        self.check_founder(member, raft);
+
         // Record a leader only after its cluster is founded. Until then, all disks may be lost
         // together with their votes, so a term may have two leaders.
         let is_leader = raft.is_leader() && !raft.is_blank();
         let seen = &mut self.seen[member];
         let mut changes = Changes::default();
         let name = member + 1;
+
         ensure!(
             seen.term <= term,
             Monotonicity,
@@ -257,6 +260,7 @@ impl SafetyChecker {
             "member {name} has applied {applied} of {commit}, and had applied {}",
             seen.applied
         );
+
         let became_leader = is_leader && (!seen.is_leader || seen.term != term);
         let before = std::mem::replace(&mut seen.last, last);
         let commit_before = std::mem::replace(&mut seen.commit, commit);
@@ -266,6 +270,7 @@ impl SafetyChecker {
             LeaderAppendOnly,
             "the leader of term {term}, member {name}, removed or replaced its own entry {before}"
         );
+
         seen.term = term;
         seen.applied = applied;
         seen.is_leader = is_leader;
@@ -274,6 +279,7 @@ impl SafetyChecker {
             RoleName::PreCandidate => seen.is_candidate,
             RoleName::Follower | RoleName::Leader => false,
         };
+
         if became_leader {
             self.on_leader(member, raft);
         }
@@ -281,6 +287,7 @@ impl SafetyChecker {
             let is_longer = raft.term_at(before.index) == Some(before.term);
             self.check_starts(member, raft, if is_longer { before.index.value() } else { 0 });
         }
+
         if commit_before < commit {
             // A leader may commit only up to an entry of its own term. The exception is a leader
             // that lost its state and learns the commit index from a peer's snapshot.
@@ -292,30 +299,49 @@ impl SafetyChecker {
                  replicas of an entry of term {:?} (§5.4.2)",
                 raft.term_at(commit)
             );
+
             let known = self.commit();
             self.on_commit(member, raft, commit_before);
             changes.committed = known < commit;
             let first = raft.term_at(known.next()).unwrap_or_default();
             changes.of_earlier_term = changes.committed && is_leader && first < term;
         }
+
         changes
+    }
+
+    /// Checks that a member founds a cluster only with the votes of all founders.
+    fn check_founder(&self, member: usize, raft: &Raft) {
+        let term = raft.term();
+        let is_founder = raft.is_leader() && raft.is_blank();
+        let has_all = || raft.membership().members().all(|voter| self.has_vote(raft, voter));
+        ensure!(
+            !is_founder || has_all(),
+            ElectionSafety,
+            "member {} founds a cluster in term {term} without the votes of all of {:?}",
+            member + 1,
+            raft.membership()
+        );
     }
 
     /// Checks election safety and leader completeness.
     fn on_leader(&mut self, member: usize, raft: &Raft) {
-        let (name, term) = (member + 1, raft.term());
+        let name = member + 1;
+        let term = raft.term();
         let leader = *self.leaders.entry(term).or_insert(raft.id());
         ensure!(
             leader == raft.id(),
             ElectionSafety,
             "members {leader} and {name} both lead term {term}"
         );
+
         ensure!(
             is_quorum(raft.membership(), |voter| self.has_vote(raft, voter)),
             ElectionSafety,
             "member {name} leads term {term} without the votes of a quorum of {:?}",
             raft.membership()
         );
+
         // Require only the entries that were committed in earlier terms. Delayed votes may elect
         // this leader after a later term has committed more.
         let count = self.committed_in.partition_point(|committed_in| *committed_in < term);
@@ -326,6 +352,7 @@ impl SafetyChecker {
             "member {name} leads term {term} with a log up to {}; {commit} is committed",
             raft.last()
         );
+
         let base = raft.base().index.value();
         for (at, committed) in (1..).zip(&self.committed[..count]).filter(|(at, _)| base <= *at) {
             let held = raft.term_at(Index::new(at));
@@ -360,6 +387,7 @@ impl SafetyChecker {
                 known.0,
                 known.1
             );
+
             if start.index.value() <= checked {
                 break;
             }
@@ -370,6 +398,7 @@ impl SafetyChecker {
     fn on_commit(&mut self, member: usize, raft: &Raft, from: Index) {
         let name = member + 1;
         let commit = raft.commit_index();
+
         let mut index = from;
         while index < commit {
             index = index.next();
@@ -384,6 +413,7 @@ impl SafetyChecker {
                 );
                 continue;
             }
+
             let term = raft.term_at(index).unwrap_or_default();
             match self.committed.get(position) {
                 Some(committed) => ensure!(
@@ -417,7 +447,8 @@ impl SafetyChecker {
 
     /// Returns the memberships committed since the last call.
     pub(crate) fn commit_memberships(&mut self) -> Vec<Key> {
-        let (commit, committed) = (self.commit(), &self.committed);
+        let commit = self.commit();
+        let committed = &self.committed;
         self.memberships.on_committed(commit, |index| {
             let position = usize::try_from(index.value() - 1).expect("indexes are small here");
             committed[position]
@@ -465,6 +496,7 @@ impl SafetyChecker {
                 self.check_durable_by(&entry.members.membership, key.0);
             }
         }
+
         let leader = self.seen.iter().find(|seen| seen.is_leader);
         if leader.is_some_and(|leader| !self.holds(leader.id, commit)) {
             marks.hit(Mark::CommittedByOthers);

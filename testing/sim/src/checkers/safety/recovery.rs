@@ -79,24 +79,29 @@ impl<W: Workload> World<W> {
         let Rehearsals { random, occurrences } = &mut self.rehearsals;
         let occurrences = &mut occurrences[moment as usize];
         *occurrences += 1;
+
         let here = &self.members[member];
         if moment.percent() <= random.below(100 * *occurrences) || here.health != Health::Healthy {
             return;
         }
+
         let random = &mut Random::new(random.next(), 44);
         if here.lacks_only_a_file {
             // The member has lost a file of its checkpoints, and may not have repaired them yet.
             return;
         }
+
         let mut disk = here.disk.crash(&mut Choices::seeded(random.next()));
         let loss = if random.below(3) > 0 { self.lose_one(member, &disk, random) } else { None };
         let may_rejoin = random.below(2) == 0;
         self.marks.hit(Mark::Rehearsed);
+
         if random.below(3) == 0 {
             disk.cut_power_after(random.magnitude(1, 40) - 1);
             drop(self.open_copy(member, &disk, may_rejoin));
             disk = disk.crash(&mut Choices::seeded(random.next()));
         }
+
         // The second start reads the records that the first one has written.
         for _ in 0..random.between(1, 2) {
             let opened = self.open_copy(member, &disk, may_rejoin);
@@ -111,11 +116,13 @@ impl<W: Workload> World<W> {
         let is_traceless = name.ends_with(".snap") && !self.is_reset_durable(member, disk);
         let is_empty = || disk.content(&name).is_some_and(|it| it.iter().all(|byte| *byte == 0));
         let is_spare = name == "sealed" || name.starts_with("log-") && is_empty();
+
         if name.ends_with(".snap") && random.below(3) == 0 {
             disk.rot(&name, random.magnitude(1, bytes.max(1)) - 1, 1 << random.below(8));
         } else {
             disk.remove(&name).and_then(|()| disk.sync_dir()).ok()?;
         }
+
         Some(Loss { name, disk: disk.fork(), is_spare, is_traceless })
     }
 
@@ -124,15 +131,18 @@ impl<W: Workload> World<W> {
         let directory = identity(disk).ok().flatten().map(|found| found.directory);
         let id = directory.map_or(here.id, |directory| here.id.in_directory(directory));
         let next = (may_rejoin && id == here.id).then(|| here.next_id().directory());
+
         // The disk may hold a snapshot that the member's own program must reject.
         let machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
-        let (setup, now) = (self.setup_of(member, id, NEWEST), self.local(member));
+        let setup = self.setup_of(member, id, NEWEST);
+        let now = self.local(member);
         Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| next)
     }
 
     /// Checks that a copy has recovered everything, or has reported a loss that is real.
     fn check_opened(&mut self, member: usize, opened: &Opened<W::Machine>, loss: Option<&Loss>) {
-        let (id, name) = (self.members[member].id, loss.map(|loss| &loss.name));
+        let id = self.members[member].id;
+        let name = loss.map(|loss| &loss.name);
         let is_complete = |(replica, _): &(Replica<_, _>, _)| {
             replica.raft().id() == id && replica.log().base().index <= replica.applied().index
         };
@@ -144,8 +154,10 @@ impl<W: Workload> World<W> {
              everything, but it does not recover: {:?}",
             opened.as_ref().map(|(_, notices)| notices)
         );
+
         let Ok((replica, _)) = opened else { return };
-        let (raft, seen) = (replica.raft(), &self.safety.seen[member]);
+        let raft = replica.raft();
+        let seen = &self.safety.seen[member];
         if raft.id() != id {
             self.marks.hit(Mark::RehearsedQuarantine);
             ensure!(
@@ -167,6 +179,7 @@ impl<W: Workload> World<W> {
         } else {
             self.safety.check_durable_kept(member, raft);
         }
+
         self.check_recovered(member, id, replica);
     }
 
@@ -177,8 +190,11 @@ impl<W: Workload> World<W> {
         id: NodeId,
         replica: &Replica<MemDisk, Machine<W::Machine>>,
     ) {
-        let (raft, log, applied) = (replica.raft(), replica.log(), replica.applied());
+        let raft = replica.raft();
+        let log = replica.log();
+        let applied = replica.applied();
         self.safety.check_recovered_log(member, raft);
+
         let is_readable = |index: Index| log.read(index, index.next(), 1).is_ok();
         ensure!(
             (raft.base(), raft.last()) == (log.base(), log.last())
@@ -192,17 +208,21 @@ impl<W: Workload> World<W> {
             log.base(),
             log.last()
         );
+
         let memberships = &self.safety.memberships;
         if !raft.is_blank() {
             memberships.check_held(member, memberships.key_in(raft), raft, replica.members());
         }
+
         if applied.index == Index::ZERO {
             return;
         }
+
         let key = memberships.key_at(applied.index);
         memberships.check_applied(member, key, replica.members_applied());
         let machine = replica.machine().expect("no job has begun");
         self.check_version_of(member, machine, applied.index);
+
         let digest = self.applied_log.borrow().digest_at(applied.index, machine.cluster_version());
         ensure!(
             self.safety.is_committed(applied)

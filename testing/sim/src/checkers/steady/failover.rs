@@ -53,26 +53,33 @@ impl<W: Workload> World<W> {
     /// Ends the term of the leader. Ends the run instead if the others are no quorum.
     pub(super) fn begin_failover(&mut self) {
         use Cause::{Crash, Cut, Removal, SlowDisk, Transfer};
+
         let steady = self.steady();
-        let (leader, mut others) = (steady.leader, steady.members.clone());
+        let leader = steady.leader;
+        let mut others = steady.members.clone();
         let cause = [Crash, Crash, Cut, Cut, Transfer, SlowDisk, Removal][steady.random.index(7)];
         let cause = if cause == SlowDisk && self.has_slow_disks() { Crash } else { cause };
+
         others.retain(|member| *member != leader);
         if !self.is_quorum_of(leader, &others) {
             self.is_over = true;
             return;
         }
+
         self.marks.hit(Mark::SteadyFailover);
         self.check_disk(leader);
         self.enter(Stage::Failover, 0);
+
         // After a transfer, the former leader remains, and may even be elected again.
         if !matches!(cause, Transfer | SlowDisk) {
             self.steady().members.clone_from(&others);
             self.healing.as_mut().expect("the members are healed").members.clone_from(&others);
         }
+
         let campaign_due = Some(self.now + self.campaign_time(leader, cause));
         let mut failover =
             Failover { cause, since: self.now, campaign_due, elected_at: None, operation: None };
+
         // In the other runs, no write follows the first entry of the new term.
         if self.clients.count() > 0 && self.steady().random.below(2) == 0 {
             self.clients.restrict_to(&others);
@@ -81,6 +88,7 @@ impl<W: Workload> World<W> {
             failover.operation = Some(operation);
         }
         self.steady().failover = Some(failover);
+
         self.depose(leader, &others, cause);
         others.into_iter().for_each(|member| self.begin_read(member));
     }
@@ -129,6 +137,7 @@ impl<W: Workload> World<W> {
         let is_in_flight =
             |event: &Event| matches!(event, Event::Arrive { message, .. } if message.from == id);
         let is_noticed = death_is_noticed && !self.queue.events().any(is_in_flight);
+
         let wait = match cause {
             Cause::Crash if is_noticed && lease == 0 => heartbeat,
             Cause::Crash if is_noticed => election_timeout + heartbeat,
@@ -139,37 +148,46 @@ impl<W: Workload> World<W> {
             Cause::SlowDisk => election_timeout + heartbeat + self.probe_time(),
             Cause::Removal => self.probe_time(),
         };
+
         let delay = if matches!(cause, Cause::Crash | Cause::Cut) {
             self.read_time()
         } else {
             self.probe_time()
         };
+
         wait + delay
     }
 
     /// Checks the time limits, and ends the run once the remaining members have converged.
     pub(super) fn check_failover(&mut self) {
         let steady = self.steady();
-        let (former, members) = (steady.leader, steady.members.clone());
+        let former = steady.leader;
+        let members = steady.members.clone();
         let has_reads = !steady.reads.is_empty();
         let Some(Failover { cause, since, campaign_due, elected_at, operation }) = steady.failover
         else {
             return;
         };
-        let (elapsed, timeout) = (self.now - since, self.schedule.settings.election_timeout);
+
+        let elapsed = self.now - since;
+        let timeout = self.schedule.settings.election_timeout;
         let late = |what: &str| {
             let progress = self.describe_progress(&members);
             format!("{elapsed} us after a failover ({cause:?}), {what}; members: {progress}")
         };
+
         // The operator may stop a removed leader before it has transferred leadership.
         let is_stopped = cause == Cause::Removal && !self.members[former].is_up();
         let is_early = campaign_due.is_none_or(|due| self.now <= due);
         ensure!(is_early || is_stopped, SteadyState, "{}", late("no member has campaigned"));
+
         let is_overdue = cause == Cause::Cut && timeout + self.read_time() < elapsed;
         let still_leads = is_overdue && self.members[former].is_leader();
         ensure!(!still_leads, SteadyState, "{}", late("the isolated leader has not stepped down"));
+
         let has_leader = elected_at.is_some() && self.agreed_leader(&members).is_some();
         ensure!(has_leader || elapsed <= self.election_time(), Liveness, "{}", late("none leads"));
+
         let is_served = !has_reads && operation.is_none_or(|it| !self.clients.is_open(it));
         let is_due =
             has_leader && elected_at.is_some_and(|at| at + 2 * self.probe_time() < self.now);
@@ -179,10 +197,12 @@ impl<W: Workload> World<W> {
             "{}",
             late("the new leader leaves requests open")
         );
+
         if is_served && has_leader && self.converged(&members).is_some() {
             operation.into_iter().for_each(|operation| self.check_probe(operation));
             self.is_over = true;
         }
+
         self.check_again(self.probe_time().min(timeout / 4));
     }
 }

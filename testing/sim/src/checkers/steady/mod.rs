@@ -80,6 +80,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn begin_steady(&mut self, leader: usize, members: Vec<usize>) {
         self.network.stabilize(&members);
         self.clients.restrict_to(&members);
+
         // A fault may have delayed these events by many election timeouts.
         let late = self.now + 4 * self.schedule.settings.latency;
         self.queue.remove_where(|at, event| {
@@ -92,6 +93,7 @@ impl<W: Workload> World<W> {
                         | Event::Request { .. }
                 )
         });
+
         self.steady = Some(Steady {
             stage: Stage::Settle,
             deadline: 0,
@@ -141,7 +143,9 @@ impl<W: Workload> World<W> {
                 self.check_traffic();
                 self.reset_traffic();
                 self.enter(Stage::Idle, self.stage_time());
-                let (member, mut random) = (self.random_member(), self.steady().random.clone());
+
+                let member = self.random_member();
+                let mut random = self.steady().random.clone();
                 if random.below(3) == 0 {
                     self.lose_checkpoint_file(member, &mut random);
                 }
@@ -174,7 +178,8 @@ impl<W: Workload> World<W> {
 
     /// Checks the age of the waiting reads, and starts another one at each of `members`.
     fn continue_reads(&mut self, left: usize, members: [usize; 2]) {
-        let (now, limit) = (self.now, self.read_time());
+        let now = self.now;
+        let limit = self.read_time();
         let oldest = self.steady().reads.first().copied();
         if let Some((member, _, since)) = oldest {
             ensure!(
@@ -186,6 +191,7 @@ impl<W: Workload> World<W> {
         } else if left == 0 {
             return self.begin_probe(0);
         }
+
         members.into_iter().filter(|_| left > 0).for_each(|member| self.begin_read(member));
         let pause = self.schedule.settings.latency * 3 / 2;
         self.enter(Stage::Reads { left: left.saturating_sub(1), members }, pause);
@@ -193,7 +199,8 @@ impl<W: Workload> World<W> {
 
     /// Requests a linearizable read that has no client.
     fn begin_read(&mut self, member: usize) {
-        let (now, local) = (self.now, self.local(member));
+        let now = self.now;
+        let local = self.local(member);
         let Some(replica) = &mut self.members[member].replica else { return };
         let ticket = replica.read(local);
         self.steady().reads.push((member, ticket, now));
@@ -216,6 +223,7 @@ impl<W: Workload> World<W> {
         if let Some(failover) = &mut steady.failover {
             failover.on_event(self.now, event);
         }
+
         let is_election = matches!(
             event,
             CoreEvent::BecameCandidate { .. }
@@ -243,11 +251,14 @@ impl<W: Workload> World<W> {
 
     /// Starts a stage that lasts at least `duration`.
     fn enter(&mut self, stage: Stage, duration: Time) {
-        let (leader, members) = (self.steady().leader, self.steady().members.clone());
+        let leader = self.steady().leader;
+        let members = self.steady().members.clone();
         let catch_up = if stage == Stage::Drain { self.catch_up(leader, &members) } else { 0 };
         let end = self.now + duration;
         let deadline = end + CONVERGENCE_MAX + self.slow_allowance() + catch_up;
-        (self.steady().stage, self.steady().deadline) = (stage, deadline);
+
+        self.steady().stage = stage;
+        self.steady().deadline = deadline;
         self.queue.push(end, Event::CheckSteady);
     }
 
@@ -258,6 +269,7 @@ impl<W: Workload> World<W> {
         else {
             return false;
         };
+
         self.steady().leader = leader;
         let Some(replica) = &self.members[leader].replica else { return false };
         let raft = replica.raft();
@@ -273,23 +285,28 @@ impl<W: Workload> World<W> {
         self.steady().term = self.safety.seen[leader].term;
         self.reset_traffic();
         self.begin_outage();
+
         self.is_closing = false;
         for client in 0..self.clients.count() {
             self.queue.push(self.now + self.clients.pause(client), Event::Begin { client });
         }
+
         self.enter(Stage::Load, self.stage_time());
     }
 
     /// May stop a follower or cut it off, if the others are a quorum.
     fn begin_outage(&mut self) {
         let steady = self.steady();
-        let (leader, mut others) = (steady.leader, steady.members.clone());
+        let leader = steady.leader;
+        let mut others = steady.members.clone();
         let absent = others.swap_remove(steady.random.index(others.len()));
-        let (kind, salt) = (steady.random.below(6), steady.random.below(1 << 32));
+        let kind = steady.random.below(6);
+        let salt = steady.random.below(1 << 32);
         let is_spare = absent != leader && self.is_quorum_of(leader, &others);
         if !is_spare || 3 < kind || self.members[absent].health != Health::Healthy {
             return;
         }
+
         self.marks.hit(Mark::SteadyOutage);
         self.steady().absent = Some(absent);
         self.clients.restrict_to(&others);
@@ -313,8 +330,10 @@ impl<W: Workload> World<W> {
     /// Sends the single request `number`, or else starts the membership change.
     fn begin_probe(&mut self, number: usize) {
         let steady = self.steady();
-        let (leader, count) = (steady.leader, steady.members.len());
+        let leader = steady.leader;
+        let count = steady.members.len();
         let member = steady.members[number % count];
+
         // With slow disks, each request costs many heartbeats.
         let probes = if self.has_slow_disks() { 2 } else { PROBES * count };
         if number == probes || self.clients.count() == 0 {
@@ -324,6 +343,7 @@ impl<W: Workload> World<W> {
             let rest = election_timeout + 2 * (heartbeat + self.probe_time());
             return self.enter(Stage::Change, rest);
         }
+
         self.clients.restrict_to(&[member]);
         let operation = self.clients.begin_plain(self.now, &self.schedule.settings);
         self.send_first(operation);

@@ -40,22 +40,26 @@ impl<W: Workload> World<W> {
         let Some(replica) = &here.replica else { return };
         let record = &mut here.snapshots;
         record.has_failed = false;
+
         // A leader compacts only the entries that it has stored.
         if replica.last_included() != last_included
             || replica.raft().durable_index() < last_included.index
         {
             return record.on_disturbed();
         }
+
         let [previous, _] = record.regular;
         if previous == Some(last_included.index) {
             // A repair has written the same snapshot again.
             return record.on_disturbed();
         }
         record.regular = [Some(last_included.index), previous];
+
         let is_timed = has_timed_snapshots(&self.schedule.settings, self.schedule.seed);
         let Some(previous) = previous.filter(|_| !record.was_requested && !is_timed) else {
             return;
         };
+
         let bytes = bytes_between(replica.log(), previous, last_included.index);
         let interval = self.schedule.settings.snapshot_bytes;
         // The size of entries on disk is only an estimate.
@@ -75,6 +79,7 @@ impl<W: Workload> World<W> {
         let steady = self.steady();
         let members = steady.members.clone();
         let sample = members[steady.random.index(members.len())];
+
         for member in members {
             self.check_queues(member);
             self.check_cache(member);
@@ -83,6 +88,7 @@ impl<W: Workload> World<W> {
                 self.check_files(member);
             }
         }
+
         let Some(machine) = self.members[sample].machine() else { return };
         if let Err(reason) = self.clients.workload().check_idle(machine.inner()) {
             violated(Checker::Memory, format!("member {} is idle, but {reason}", sample + 1));
@@ -98,6 +104,7 @@ impl<W: Workload> World<W> {
             ("peers", raft.peers().count(), others),
             ("compacted entries in the core", usize::try_from(compacted).unwrap_or(usize::MAX), 0),
         ];
+
         for (name, length, length_max) in replica.idle_lengths().into_iter().chain(core) {
             ensure!(
                 length <= length_max,
@@ -110,17 +117,22 @@ impl<W: Workload> World<W> {
 
     fn check_cache(&self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
-        let (log, limit) = (replica.log(), self.schedule.settings.cache_bytes);
-        let (base, last) = (log.base().index, log.last().index);
+        let log = replica.log();
+        let limit = self.schedule.settings.cache_bytes;
+        let base = log.base().index;
+        let last = log.last().index;
         let is_cached = |index: Index| {
             log.begin_read(index, index.next(), 1).is_ok_and(|read| read.is_cached())
         };
+
         // The cache holds the end of the log, so a binary search finds its start.
-        let (mut uncached, mut cached) = (base, last.next());
+        let mut uncached = base;
+        let mut cached = last.next();
         while uncached.next() < cached {
             let middle = uncached.plus(cached.since(uncached) / 2);
             *(if is_cached(middle) { &mut cached } else { &mut uncached }) = middle;
         }
+
         let bytes = bytes_between(log, uncached, last);
         ensure!(
             bytes <= limit,
@@ -132,15 +144,19 @@ impl<W: Workload> World<W> {
 
     /// Checks that no snapshot is overdue, and that the log was compacted.
     fn check_log_size(&self, member: usize) {
-        let (here, settings) = (&self.members[member], &self.schedule.settings);
+        let here = &self.members[member];
+        let settings = &self.schedule.settings;
         let Some(replica) = here.replica.as_ref().filter(|_| settings.snapshot_bytes > 0) else {
             return;
         };
+
         let files = here.disk.files();
         let sizes = |prefix: &'static str| {
             files.iter().filter(move |(name, _)| name.starts_with(prefix)).map(|(_, bytes)| *bytes)
         };
-        let (log, last_included) = (replica.log(), replica.last_included().index);
+
+        let log = replica.log();
+        let last_included = replica.last_included().index;
         let head = sizes("snapshot-").max().unwrap_or(0);
         let uncompressed = replica.deltas().bytes();
         let mut limit = settings.snapshot_bytes.max(head / 2).max(uncompressed / 16);
@@ -148,6 +164,7 @@ impl<W: Workload> World<W> {
             let whole = head + sizes("delta-").sum::<u64>().max(uncompressed);
             limit += HELD_INTERVALS * settings.snapshot_bytes.max(whole / 2);
         }
+
         let bytes = bytes_between(log, last_included, log.last().index);
         ensure!(
             bytes <= limit + limit / 4 || here.snapshots.has_failed,
@@ -156,13 +173,16 @@ impl<W: Workload> World<W> {
              one was due after {limit}",
             member + 1
         );
+
         let [Some(newest), Some(older)] = here.snapshots.regular else { return };
         // Compaction removes whole segments, and the trailing bytes end at a whole block.
-        let (trailing, start) = (settings.trailing_bytes / 4 * 5, here.snapshots.start);
+        let trailing = settings.trailing_bytes / 4 * 5;
+        let start = here.snapshots.start;
         // The trailing bytes include only entries that this incarnation has applied.
         if log.base().index < start && bytes_between(log, start, newest) <= trailing {
             return;
         }
+
         let needed = bytes_between(log, older, newest).max(trailing);
         let limit = needed + 3 * sizes("log-").max().unwrap_or(0);
         let bytes = bytes_between(log, log.base().index, newest);
@@ -186,8 +206,10 @@ impl<W: Workload> World<W> {
             // Only the checkpoints before `older` are removed, even if a later one is unusable.
             return;
         }
+
         self.marks.hit(Mark::SteadyFiles);
-        let (disk, setup) = (here.disk.fork(), setup(&self.schedule.settings, 0, here.id, 0));
+        let disk = here.disk.fork();
+        let setup = setup(&self.schedule.settings, 0, here.id, 0);
         let kept: Vec<_> = intact_checkpoints(&disk, setup.identity)
             .filter(|checkpoint| older <= checkpoint.last_included().index)
             .collect();
@@ -200,6 +222,7 @@ impl<W: Workload> World<W> {
             "member {} is idle, but has not removed the obsolete file {obsolete:?}",
             member + 1
         );
+
         let base = replica.log().base().index;
         let found = Log::open(disk.clone(), setup.identity, setup.log).map(|(log, _)| log.base());
         ensure!(

@@ -47,7 +47,8 @@ struct Link {
 
 impl<W: Workload> World<W> {
     pub(super) fn reset_traffic(&mut self) {
-        let (all, leader) = (self.members.len(), self.steady().leader);
+        let all = self.members.len();
+        let leader = self.steady().leader;
         let last = self.safety.seen[leader].last.index;
         self.steady().traffic = Traffic {
             since: self.now,
@@ -79,8 +80,10 @@ impl<W: Workload> World<W> {
         let Some(steady) = self.steady.as_mut().filter(|steady| steady.includes(from)) else {
             return;
         };
+
         let to = slot_of(message.to.value());
         let is_working = steady.is_working(from, to) && self.members[to].id == message.to;
+
         // After an offer, the leader probes for the end of the peer's log, and the peer rejects.
         let links = &mut steady.traffic.links;
         let may_probe = links[from][to].has_offered || links[to][from].has_offered;
@@ -121,6 +124,7 @@ impl<W: Workload> World<W> {
             Body::Lag { .. } | Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
             Body::Digest { .. } | Body::Received { .. } => false,
         };
+
         link.messages += 1;
         // Timers cannot distinguish a slow disk from a lost message.
         ensure!(
@@ -148,6 +152,7 @@ impl<W: Workload> World<W> {
         let entries = self.safety.seen[steady.leader].last.index.since(*last);
         let requests = wide(self.clients.attempts() - attempts);
         let is_idle = steady.stage == Stage::Idle;
+
         let limit = |count: u64, limit: u64, subject: std::fmt::Arguments<'_>| {
             ensure!(
                 count <= limit,
@@ -157,10 +162,12 @@ impl<W: Workload> World<W> {
                 steady.stage
             );
         };
+
         // A consistency check adds one entry, and one for each member. A restart causes a check.
         let checks = 3 + requests / CHECKS.entries + command_bytes / CHECKS.bytes;
         let own = if is_idle { 0 } else { 1 + checks * (wide(steady.members.len()) + 1) };
         limit(entries, requests + own, format_args!("the number of entries"));
+
         for from in steady.members.iter().copied() {
             for (to, link) in links[from].iter().enumerate() {
                 let name = format_args!("from member {} to member {}", from + 1, to + 1);
@@ -172,11 +179,13 @@ impl<W: Workload> World<W> {
                     let timed = if is_working { beats } else { 3 * beats };
                     timed + 2 * entries + 3 * (requests + reads) + if is_idle { 2 } else { SLACK }
                 };
+
                 // The leader also sends to the lost data directories that it could not replace yet.
                 let ids = self.directories_of(to, steady.leader).max(1);
                 limit(link.messages, ids * needed, format_args!("the number of messages {name}"));
                 let needed = ids * (2 * entries + 2 * beats + SLACK);
                 limit(link.entries, needed, format_args!("the number of entries {name}"));
+
                 let is_due = is_idle && from == steady.leader && steady.is_working(from, to);
                 ensure!(
                     !is_due || from == to || beats <= link.heartbeats + 1,
@@ -185,6 +194,7 @@ impl<W: Workload> World<W> {
                     link.heartbeats
                 );
             }
+
             if is_idle {
                 // A leader has a timer for each peer, and may read a probe's entry for it.
                 let ids = (0..self.members.len()).map(|to| self.directories_of(to, from).max(1));

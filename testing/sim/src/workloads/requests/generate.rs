@@ -52,6 +52,7 @@ impl Generator {
         let centre = random.below(u64::from(settings.keys));
         let needs_keys = 60 < settings.keys && self.filled < u64::from(settings.keys);
         let mut draw = Draw { known: self, random, settings, centre };
+
         let command = match draw.random.below(100) {
             0..10 if needs_keys => Operation::Txn(draw.fill()),
             0..22 => Operation::Put(draw.put()),
@@ -69,6 +70,7 @@ impl Generator {
                 return if is_local { Request::LocalQuery(query) } else { Request::Query(query) };
             }
         };
+
         if let Operation::Txn(request) = &command
             && is_read_only(request)
         {
@@ -88,6 +90,7 @@ impl Generator {
 
     pub(crate) fn on_answer(&mut self, answer: &Answer) {
         let Answer::Range(response) = answer else { return };
+
         self.revision = self.revision.max(response.header.map_or(0, |it| it.revision));
         if let Some(pair) = response.kvs.get(response.kvs.len() / 2) {
             self.pairs.truncate(PAIRS_MAX - 1);
@@ -143,7 +146,9 @@ impl Draw<'_> {
 
     /// Returns a key and the end of its range. One in `wide_odds` ranges may have any size.
     fn span(&mut self, wide_odds: u64) -> (Bytes, Bytes) {
-        let (first, keys) = (self.number(), u64::from(self.settings.keys));
+        let first = self.number();
+        let keys = u64::from(self.settings.keys);
+
         if self.one_in(wide_odds) {
             let end = first + self.random.magnitude(1, keys);
             return match self.random.below(6) {
@@ -153,6 +158,7 @@ impl Draw<'_> {
                 _ => (self.numbered(first), self.numbered(end)),
             };
         }
+
         let end = first + self.random.below(8);
         if self.one_in(2) {
             (self.key(), Bytes::new())
@@ -208,6 +214,7 @@ impl Draw<'_> {
             _ => 0,
         };
         let filter_odds = if self.one_in(4) { 3 } else { u64::MAX };
+
         RangeRequest {
             key,
             range_end,
@@ -226,8 +233,10 @@ impl Draw<'_> {
     }
 
     fn put(&mut self) -> PutRequest {
-        let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
+        let ignore_value = self.one_in(10);
+        let ignore_lease = self.one_in(10);
         let is_valid = !self.one_in(10);
+
         PutRequest {
             key: self.key(),
             value: if ignore_value && is_valid { Bytes::new() } else { self.value() },
@@ -255,6 +264,7 @@ impl Draw<'_> {
         if self.one_in(4) {
             return Operation::LeaseRevoke(LeaseRevokeRequest { id });
         }
+
         let ttl = if self.one_in(4) { LEASE_TTL_MAX + self.below(2) } else { 1 + self.below(9) };
         Operation::LeaseGrant(LeaseGrantRequest { id, ttl })
     }
@@ -263,6 +273,7 @@ impl Draw<'_> {
         let pair = self.known_pair();
         let is_known = !pair.key.is_empty() && self.one_in(2);
         let (key, range_end) = if is_known { (pair.key, Bytes::new()) } else { self.span(12) };
+
         let mut near = |number| if is_known || self.one_in(2) { number } else { self.below(3) };
         let operands = [
             TargetUnion::Version(near(pair.version)),
@@ -271,16 +282,19 @@ impl Draw<'_> {
             TargetUnion::Value(if is_known { pair.value } else { self.value() }),
             TargetUnion::Lease(self.lease()),
         ];
+
         let target = self.variant(5);
         let matching = usize::try_from(target).expect("small");
         let position = if self.one_in(20) { self.random.index(6) } else { matching };
         let target_union = operands.get(position).cloned();
+
         Compare { result: self.variant(4), target, key, target_union, range_end }
     }
 
     fn txn(&mut self, depth: u32, writes: bool) -> TxnRequest {
         let compare = (0..self.random.below(3)).map(|_| self.compare()).collect();
-        let (success, failure) = (self.branch(depth, writes), self.branch(depth, writes));
+        let success = self.branch(depth, writes);
+        let failure = self.branch(depth, writes);
         TxnRequest { compare, success, failure }
     }
 
@@ -300,20 +314,24 @@ impl Draw<'_> {
     /// may end with a read that exceeds a limit, so that the store must undo the writes.
     fn fill(&mut self) -> TxnRequest {
         let Settings { keys, key_bytes, limits, .. } = *self.settings;
-        let (keys, most) = (u64::from(keys), limits.txn_ops.min(FILL_BYTES_MAX / (key_bytes + 32)));
+        let keys = u64::from(keys);
+        let most = limits.txn_ops.min(FILL_BYTES_MAX / (key_bytes + 32));
         let count = (wide(most) + 1).saturating_sub(self.random.magnitude(1, wide(most) + 1) - 1);
         let count = count.min(keys);
+
         let (first, stride) = match self.random.below(4) {
             0 => (self.centre, keys - 1),
             1 => (self.centre, 31),
             _ => (self.known.filled, 1),
         };
         self.known.filled += if stride == 1 { count } else { 0 };
+
         let lease = self.lease();
         let put = |number| {
             let key = self.numbered((first + number * stride) % keys);
             Step::RequestPut(PutRequest { key, lease, ..PutRequest::default() })
         };
+
         let mut success: Vec<_> = (0..count).map(put).collect();
         success.extend(self.one_in(3).then(|| Step::RequestRange(self.range())));
         only(success)

@@ -87,6 +87,7 @@ pub(crate) fn answer(store: &Store, query: &Query, limits: &Limits) -> Answer {
         }
         Query::Invalid(command) => Err(check_command(command, limits).expect_err("it is invalid")),
     };
+
     answer.unwrap_or_else(Answer::Error)
 }
 

@@ -45,12 +45,15 @@ struct Branch<'a> {
 
 impl Model {
     pub(crate) fn new(limits: Limits) -> Self {
-        let (keys, leases, written) = Default::default();
+        let keys = BTreeMap::new();
+        let leases = BTreeSet::new();
+        let written = Vec::new();
         Self { keys, revision: 1, compacted: -1, leases, limits, written, bytes_left: 0 }
     }
 
     pub(crate) fn apply(&mut self, operation: &Operation) -> Result<Applied, Error> {
         self.bytes_left = usize::MAX;
+
         // The writes become one revision, or are undone after an error.
         let result = self.run(operation);
         if result.is_ok() {
@@ -59,6 +62,7 @@ impl Model {
         for key in self.written.drain(..).filter(|_| result.is_err()) {
             self.keys.entry(key).or_default().pop();
         }
+
         result
     }
 
@@ -86,6 +90,7 @@ impl Model {
                 validate::command(command, &self.limits).map(|()| Answer::Valid)
             }
         };
+
         answer.unwrap_or_else(Answer::Error)
     }
 
@@ -107,7 +112,10 @@ impl Model {
                 Applied::Compact(CompactionResponse { header: self.header() })
             }
             Operation::LeaseGrant(request) => {
-                let (header, id, ttl) = (self.header(), request.id, request.ttl);
+                let header = self.header();
+                let id = request.id;
+                let ttl = request.ttl;
+
                 require(ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)?;
                 require(self.leases.insert(id), Error::LeaseExists)?;
                 Applied::LeaseGrant(LeaseGrantResponse { header, id, ttl, error: String::new() })
@@ -182,6 +190,7 @@ impl Model {
             version: kept(true).map_or(0, |old| old.version) + 1,
             mod_revision: 0,
         });
+
         let prev_kv = old.filter(|_| request.prev_kv);
         PutResponse { header: self.header(), prev_kv }
     }
@@ -190,9 +199,11 @@ impl Model {
         let found = self.live(&request.key, &request.range_end, self.visible());
         let mut prev_kvs: Vec<KeyValue> = found.cloned().collect();
         let deleted = i64::try_from(prev_kvs.len()).expect("keys are few");
+
         for pair in &prev_kvs {
             self.push(KeyValue { key: pair.key.clone(), ..tombstone() });
         }
+
         prev_kvs.retain(|_| request.prev_kv);
         DeleteRangeResponse { header: self.header(), deleted, prev_kvs }
     }
@@ -201,22 +212,26 @@ impl Model {
         let at = if request.revision > 0 { request.revision } else { self.visible() };
         require(at <= self.visible(), Error::FutureRevision)?;
         require(self.compacted <= at, Error::Compacted)?;
+
         let mut found: Vec<&KeyValue> = self.live(&request.key, &request.range_end, at).collect();
         let count = i64::try_from(found.len()).expect("keys are few");
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         let modified = (request.min_mod_revision, request.max_mod_revision);
         let created = (request.min_create_revision, request.max_create_revision);
+
         // Without an order or a filter, etcd applies the limit before it sorts.
         let is_plain = request.sort_order == 0 && (modified, created) == ((0, 0), (0, 0));
         if let Some(limit) = limit.filter(|_| is_plain) {
             found.truncate(limit + 1);
         }
+
         let is_within = |at: i64, (min, max)| (min == 0 || min <= at) && (max == 0 || at <= max);
         found.retain(|pair| {
             !request.count_only
                 && is_within(pair.mod_revision, modified)
                 && is_within(pair.create_revision, created)
         });
+
         found.sort_by(|one, other| {
             let order = match request.sort_target {
                 0 => one.key.cmp(&other.key),
@@ -227,11 +242,13 @@ impl Model {
             };
             if request.sort_order == 2 { order.reverse() } else { order }
         });
+
         let more = limit.is_some_and(|limit| limit < found.len());
         let mut kvs: Vec<_> =
             found.into_iter().take(limit.unwrap_or(usize::MAX)).cloned().collect();
         kvs.iter_mut().filter(|_| request.keys_only).for_each(|pair| pair.value.clear());
         self.charge_pairs(&kvs)?;
+
         Ok(RangeResponse { header: self.header(), kvs, more, count })
     }
 
@@ -239,17 +256,20 @@ impl Model {
         let branch = self.select(request);
         let mut selected = Vec::new();
         branch.flatten(&mut selected);
+
         for operation in &selected {
             if let Request::RequestPut(put) = operation {
                 self.check_put(put)?;
             }
         }
+
         for operation in &selected {
             if let Request::RequestRange(RangeRequest { revision, .. }) = operation {
                 require(*revision == 0 || self.compacted <= *revision, Error::Compacted)?;
                 require(*revision <= self.revision, Error::FutureRevision)?;
             }
         }
+
         let response = self.execute(&branch)?;
         Ok(TxnResponse { header: self.header(), ..response })
     }
@@ -263,11 +283,13 @@ impl Model {
             }
             pairs.all(|pair| holds(compare, pair))
         });
+
         let operations = if succeeded { &request.success } else { &request.failure };
         let operations = operations.iter().flat_map(|it| &it.request).map(|operation| {
             let Request::RequestTxn(inner) = operation else { return (operation, None) };
             (operation, Some(self.select(inner)))
         });
+
         Branch { succeeded, operations: operations.collect() }
     }
 
@@ -284,6 +306,7 @@ impl Model {
             };
             responses.push(ResponseOp { response: Some(response) });
         }
+
         let header = Some(ResponseHeader::default());
         Ok(TxnResponse { header, succeeded: branch.succeeded, responses })
     }
@@ -313,6 +336,7 @@ fn holds(compare: &Compare, pair: &KeyValue) -> bool {
         None => (-1, 0, &[][..]),
     };
     let number = if target == compare.target { number } else { 0 };
+
     let order = match compare.target {
         0 => pair.version.cmp(&number),
         1 => pair.create_revision.cmp(&number),
@@ -321,6 +345,7 @@ fn holds(compare: &Compare, pair: &KeyValue) -> bool {
         4 => pair.lease.cmp(&number),
         _ => Ordering::Equal,
     };
+
     let results = [order.is_eq(), order.is_gt(), order.is_lt(), order.is_ne()];
     usize::try_from(compare.result).ok().and_then(|at| results.get(at)).is_none_or(|it| *it)
 }

@@ -34,6 +34,7 @@ pub(super) fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), Error> {
             level.iter().flat_map(|txn| nested(&txn.success).chain(nested(&txn.failure))).collect();
     }
     require(level.is_empty(), Error::TooDeep)?;
+
     operations(request, limits.txn_ops)?;
     writes(&request.success)?;
     writes(&request.failure).map(drop)
@@ -61,6 +62,7 @@ fn operations(request: &TxnRequest, left: usize) -> Result<(), Error> {
     let longest = compare.len().max(success.len()).max(failure.len());
     let left = left.checked_sub(longest).ok_or(Error::TooManyOps)?;
     require(compare.iter().all(|compare| !compare.key.is_empty()), Error::EmptyKey)?;
+
     success.iter().chain(failure).try_for_each(|operation| match &operation.request {
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
@@ -84,6 +86,7 @@ impl<'a> Writes<'a> {
             if end.is_empty() { *first == key } else { (*first..*end).contains(&key) }
         });
         require(!is_deleted && !self.keys.contains(&key), Error::DuplicateKey)?;
+
         self.keys.push(key);
         Ok(())
     }
@@ -91,7 +94,8 @@ impl<'a> Writes<'a> {
 
 /// Collects a branch's deletes, then its nested transactions, then its puts, as etcd does.
 fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
-    let (mut all, mut puts) = (Writes::default(), Vec::new());
+    let mut all = Writes::default();
+    let mut puts = Vec::new();
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
             all.ranges.push((&delete.key, &delete.range_end));
@@ -99,12 +103,15 @@ fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
             puts.push(&put.key);
         }
     }
+
     for txn in nested(operations) {
-        let (success, failure) = (writes(&txn.success)?, writes(&txn.failure)?);
+        let success = writes(&txn.success)?;
+        let failure = writes(&txn.failure)?;
         let only_failure = failure.keys.iter().filter(|key| !success.keys.contains(key));
         success.keys.iter().chain(only_failure).try_for_each(|key| all.add(key))?;
         all.ranges.extend(success.ranges.into_iter().chain(failure.ranges));
     }
+
     puts.into_iter().try_for_each(|key| all.add(key))?;
     Ok(all)
 }

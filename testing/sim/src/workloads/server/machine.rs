@@ -27,15 +27,20 @@ impl CheckedState {
     pub(super) fn check_idle(&self) -> Result<(), String> {
         let store = self.0.store();
         let views = store.reader().open_views();
-        let (mut bytes, mut copy) = (Vec::new(), Store::new());
+
+        let mut bytes = Vec::new();
+        let mut copy = Store::new();
         store.snapshot().write_to(&mut bytes).map_err(|error| error.to_string())?;
         copy.restore(&mut &bytes[..]).map_err(|error| error.to_string())?;
+
         // Tombstones may remain for the next checkpoint.
         let sizes = |store: &Store| (store.status().keys, store.status().bytes_live, store.usage());
-        let (own, needed) = (sizes(store), sizes(&copy));
+        let own = sizes(store);
+        let needed = sizes(&copy);
         if own == needed && views == 0 {
             return Ok(());
         }
+
         Err(format!("its store has {views} views, and the sizes {own:?} instead of {needed:?}"))
     }
 
@@ -53,8 +58,10 @@ impl RawStateMachine for CheckedState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
-        let (before, first) = (self.revision(), replies.len());
+        let before = self.revision();
+        let first = replies.len();
         self.0.apply(commands, replies);
+
         let after = self.revision();
         ensure!(
             before <= after,
@@ -82,7 +89,8 @@ impl RawStateMachine for CheckedState {
 
     /// Adds a hash of the content. The digest is only copied, so it cannot reveal a wrong delta.
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let (Checkpoint { head, history }, hash) = (self.0.checkpoint(stored), self.content_hash());
+        let Checkpoint { head, history } = self.0.checkpoint(stored);
+        let hash = self.content_hash();
         Checkpoint {
             head: Box::new(move |out| out.write_all(&hash).and_then(|()| head(out))),
             history,
@@ -101,17 +109,21 @@ impl RawStateMachine for CheckedState {
         if deltas.is_empty() {
             return self.restore(head);
         }
+
         let mut expected = [0; 4];
         head.read_exact(&mut expected)?;
+
         let has_failed = Arc::new(AtomicBool::new(false));
         let observe = |from| Box::new(Observed(from, Arc::clone(&has_failed))) as DeltaReader;
         let deltas = deltas.into_iter().map(observe).collect();
         let mut head = Observed(head, Arc::clone(&has_failed));
+
         if let Err(error) = self.0.restore_checkpoint(deltas, &mut head) {
             // If all reads succeeded, the checksums were valid, so no fault explains the error.
             ensure!(has_failed.load(Relaxed), StateMachineSafety, "{error}");
             return Err(error);
         }
+
         ensure!(
             self.content_hash() == expected,
             StateMachineSafety,
@@ -144,8 +156,10 @@ impl<R: Read> Read for Observed<R> {
 
 /// Checks that a reply survives its encoding, as it must in a session.
 fn check_saved(reply: &Reply) {
-    let (saved, mut bytes) = (Saved(reply.clone()), Vec::new());
+    let saved = Saved(reply.clone());
+    let mut bytes = Vec::new();
     saved.save(&mut bytes);
+
     let loaded = Saved::load(&bytes);
     ensure!(
         loaded.as_ref() == Some(&saved) && bytes.len() == saved.saved_len(),

@@ -113,6 +113,7 @@ impl Workload for ServerWorkload {
     fn prepare(&mut self, settings: &Settings, seed: u64) {
         let is_used = settings.all_requests && !settings.coordination;
         self.requests = is_used.then(|| (requests::Generator::default(), settings.limits));
+
         if is_used && settings.users {
             let mut random = Random::new(seed, 53);
             self.users = Some(users::Generator::new(&mut random));
@@ -138,6 +139,7 @@ impl Workload for ServerWorkload {
             }
             principal = users.principal(turn.random);
         }
+
         let share = *self.topics_share.get_or_insert_with(|| topics_share(turn.random));
         let request = if share > 0 && turn.random.below(100) < share {
             self.topics.next(&mut turn).map(|it| it, |it| Query::Topics(principal.clone(), it))
@@ -147,6 +149,7 @@ impl Workload for ServerWorkload {
         } else {
             return self.store.next(&mut turn).map(Command::Simple, Query::Simple);
         };
+
         let entry = |operation| match &mut self.users {
             Some(users) => users.entry(principal, operation, &mut turn).into(),
             None => Entry::from(operation).into(),
@@ -169,7 +172,8 @@ impl Workload for ServerWorkload {
             )
             .map(|()| Answer::Topics(topics::answer(state.topics(), query))),
             Query::Status => {
-                let (view, alarms) = (state.auth().view(), state.alarms().iter().collect());
+                let view = state.auth().view();
+                let alarms = state.alarms().iter().collect();
                 Ok(Answer::Status {
                     is_enabled: view.is_enabled(),
                     revision: view.revision(),
@@ -177,6 +181,7 @@ impl Workload for ServerWorkload {
                 })
             }
         };
+
         answer.unwrap_or_else(Answer::Denied)
     }
 
@@ -185,6 +190,7 @@ impl Workload for ServerWorkload {
         if let Some((request, response)) = simple(&operation.request, response) {
             return self.store.on_response(request, &response);
         }
+
         let requests = self.requests.as_mut().map(|(generator, _)| generator);
         match (response, requests, &mut self.users) {
             (Response::Reply(Ok(response)), requests, _) => {
@@ -208,6 +214,7 @@ impl Workload for ServerWorkload {
         if self.requests.is_none() {
             store::check(&operations.iter().filter_map(of_store).collect::<Vec<_>>());
         }
+
         let mut order: Vec<_> = operations.iter().filter(|it| it.index.is_some()).collect();
         order.sort_by_key(|it| (it.index, !matches!(it.request, Request::Command(_))));
         let mut model = Model::new(self.requests.as_ref().map(|(_, it)| requests::Model::new(*it)));
@@ -222,6 +229,7 @@ impl Workload for ServerWorkload {
         if let Some((request, response)) = simple(request, response) {
             return self.store.mark(request, &response);
         }
+
         match response {
             Response::Reply(Ok(response)) => topics::mark_of(response),
             Response::Reply(Err(Error::NoSpace)) => Some(Mark::RejectedByAlarm),
@@ -254,6 +262,7 @@ impl ServerWorkload {
                 model.answer(query).map(Response::Answer)
             }
         };
+
         let is_same = match (&expected, outcome) {
             (Some(expected), Outcome::Returned { response, .. }) => expected == response,
             (Some(Response::Reply(expected)), Outcome::Unknown { reply: Some(reply) }) => {
@@ -264,7 +273,9 @@ impl ServerWorkload {
         if is_same {
             return Ok(());
         }
-        let (expected, index) = (format!("{expected:?}"), index.unwrap_or_default());
+
+        let expected = format!("{expected:?}");
+        let index = index.unwrap_or_default();
         Err(format!("at {index} the model expects {expected:.2000} for {request:?}: {outcome:?}"))
     }
 }
@@ -280,6 +291,7 @@ fn authorize(
         Principal::Anonymous => None,
         Principal::User(identity) => Some(identity),
     };
+
     let lease_key = |lease, from: &[u8]| state.store().reader().lease_key_from(lease, from);
     state.auth().view().check(identity, access, lease_key)
 }
@@ -330,6 +342,7 @@ fn of_store(operation: &Operation<ServerWorkload>) -> Option<history::Operation>
         }
         Outcome::Rejected => history::Outcome::Rejected,
     };
+
     let client = u32::try_from(*client).expect("clients are few");
     Some(history::Operation { client, invoked: *invoked, request: simple_request, outcome })
 }
@@ -342,6 +355,7 @@ fn of_topics(operation: &Operation<ServerWorkload>) -> Option<topics::Call<'_>> 
         Outcome::Unknown { reply } => reply.as_ref(),
         Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Rejected => return None,
     };
+
     Some(topics::Call {
         invoked: operation.invoked,
         returned: operation.returned(),

@@ -42,16 +42,19 @@ impl Model {
     pub(super) fn apply(&mut self, entry: &Entry) -> Option<Reply> {
         let Entry { principal, session, operation, .. } = entry;
         let access = self.users.check(principal, &self.need(operation));
+
         let id = session.map(|header| (header.client.value(), header.sequence));
         let slot = id.and_then(|id| Some((self.owner(principal, id, access.is_ok())?, id)));
         if let Some(reply) = slot.and_then(|slot| self.saved.get(&slot)) {
             return Some(reply.clone());
         }
+
         let reply = match access {
             Err(error) => Err(Error::Denied(error)),
             Ok(()) if !self.alarms.is_empty() && adds_data(operation) => Err(Error::NoSpace),
             Ok(()) => self.execute(operation)?,
         };
+
         let is_waiting = matches!(&reply, Ok(Response::TakeWait(it)) if it.messages.is_empty());
         self.saved.extend(slot.filter(|_| !is_waiting).map(|slot| (slot, reply.clone())));
         Some(reply)
@@ -62,7 +65,8 @@ impl Model {
         let (principal, ranges) = match query {
             Query::Simple(_) => return None,
             Query::Status => {
-                let (is_enabled, revision) = (self.users.is_enabled, self.users.revision());
+                let is_enabled = self.users.is_enabled;
+                let revision = self.users.revision();
                 let alarms = self.alarms.clone().into_iter().collect();
                 return Some(Answer::Status { is_enabled, revision, alarms });
             }
@@ -77,9 +81,11 @@ impl Model {
                 (principal, query.topic().map_or(Vec::new(), |name| of_topic(name, &[Mode::Read])))
             }
         };
+
         if let Err(error) = self.users.check(principal, &Need::Ranges(ranges)) {
             return Some(Answer::Denied(error));
         }
+
         match query {
             Query::Store(_, query) => {
                 Some(Answer::Store(self.store.as_mut()?.answer(query).into()))
@@ -99,6 +105,7 @@ impl Model {
             let mut owners = [None].into_iter().chain(self.users.numbers().map(Some));
             return Some(owners.find(has_request).flatten());
         }
+
         let own = Some(self.users.number_of(principal)?);
         if has_request(&None) && !has_request(&own) {
             is_allowed.then_some(None)
@@ -152,6 +159,7 @@ impl Model {
             | Operation::BumpRevision(_)
             | Operation::PauseWrites(_) => {}
         }
+
         Some(Ok(Response::Done(Empty {})))
     }
 
@@ -247,6 +255,7 @@ fn adds_data(operation: &Operation) -> bool {
             Request::RequestRange(_) | Request::RequestDeleteRange(_) => false,
         })
     }
+
     matches!(operation, Operation::Txn(txn) if has_put(txn))
         || matches!(
             operation,

@@ -46,6 +46,7 @@ fn each_release_is_reproduced() {
         assert!(env::var_os("QUORATE_SAVE_RELEASE").is_some(), "{text}");
         save(&current, Release::CURRENT);
     }
+
     for folder in files(&root) {
         let (major, minor) = name(&folder).split_once('.').unwrap();
         check(&folder, Release { major: major.parse().unwrap(), minor: minor.parse().unwrap() });
@@ -54,15 +55,19 @@ fn each_release_is_reproduced() {
 
 fn check(folder: &Path, release: Release) {
     let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
+
     for number in 0..LOGS {
-        let (saved, mut run) = (read(&format!("log-{number}")), Run::new(release));
+        let saved = read(&format!("log-{number}"));
+        let mut run = Run::new(release);
         for (line, body) in saved.lines().zip(commands(&saved)) {
             let entry = Entry::decode(&body).unwrap();
             assert_eq!(entry.encode(), body, "{entry:?}: {ADVICE}");
             assert_eq!(run.apply(body).0, line, "{entry:?} in log-{number}: {ADVICE}");
         }
     }
+
     assert_eq!(written(&commands(&read("log-0")), release), read("written"), "{ADVICE}");
+
     let disk = MemDisk::unrecorded();
     for file in files(&folder.join("data")) {
         disk.set_content(name(&file), fs::read(&file).unwrap());
@@ -72,9 +77,11 @@ fn check(folder: &Path, release: Release) {
 
 fn save(folder: &Path, release: Release) {
     let logs = Vec::from_iter((0..LOGS).map(|number| generate(number, release)));
-    let (bodies, disk) = (commands(&logs[0]), MemDisk::unrecorded());
+    let bodies = commands(&logs[0]);
+    let disk = MemDisk::unrecorded();
     let digest = serve(&disk, release, &bodies);
     assert!(disk.files().iter().any(|(name, _)| name.starts_with("delta")), "{:?}", disk.files());
+
     fs::create_dir_all(folder.join("data")).unwrap();
     let write = |name: &str, content: &[u8]| fs::write(folder.join(name), content).unwrap();
     for (number, log) in logs.iter().enumerate() {
@@ -83,6 +90,7 @@ fn save(folder: &Path, release: Release) {
     for (name, _) in disk.files() {
         write(&format!("data/{name}"), &disk.content(&name).unwrap());
     }
+
     write("data-digest", digest.as_bytes());
     write("written", written(&bodies, release).as_bytes());
 }
@@ -106,7 +114,10 @@ impl Run {
     fn apply(&mut self, body: Bytes) -> (String, Reply) {
         self.index += 1;
         let mut line = body.iter().fold(String::new(), |line, byte| format!("{line}{byte:02x}"));
-        let (index, term, mut replies) = (Index::new(self.index), Term::new(1), Vec::new());
+
+        let index = Index::new(self.index);
+        let term = Term::new(1);
+        let mut replies = Vec::new();
         let command = quorate_replica::Command {
             index,
             term,
@@ -115,23 +126,30 @@ impl Run {
             reply_mode: ReplyMode::Reply,
         };
         self.state.apply(&[command], &mut replies);
-        let (reply, mut saved) = (replies.remove(0), Vec::new());
+
+        let reply = replies.remove(0);
+        let mut saved = Vec::new();
         if !matches!(reply, Err(Error::Session(_))) {
             Saved(reply.clone()).save(&mut saved);
         }
         write!(line, " reply={} digest={:x}", hash(&saved), self.state.digest()).unwrap();
+
         if self.index.is_multiple_of(CHECKPOINT_INTERVAL) {
-            let (snapshot, checkpoint) =
-                (self.state.snapshot(), self.state.checkpoint(self.stored));
-            let (history, mut delta) = (checkpoint.history.unwrap(), Vec::new());
+            let snapshot = self.state.snapshot();
+            let checkpoint = self.state.checkpoint(self.stored);
+            let history = checkpoint.history.unwrap();
+
+            let mut delta = Vec::new();
             let after = if history.can_continue { self.stored } else { 0 };
             if after < history.revision {
                 (history.encode)(Vec::new(), after).unwrap().read_to_end(&mut delta).unwrap();
             }
             self.stored = history.revision;
+
             let [snapshot, head] = [snapshot, checkpoint.head].map(|it| hash(&bytes_of(it)));
             write!(line, " snapshot={snapshot} head={head} delta={}", hash(&delta)).unwrap();
         }
+
         (line, reply)
     }
 }
@@ -139,15 +157,22 @@ impl Run {
 /// Returns a log of the simulator's commands, with sessions, retries and expiries.
 fn generate(number: u64, release: Release) -> String {
     let mut settings = Schedule::generate(&Profile::Standard, number, None).settings;
-    (settings.all_requests, settings.users, settings.coordination) = (true, number < 2, false);
-    let (mut workload, mut random) = (ServerWorkload::default(), Random::new(number, 0));
+    settings.all_requests = true;
+    settings.users = number < 2;
+    settings.coordination = false;
+
+    let mut workload = ServerWorkload::default();
+    let mut random = Random::new(number, 0);
     workload.prepare(&settings, number);
     workload.topics_share = Some(25);
-    let (mut run, mut lines) = (Run::new(release), Vec::new());
+
+    let mut run = Run::new(release);
+    let mut lines = Vec::new();
     for operation in 1.. {
         if COMMANDS <= lines.len() {
             break;
         }
+
         let turn =
             Turn { random: &mut random, client: 0, operation, settings: &settings, version: 0 };
         let request = workload.next(turn);
@@ -160,9 +185,11 @@ fn generate(number: u64, release: Release) -> String {
                 let key = RequestHeader::of_key(ClientId::new(operation.into()));
                 let next = RequestHeader { client: ClientId::new(0), sequence: operation, ..key };
                 entry.session = [Some(key), Some(next), None, None][random.index(4)];
+
                 if COMMAND_BYTES_MAX < entry.encode().len() {
                     continue;
                 }
+
                 let (line, reply) = run.apply(entry.encode());
                 lines.push(line);
                 if let Ok(Applied::LeaseGrant(granted)) = &reply {
@@ -180,10 +207,12 @@ fn generate(number: u64, release: Release) -> String {
                 Response::Answer(answer)
             }
         };
+
         let outcome = Outcome::Returned { at: operation, response };
         let index = Some(run.index);
         workload.on_response(&Operation { client: 0, invoked: operation, request, outcome, index });
     }
+
     lines.join("\n") + "\n"
 }
 
@@ -200,7 +229,8 @@ fn expiry(id: i64, generation: u64, random: &mut Random) -> Entry {
 fn members(release: Release) -> Members {
     let membership = Membership::of_voters([IDENTITY.node()]);
     let contexts = [(IDENTITY.node(), Bytes::from("context"))].into();
-    let (version, removed) = (Version { release, machine: 0 }, vec![NodeId::new(2)]);
+    let version = Version { release, machine: 0 };
+    let removed = vec![NodeId::new(2)];
     Members { contexts, removed, version, ..membership.into() }
 }
 
@@ -234,9 +264,12 @@ fn serve(disk: &MemDisk, release: Release, bodies: &[Bytes]) -> String {
         proposal_bytes_max: 1 << 20,
         limits: quorate_replica::Limits::default(),
     };
-    let (state, mut now) = (ServerState::default(), Instant::default());
+
+    let state = ServerState::default();
+    let mut now = Instant::default();
     let (mut replica, notices) = Replica::open(setup, disk.clone(), state, now).unwrap();
     assert!(!notices.iter().any(|it| it.to_string().contains("unusable")), "{notices:?}");
+
     // The first round elects the member, and the last one leaves entries after the checkpoint.
     for (round, batch) in [&[][..]].into_iter().chain(bodies.chunks(70)).enumerate() {
         now = now.after(10 * second);
@@ -248,8 +281,10 @@ fn serve(disk: &MemDisk, release: Release, bodies: &[Bytes]) -> String {
         }
         settle(&mut replica, now);
     }
+
     let state = replica.machine().unwrap();
-    let (digest, snapshot) = (state.digest(), hash(&bytes_of(state.snapshot())));
+    let digest = state.digest();
+    let snapshot = hash(&bytes_of(state.snapshot()));
     format!("version={} digest={digest:x} snapshot={snapshot}\n", replica.cluster_version())
 }
 
@@ -259,6 +294,7 @@ fn settle(replica: &mut Replica<MemDisk, ServerState>, now: Instant) {
         if !effects.more && effects.job.is_none() && effects.snapshot_jobs.is_empty() {
             return;
         }
+
         effects.job.into_iter().for_each(|job| replica.synced(now, job.run().unwrap()));
         effects.snapshot_jobs.into_iter().for_each(|job| replica.snapshot_done(now, job.run()));
     }
@@ -266,20 +302,27 @@ fn settle(replica: &mut Replica<MemDisk, ServerState>, now: Instant) {
 
 /// Writes a snapshot and a log with a fixed content. Returns the hash of each file.
 fn written(bodies: &[Bytes], release: Release) -> String {
-    let (disk, term, mut run) = (MemDisk::unrecorded(), Term::new(1), Run::new(release));
+    let disk = MemDisk::unrecorded();
+    let term = Term::new(1);
+    let mut run = Run::new(release);
     bodies.iter().for_each(|body| drop(run.apply(body.clone())));
-    let (last, state) = (EntryId::new(term, Index::new(run.index)), run.state.snapshot());
+
+    let last = EntryId::new(term, Index::new(run.index));
+    let state = run.state.snapshot();
     bootstrap(&disk, IDENTITY, LOG, members(release), last, state).unwrap();
+
     let mut builder = BlockBuilder::new();
     builder.push(EntryKind::NoOp, 0, 0, &[]);
     builder.push(EntryKind::Membership, 0, 0, &members(release).encode());
     builder.push(EntryKind::Command, 5, 1, &bodies[0]);
+
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, LOG).unwrap();
     let hard_state = HardState { term, voted_for: Some(IDENTITY.node()) };
     log.append(Some(hard_state), [&builder.finish(last.index.next(), term)]);
     let synced = log.begin_sync().unwrap().run().unwrap();
     log.finish_sync(synced);
     log.close().unwrap();
+
     let line = |(name, _): (String, _)| {
         let mut content = disk.content(&name).unwrap();
         // The size of the preallocated space is not part of the format.

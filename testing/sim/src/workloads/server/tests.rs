@@ -16,9 +16,12 @@ use super::*;
 /// Applies entries to the real state machine, and checks their history. Returns the verdict after
 /// `forge` has changed the last reply.
 fn check(entries: &[Entry], forge: impl Fn(&mut Reply)) -> Result<(), String> {
-    let (mut state, mut replies) = (ServerState::default(), Vec::new());
+    let mut state = ServerState::default();
+    let mut replies = Vec::new();
     for (index, entry) in (1..).zip(entries) {
-        let (index, term, body) = (Index::new(index), Term::new(1), entry.encode());
+        let index = Index::new(index);
+        let term = Term::new(1);
+        let body = entry.encode();
         let command = quorate_replica::Command {
             index,
             term,
@@ -28,7 +31,9 @@ fn check(entries: &[Entry], forge: impl Fn(&mut Reply)) -> Result<(), String> {
         };
         state.apply(&[command], &mut replies);
     }
+
     forge(replies.last_mut().unwrap());
+
     let operations = (1..).zip(entries).zip(replies).map(|((at, entry), reply)| Operation {
         client: 0,
         invoked: at,
@@ -80,6 +85,7 @@ fn a_lost_redelivery_and_a_late_acknowledgement_are_detected() {
     let redeliver = Entry::new(Redelivery { deliveries: vec![1] });
     let with = |last| [create(), append(), take(1), redeliver.clone(), last];
     is_detected(&with(take(1)), taken(|it| it.messages.clear()));
+
     let ack = Entry::new(AckRequest { topic: "t".into(), deliveries: vec![1, 2] });
     is_detected(&with(ack), |reply| *reply = Ok(Applied::Ack(AckResponse::default())));
 }
@@ -95,6 +101,7 @@ fn a_change_without_the_rights_is_detected() {
     let add = |user: &str| Auth::UserAdd { user: user.into(), password_hash: None };
     let grant = Auth::UserGrantRole { user: ROOT.into(), role: ROOT.into() };
     let mut entries = Vec::from([add(ROOT), add("u"), grant, Auth::Enable].map(Entry::new));
+
     let principal = Principal::User(Identity { user: "u".into(), revision: 4 });
     entries.push(Entry { principal, ..Entry::new(Auth::Disable) });
     is_detected(&entries, |reply| *reply = Ok(Applied::Done(Empty {})));

@@ -98,20 +98,25 @@ impl Generator {
     /// Returns a client's next request.
     fn request(&self, random: &mut Random, keys: Key, operation: u64) -> history::Request {
         use history::Request;
+
         let latest = self.revision;
         let mut a_key = || {
             // Half of the operations use a few hot keys, to cause contention.
             let keys = if random.below(2) == 0 { keys.min(4) } else { keys };
             Key::try_from(random.below(u64::from(keys))).expect("a key fits")
         };
-        let (key, other) = (a_key(), a_key());
+        let key = a_key();
+        let other = a_key();
+
         // The operation number makes the value unique.
         let value = operation;
-        let (first, end) = (key.min(other), key.max(other) + 1);
+        let first = key.min(other);
+        let end = key.max(other) + 1;
         let about = |random: &mut Random, back: u64| {
             let back = i64::try_from(random.magnitude(1, back)).expect("small");
             latest + 2 - back
         };
+
         match random.below(100) {
             0..34 => Request::Put { key, value },
             34..52 => Request::Range { first: key, end: key + 1, at: None, serializable: false },
@@ -136,6 +141,7 @@ impl Generator {
     /// Records the revisions in a response.
     pub(super) fn on_response(&mut self, request: &history::Request, response: &history::Response) {
         use history::{Request, Response};
+
         let revision = match response {
             Response::Put { revision, .. }
             | Response::Range { revision, .. }
@@ -145,6 +151,7 @@ impl Generator {
             Response::Compacted | Response::FutureRevision => return,
         };
         self.revision = self.revision.max(revision);
+
         let (changed, found) = match (request, response) {
             (Request::Put { key, .. }, _)
             | (Request::Swap { key, .. }, Response::Swap { succeeded: true, .. }) => {
@@ -157,6 +164,7 @@ impl Generator {
             (Request::Range { at: None, .. }, Response::Range { pairs, .. }) => (None, Some(pairs)),
             _ => (None, None),
         };
+
         if let Some(key) = changed {
             self.modified[usize::from(key)] = revision;
         }
@@ -195,6 +203,7 @@ pub(super) fn check(history: &[history::Operation]) {
     if let Err(anomaly) = by_revision(history) {
         violated(Checker::Linearizability, anomaly.message);
     }
+
     // Also check a prefix with the search, which does not derive the order from revisions.
     let beginning = prefix(history, SEARCHED);
     ensure!(

@@ -20,6 +20,7 @@ pub(super) fn to_operation(request: &Request, value_bytes: usize) -> Operation {
         prev_kv: true,
         ..Default::default()
     };
+
     match *request {
         Request::Range { .. } => unreachable!("a read is not a command"),
         Request::Put { key, value } => Operation::Put(put(key, value)),
@@ -36,6 +37,7 @@ pub(super) fn to_operation(request: &Request, value_bytes: usize) -> Operation {
                 target_union: Some(TargetUnion::ModRevision(expected)),
                 range_end: Bytes::new(),
             };
+
             let operation = |request| RequestOp { request: Some(request) };
             let set = |key| {
                 let put = PutRequest { prev_kv: false, ..put(key, value) };
@@ -43,6 +45,7 @@ pub(super) fn to_operation(request: &Request, value_bytes: usize) -> Operation {
             };
             let range = RangeRequest { key: key_bytes(key), ..Default::default() };
             let read = operation(request_op::Request::RequestRange(range));
+
             // A nested transaction sets the second key and repeats the comparison. That comparison
             // must still succeed, because it sees the state before the outer put.
             let inner = also.map(|also| {
@@ -52,6 +55,7 @@ pub(super) fn to_operation(request: &Request, value_bytes: usize) -> Operation {
                     failure: Vec::new(),
                 }))
             });
+
             // The read after the write must see the new value.
             let success = [Some(set(key)), inner, Some(read.clone())];
             Operation::Txn(TxnRequest {
@@ -71,6 +75,7 @@ pub(super) fn to_range(request: &Request) -> RangeRequest {
     let Request::Range { first, end, at, serializable } = *request else {
         unreachable!("only reads are queries");
     };
+
     let range_end = if end == first + 1 { Bytes::new() } else { key_bytes(end) };
     RangeRequest {
         key: key_bytes(first),
@@ -113,12 +118,14 @@ fn of_swap(answer: &TxnResponse) -> Result<Response, String> {
             found = range.kvs.first().map(pair).transpose()?;
         }
     }
+
     if answer.succeeded {
         let own = found.take().is_some_and(|pair| pair.modified == revision);
         if !own {
             return Err("a read in a transaction did not see the write before it".to_owned());
         }
     }
+
     Ok(Response::Swap { revision, succeeded: answer.succeeded, found })
 }
 
@@ -165,10 +172,12 @@ fn pair(kv: &KeyValue) -> Result<Pair, String> {
     let (Some(key), Some(value)) = (key, value) else {
         return Err(format!("a pair that no client wrote: {kv:?}"));
     };
+
     let rest = &kv.value[8..];
     if rest.chunks(64).any(|part| *part != [0x5a; 64][..part.len()]) || kv.lease != 0 {
         return Err(format!("a pair that no client wrote: {kv:?}"));
     }
+
     Ok(Pair {
         key,
         value,

@@ -29,14 +29,17 @@ pub(crate) fn check_ledger<'a>(
             appended.entry(body).or_insert((call.invoked, 0)).1 += 1;
         }
     }
+
     let mut delivered: BTreeMap<(&Bytes, u32), usize> = BTreeMap::new();
     for call in calls {
         let Some(Response::Take(taken) | Response::TakeWait(taken)) = call.response else {
             continue;
         };
+
         for message in &taken.messages {
             let times = delivered.entry((&message.body, message.delivery_count)).or_default();
             *times += 1;
+
             let problem = match appended.get(&message.body) {
                 None => "but never appended",
                 Some((at, _)) if call.returned.is_some_and(|returned| returned < *at) => {
@@ -48,6 +51,7 @@ pub(crate) fn check_ledger<'a>(
             return Err(format!("{} was taken {problem}", describe(message)));
         }
     }
+
     Ok(())
 }
 
@@ -71,11 +75,13 @@ mod tests {
         let append =
             Operation::Append(AppendRequest { topic: "t".into(), messages: vec!["a".into()] });
         let take = Operation::Take(TakeRequest::default());
+
         let response = |&(at, body, delivery_count): &(u64, &'static str, u32)| {
             let message = Message { body: body.into(), delivery_count, ..Message::default() };
             (at, Response::Take(TakeResponse { messages: vec![message] }))
         };
         let responses: Vec<_> = takes.iter().map(response).collect();
+
         let first = Call { invoked: 10, returned: None, operation: &append, response: None };
         let takes = responses.iter().map(|(at, response)| Call {
             invoked: *at,

@@ -76,6 +76,7 @@ impl Generator {
         let topic = format!("t{}", random.below(NAMES));
         let max = u32::try_from(random.below(BATCH_MAX)).expect("small");
         let ack_within_ms = random.below(2) * random.between(1, 1000);
+
         Request::Command(match random.below(100) {
             0..7 => Operation::CreateTopic(CreateTopicRequest { topic }),
             7..9 => Operation::DeleteTopic(DeleteTopicRequest { topic }),
@@ -118,6 +119,7 @@ impl Generator {
         let count = random.between(1, BATCH_MAX);
         let pick = |_| self.deliveries.get(random.index(self.deliveries.len()));
         let picked: Vec<_> = (0..count).map(pick).collect();
+
         let numbers = picked.iter().map(|known| known.map_or(1, |(_, delivery)| *delivery));
         (picked[0].map(|(topic, _)| topic.clone()), numbers.collect())
     }
@@ -148,6 +150,7 @@ pub(super) fn mark_of(response: &Response) -> Option<Mark> {
     if let Response::Ack(acked) = response {
         return Some(if acked.unknown.is_empty() { Mark::Acknowledged } else { Mark::AckTooLate });
     }
+
     let (Response::Take(taken) | Response::TakeWait(taken)) = response else { return None };
     taken.messages.iter().any(|message| message.delivery_count > 1).then_some(Mark::DeliveredAgain)
 }

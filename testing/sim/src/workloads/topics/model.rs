@@ -72,6 +72,7 @@ impl Model {
         if self.find(name).is_ok() {
             return Err(Error::Exists);
         }
+
         self.last_created += 1;
         let created = self.last_created;
         self.topics.push(Topic { name: name.to_owned(), created, ..Topic::default() });
@@ -92,6 +93,7 @@ impl Model {
             topic.available.insert(id, Message { id, body: body.clone(), ..Message::default() });
             topic.last_id = id;
         }
+
         Ok(AppendResponse { first_id })
     }
 
@@ -99,6 +101,7 @@ impl Model {
         let mut delivery = self.last_delivery;
         let topic = self.find(&request.topic)?;
         let mut messages = topic.peek(request.max);
+
         for message in &mut messages {
             let (_, taken) = topic.available.pop_first().expect("it was peeked");
             if request.ack_within_ms > 0 {
@@ -107,6 +110,7 @@ impl Model {
                 topic.in_flight.insert(delivery, message.clone());
             }
         }
+
         self.last_delivery = delivery;
         Ok(TakeResponse { messages })
     }

@@ -60,6 +60,7 @@ impl Generator {
             15..20 if self.has_retries => return self.retry(random),
             _ => return None,
         };
+
         let principal =
             if random.below(8) == 0 { self.principal(random) } else { self.login(ROOT, random) };
         Some(self.entry(principal, operation, turn))
@@ -92,6 +93,7 @@ impl Generator {
         if principal == Principal::System || turn.random.below(3) > 0 {
             return Entry { principal, ..operation.into() };
         }
+
         let header = if turn.random.below(3) == 0 {
             RequestHeader::of_key(ClientId::new(1 << 64 | u128::from(turn.operation)))
         } else {
@@ -99,6 +101,7 @@ impl Generator {
             RequestHeader { client, sequence: turn.operation + 1, acknowledged: 0, since: None }
         };
         let entry = Entry { principal, session: Some(header), ..operation.into() };
+
         self.sent.truncate(SENT_MAX - 1);
         self.sent.insert(0, entry.clone());
         entry
@@ -113,6 +116,7 @@ impl Generator {
                 USERS[random.index(USERS.len())]
             }
         };
+
         Some(Entry { principal: self.login(user, random), ..entry })
     }
 
@@ -138,6 +142,7 @@ fn change(random: &mut Random, keys: u64) -> Command {
     let role = ROLES[1 + random.index(ROLES.len() - 1)].to_owned();
     let password_hash = PasswordHash::from_bcrypt(format!("$2{:058}", random.next()).as_bytes());
     let (key, range_end) = range(random, keys);
+
     match random.below(100) {
         0..8 => Command::Enable,
         8 => Command::Disable,
@@ -164,6 +169,7 @@ fn change(random: &mut Random, keys: u64) -> Command {
 fn range(random: &mut Random, keys: u64) -> (Bytes, Bytes) {
     let key = |number: u64| format!("k{number:05}");
     let topic = |name: &str| format!("{TOPIC_PREFIX}{name}");
+
     let (first, end) = match random.below(12) {
         0 => ("\0".to_owned(), key(1)),
         1 => (key(0), String::new()),

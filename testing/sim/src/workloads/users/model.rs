@@ -67,11 +67,13 @@ impl Model {
             Principal::User(identity) if self.is_enabled => identity,
             Principal::User(_) | Principal::System => return Ok(()),
         };
+
         let user = self.users.get(&*identity.user).ok_or(match need {
             Need::Admin => Error::UserNotFound,
             Need::Ranges(_) => Error::PermissionDenied,
         })?;
         require(user.valid_from <= identity.revision, Error::OldRevision)?;
+
         let has_ranges = matches!(need, Need::Ranges(ranges)
             if ranges.iter().all(|(mode, key, end)| self.covers(user, *mode, key, end)));
         require(has_ranges || user.roles.contains(ROOT), Error::PermissionDenied)
@@ -89,6 +91,7 @@ impl Model {
         let is_permitted = |key: &[u8]| {
             permissions.clone().any(|permission| is_in(key, &permission.key, &permission.range_end))
         };
+
         let mut ends = permissions.clone().filter_map(|it| match &it.range_end[..] {
             b"" => Some([&it.key[..], b"\0"].concat()),
             b"\0" => None,
@@ -107,6 +110,7 @@ impl Model {
     fn change(&mut self, command: &Command, next: u64) -> Result<bool, Error> {
         let keeps_root =
             |is_root: bool| require(!(is_root && self.is_enabled), Error::InvalidManagement);
+
         match command {
             Command::Enable => {
                 let root = self.users.get(ROOT).ok_or(Error::RootUserNotFound)?;
@@ -164,6 +168,7 @@ impl Model {
             | Command::Bootstrap { .. }
             | Command::ResetRoot { .. } => unreachable!("no client sends {command:?}"),
         }
+
         Ok(true)
     }
 

@@ -27,6 +27,7 @@ fn reads_by_lease(world: &mut World<ServerWorkload>, member: usize) -> bool {
     while world.members[member].apply.is_some() {
         world.on_applied(member, world.members[member].incarnation);
     }
+
     let now = world.local(member);
     let replica = world.members[member].replica.as_mut().expect("it runs");
     let ticket = replica.read(now);
@@ -40,9 +41,12 @@ fn a_false_alarm_ends_neither_lease_nor_term() {
         let mut schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
         lease(&mut schedule);
         let mut world = world_of(schedule);
+
         world.run_until(SETTLED);
-        let (leader, before) = (world.leader(), terms(&world));
+        let leader = world.leader();
+        let before = terms(&world);
         assert!(leader.is_some(), "seed {seed}: there is no leader");
+
         world.run_until(DURATION - 1);
         assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
         assert!(0 < world.marks.count(Mark::ReadByLease), "seed {seed}");
@@ -52,7 +56,8 @@ fn a_false_alarm_ends_neither_lease_nor_term() {
 /// Enables leases that last for half an election timeout.
 fn lease(schedule: &mut Schedule) {
     let settings = &mut schedule.settings;
-    (settings.lease, settings.clock_drift) = (settings.election_timeout / 2, 100);
+    settings.lease = settings.election_timeout / 2;
+    settings.clock_drift = 100;
 }
 
 #[test]
@@ -62,30 +67,41 @@ fn a_disconnected_leader_is_not_replaced_before_its_lease_expires() {
         let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(DURATION));
         lease(&mut schedule);
         schedule.settings.cut_is_noticed = true;
-        let (lease, longest) = (schedule.settings.lease, 2 * schedule.settings.election_timeout);
-        let (inbound, outbound, late, stopped) = (true, true, false, false);
+        let lease = schedule.settings.lease;
+        let longest = 2 * schedule.settings.election_timeout;
+
+        let inbound = true;
+        let outbound = true;
+        let late = false;
+        let stopped = false;
         let action = Action::CutLeader { inbound, outbound, late, stopped, lasting: DURATION };
         schedule.faults.push(Fault { at: SETTLED, action });
+
         let mut world = world_of(schedule);
         world.run_until(SETTLED - 1);
         let leader = world.leader().expect("a leader has been elected");
+
         world.run_until(SETTLED + lease / 4);
         assert!(reads_by_lease(&mut world, leader), "seed {seed}: the lease expired too early");
+
         while world.leader() == Some(leader) {
             assert!(world.now < SETTLED + 3 * longest, "seed {seed}: the leader was not replaced");
             let next = world.now + 200;
             world.run_until(next);
         }
+
         assert!(SETTLED + lease / 2 < world.now, "seed {seed}: replaced in {lease} us");
         let has_leader = world.members[leader].is_leader();
         assert!(
             !has_leader || !reads_by_lease(&mut world, leader),
             "seed {seed}: two leaders serve reads"
         );
+
         // Record the elections that ended before any election timer could expire. Only the broken
         // connection can have caused them.
         early_elections += u64::from(world.now < SETTLED + longest / 2);
     }
+
     assert!(0 < early_elections, "no election started before the timeout");
 }
 
@@ -95,12 +111,16 @@ fn a_connection_that_breaks_without_a_death_costs_a_pre_vote_and_no_term() {
     for seed in 1..=5 {
         let schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
         let mut world = world_of(schedule);
+
         world.run_until(SETTLED);
-        let (leader, before) = (world.leader(), terms(&world));
+        let leader = world.leader();
+        let before = terms(&world);
         assert!(leader.is_some(), "seed {seed}: there is no leader");
+
         world.run_until(DURATION - 1);
         assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
         pre_votes += world.marks.count(Mark::PreVoteDisconnected);
     }
+
     assert!(0 < pre_votes, "no broken connection caused a pre-vote");
 }

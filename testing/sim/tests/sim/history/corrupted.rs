@@ -18,7 +18,9 @@ use crate::history::random::Random;
 /// logged effects and checks serializable reads.
 #[test]
 fn both_checkers_agree_on_random_corruptions() {
-    let (mut accepted, mut rejected, mut rejected_by_revision) = (0, 0, 0);
+    let mut accepted = 0;
+    let mut rejected = 0;
+    let mut rejected_by_revision = 0;
     for seed in 0..8_000 {
         let mut random = Random(seed);
         let kinds = if seed % 2 == 0 { Kinds::Certain } else { Kinds::All };
@@ -69,7 +71,8 @@ fn mutate(history: &mut [Operation], oracle: &Oracle, random: &mut Random) {
             if let (Some(one), Some(another)) = (response(&history[at]), response(&history[other]))
                 && std::mem::discriminant(one) == std::mem::discriminant(another)
             {
-                let (one, another) = (one.clone(), another.clone());
+                let one = one.clone();
+                let another = another.clone();
                 *response_mut(&mut history[at]).unwrap() = another;
                 *response_mut(&mut history[other]).unwrap() = one;
             }
@@ -183,7 +186,8 @@ fn change_verdict(operation: &mut Operation, oracle: &Oracle, random: &mut Rando
         }
         (Request::Compact { .. }, Some(_)) => Response::Compact { revision },
         (Request::Swap { .. }, Some(Response::Swap { succeeded, revision, found })) => {
-            let (revision, found) = (*revision, found.clone().filter(|_| *succeeded));
+            let revision = *revision;
+            let found = found.clone().filter(|_| *succeeded);
             Response::Swap { revision, succeeded: !succeeded, found }
         }
         (_, _) => return,

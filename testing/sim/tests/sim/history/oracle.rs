@@ -212,7 +212,8 @@ impl Cluster {
         let revision = self.leader.revision();
         let key = random.key(plan.keys);
         let value = u64::try_from(self.operations.len()).unwrap() + 100;
-        let (first, end) = (key, key + 1 + random.key(3));
+        let first = key;
+        let end = key + 1 + random.key(3);
         if random.percent(plan.compactions) {
             let revision = random.between((revision - 6).max(-1), revision + 1);
             return Request::Compact { revision };

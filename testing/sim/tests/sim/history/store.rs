@@ -30,7 +30,8 @@ impl StoreAdapter {
                 Response::Put { revision: reply.header.unwrap().revision, previous }
             }
             Request::Delete { first, end } => {
-                let (key, range_end) = (key_bytes(first), key_bytes(end));
+                let key = key_bytes(first);
+                let range_end = key_bytes(end);
                 let request = DeleteRangeRequest { key, range_end, prev_kv: true };
                 let reply = self.0.delete_range(&request).unwrap();
                 let deleted = reply.prev_kvs.iter().map(pair).collect();

@@ -55,8 +55,10 @@ impl RawStateMachine for Counter {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        let (bug, commands) = (self.bug, self.commands);
-        let (now, shared) = (self.sum(), Arc::clone(&self.sum));
+        let bug = self.bug;
+        let commands = self.commands;
+        let now = self.sum();
+        let shared = Arc::clone(&self.sum);
         Box::new(move |out| {
             let sum = if bug == Bug::SharesState { shared.load(Ordering::Relaxed) } else { now };
             out.write_all(&sum.to_le_bytes())?;
@@ -65,7 +67,8 @@ impl RawStateMachine for Counter {
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let (mut sum, mut commands) = ([0; 8], [0; 8]);
+        let mut sum = [0; 8];
+        let mut commands = [0; 8];
         from.read_exact(&mut sum)?;
         if self.bug == Bug::RestoresHalf {
             self.sum.store(u64::from_le_bytes(sum), Ordering::Relaxed);

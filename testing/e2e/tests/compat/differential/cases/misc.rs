@@ -141,7 +141,9 @@ async fn member_list(servers: &Servers, linearizable: bool) -> MemberListRespons
     let header = list.header.as_mut().unwrap();
     assert_eq!(header.member_id, list.members[0].id);
     assert_eq!(list.members[0].name, FIRST_NAME);
-    (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+    header.cluster_id = 0;
+    header.member_id = 0;
+    header.raft_term = 0;
     for member in &mut list.members {
         member.id = 0;
         for url in member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls) {
@@ -171,7 +173,9 @@ async fn status(servers: &Servers) -> StatusResponse {
     assert!(status.db_size_in_use <= status.db_size);
     let numbers: Vec<Result<u32, _>> = status.version.split('.').map(str::parse).collect();
     assert!(numbers.len() == 3 && numbers.iter().all(Result::is_ok), "{}", status.version);
-    (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+    header.cluster_id = 0;
+    header.member_id = 0;
+    header.raft_term = 0;
     let header = status.header;
     let StatusResponse { errors, is_learner, .. } = status;
     StatusResponse { header, errors, is_learner, ..StatusResponse::default() }

@@ -102,6 +102,7 @@ impl Case {
                 None => "a panic, printed above".to_owned(),
             },
         };
+
         let mut schedule = world.schedule.clone();
         // End the fault phase here, so that the printed schedule replays the run up to the failure
         // and then heals.
@@ -117,6 +118,7 @@ impl Case {
             Mode::Near | Mode::Noticed | Mode::Quiet => (1000, 100, true),
             Mode::Far => (election_timeout / 20, election_timeout / 40, false),
         };
+
         let settings = Settings {
             members: self.digraph.members,
             clients: if self.lasting > 100 { 1 } else { 2 },
@@ -140,6 +142,7 @@ impl Case {
         let mut random = Random::new(self.seed, 8);
         world.is_closing = matches!(self.mode, Mode::Quiet);
         let first = self.wait_for_leader(world, &mut random)?;
+
         let members = self.digraph.members;
         // Rotate the members so that the leader is the digraph's first member.
         let names: Vec<usize> = (0..members).map(|slot| (slot + first) % members).collect();
@@ -148,9 +151,11 @@ impl Case {
             world.run_until(world.now + lasting);
             self.restore_links(world);
         }
+
         let digraph = self.digraph.renamed(&names);
         self.cut(world, digraph);
         let seen = self.measure(world, digraph)?;
+
         self.restore_links(world);
         self.heal(world, seen)
     }
@@ -167,6 +172,7 @@ impl Case {
                 return Ok(leader);
             }
         }
+
         Err("a calm cluster elects no leader".to_owned())
     }
 
@@ -175,6 +181,7 @@ impl Case {
         let action = Action::Cut { links: digraph.cut(), lasting: FOREVER };
         world.schedule.faults.push(Fault { at: world.now, action });
         world.inject(world.schedule.faults.len() - 1);
+
         if let Mode::Noticed = self.mode {
             for (one, other) in digraph.pairs().filter(|(one, other)| one < other) {
                 if !digraph.is_two_way(one, other) {
@@ -190,6 +197,7 @@ impl Case {
     fn restore_links(&self, world: &mut World<ServerWorkload>) {
         let number = world.schedule.faults.len() - 1;
         world.end_fault(number);
+
         let now = world.now;
         let fault = &mut world.schedule.faults[number];
         if let Action::Cut { lasting, .. } = &mut fault.action {
@@ -203,9 +211,12 @@ impl Case {
         world: &mut World<ServerWorkload>,
         digraph: Digraph,
     ) -> Result<Report, String> {
-        let (start, term) = (world.now, highest_term(world));
+        let start = world.now;
+        let term = highest_term(world);
         let mut seen = Report::default();
-        let (mut settled, mut committed) = (term, 0);
+        let mut settled = term;
+        let mut committed = 0;
+
         let step = world.schedule.settings.heartbeat;
         for at in (0..self.lasting * TIMEOUT).step_by(usize::try_from(step).expect("small")) {
             if at <= SETTLED_AFTER * TIMEOUT {
@@ -218,16 +229,19 @@ impl Case {
                     world.queue.push(world.now, Event::Begin { client });
                 }
             }
+
             world.run_until(start + at + step);
             seen.has_leader = quorum_leader(world).is_some();
             if !seen.has_leader {
                 seen.leaderless = at + step;
             }
         }
+
         seen.is_electable = is_electable(world, digraph);
         seen.terms_before = settled - term;
         seen.terms_after = highest_term(world) - settled;
         seen.committed = world.safety.commit().value() - committed;
+
         self.check(&seen).map_err(|failure| format!("{failure}\n{seen:?}"))?;
         Ok(seen)
     }
@@ -238,10 +252,12 @@ impl Case {
         if seen.terms_after > 0 {
             return Err("terms keep rising".to_owned());
         }
+
         let terms = seen.terms_before + seen.terms_after;
         if self.preceding.is_empty() && digraph.is_hub(0) && (seen.leaderless > 0 || terms > 0) {
             return Err("a leader connected to a majority was deposed".to_owned());
         }
+
         if digraph.has_quorum() {
             if !seen.has_leader || seen.leaderless > LEADER_WITHIN * TIMEOUT {
                 return Err("a fully connected majority has no leader".to_owned());
@@ -250,12 +266,14 @@ impl Case {
                 return Err("a connected majority has a leader, but serves no writes".to_owned());
             }
         }
+
         if seen.is_electable && !seen.has_leader {
             return Err("a member is electable, but there is no leader".to_owned());
         }
         if !digraph.has_hub() && seen.has_leader {
             return Err("the leader cannot reach a majority".to_owned());
         }
+
         Ok(())
     }
 
@@ -269,6 +287,7 @@ impl Case {
                 world.queue.push(at, Event::Connected { member: one, peer: other, incarnation });
             }
         }
+
         world.is_closing = true;
         while quorum_leader(world).is_none() || world.clients.outstanding() > 0 || !agree(world) {
             world.run_until(world.now + 50_000);
@@ -277,6 +296,7 @@ impl Case {
             }
         }
         seen.healed = world.now - start;
+
         // Run the final checks of a normal run.
         world.heal();
         world.run();
@@ -285,7 +305,8 @@ impl Case {
 }
 
 fn disconnect(world: &mut World<ServerWorkload>, member: usize, peer: usize) {
-    let (incarnation, peer) = (world.members[member].incarnation, world.members[peer].id);
+    let incarnation = world.members[member].incarnation;
+    let peer = world.members[peer].id;
     world.queue.push(world.now + 1, Event::Disconnected { member, peer, incarnation });
 }
 
@@ -322,9 +343,11 @@ fn highest_term(world: &World<ServerWorkload>) -> u64 {
 fn agree(world: &World<ServerWorkload>) -> bool {
     let mut states = world.members.iter().map(|member| {
         let replica = member.replica.as_ref()?;
-        let (last, applied) = (replica.raft().last(), replica.applied());
+        let last = replica.raft().last();
+        let applied = replica.applied();
         (last == applied).then_some((last, replica.machine()?.digest()))
     });
+
     let Some(Some(first)) = states.next() else { return false };
     states.all(|state| state == Some(first))
 }

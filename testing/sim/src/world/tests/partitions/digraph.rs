@@ -27,12 +27,15 @@ impl Digraph {
         for word in text.split_whitespace() {
             let (one, other) = word.split_once(['-', '>']).expect("two members and a link");
             let slot = |name: &str| name.parse::<usize>().expect("a member's number") - 1;
-            let (one, other) = (slot(one), slot(other));
+            let one = slot(one);
+            let other = slot(other);
+
             digraph.open(one, other);
             if word.contains('-') {
                 digraph.open(other, one);
             }
         }
+
         digraph
     }
 
@@ -114,6 +117,7 @@ impl fmt::Display for Digraph {
                 space = " ";
             }
         }
+
         if self.arcs == 0 { f.write_str("no links") } else { Ok(()) }
     }
 }
@@ -121,6 +125,7 @@ impl fmt::Display for Digraph {
 /// Returns all permutations of `0..count`.
 pub(super) fn permutations(count: usize) -> Vec<Vec<usize>> {
     let Some(fewer) = count.checked_sub(1) else { return vec![Vec::new()] };
+
     let insert = |order: Vec<usize>| {
         (0..count).map(move |slot| {
             let mut order = order.clone();

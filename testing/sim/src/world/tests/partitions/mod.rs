@@ -50,8 +50,10 @@ fn all_of_three() -> impl Iterator<Item = Digraph> {
 fn three_members_have_sixteen_digraphs_up_to_renaming() {
     let all: BTreeSet<Digraph> = all_of_three().collect();
     assert_eq!(all.len(), 64);
+
     let classes: BTreeSet<Digraph> = all.iter().map(|digraph| digraph.class()).collect();
     assert_eq!(classes.len(), 16);
+
     // With three members, a hub and one of its peers are a fully connected majority.
     assert!(all.iter().all(|digraph| digraph.has_quorum() == digraph.has_hub()));
     assert_eq!(all.iter().filter(|digraph| digraph.has_quorum()).count(), 37);
@@ -72,9 +74,11 @@ fn forbidden_observations_are_rejected() {
         };
         case.check(&seen)
     };
+
     let good =
         Report { has_leader: true, is_electable: true, committed: SHORT, ..Report::default() };
     assert_eq!(check("1-2 3>1", good.clone()), Ok(()));
+
     let bad = [
         Report { has_leader: false, ..good.clone() },
         Report { has_leader: false, is_electable: false, ..good.clone() },
@@ -85,12 +89,14 @@ fn forbidden_observations_are_rejected() {
     for seen in bad {
         assert!(check("1>3 2-3", seen.clone()).is_err(), "{seen:?}");
     }
+
     for seen in
         [Report { leaderless: 1, ..good.clone() }, Report { terms_before: 1, ..good.clone() }]
     {
         assert_eq!(check("1>3 2-3", seen.clone()), Ok(()));
         assert!(check("1-2 3>1", seen.clone()).is_err(), "{seen:?}");
     }
+
     let nobody = Report::default();
     assert_eq!(check("1>2 2>3 3>1", nobody.clone()), Ok(()));
     let rising = Report { terms_after: 1, ..nobody };
@@ -127,6 +133,7 @@ fn a_sample_of_the_partitions_of_five() {
         let mode = Mode::ALL[random.index(Mode::ALL.len())];
         Case { name: "five".to_owned(), preceding, digraph, mode, seed: number, lasting: SHORT }
     });
+
     try_all("five", cases);
 }
 
@@ -137,6 +144,7 @@ fn draw(random: &mut Random) -> Digraph {
     let density = MILLION / 10 * u32::try_from(random.between(1, 9)).expect("small");
     let is_symmetric = random.below(2) == 0;
     let planted = random.index(2 * MEMBERS);
+
     let mut links = Vec::new();
     Digraph::of(MEMBERS, |from, to| {
         let is_planted = |member: usize| (member + planted) % MEMBERS < 3;
@@ -157,6 +165,7 @@ fn partitions_with_a_name() {
     let cases = named::ALL.iter().zip(0..).flat_map(|(named, number)| {
         Mode::ALL.map(|mode| (named.case(mode, number, SHORT), named.has_leader(mode)))
     });
+
     let mut wrong = Vec::new();
     for (case, has_leader) in cases {
         match case.run() {
@@ -165,6 +174,7 @@ fn partitions_with_a_name() {
             Err(failure) => wrong.push(failure),
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -186,6 +196,7 @@ fn try_all(name: &str, cases: impl Iterator<Item = Case>) {
             Err(failure) => failures.push(failure),
         }
     }
+
     summary.print(name);
     let count = failures.len();
     assert!(failures.is_empty(), "{count} partitions failed:\n{}", failures.join("\n"));
@@ -220,6 +231,7 @@ impl Summary {
             self.possible += 1;
             self.possible_led += usize::from(seen.has_leader);
         }
+
         self.terms_before.push(seen.terms_before);
         self.terms_after.push(seen.terms_after);
         self.healed.push(seen.healed);
@@ -232,6 +244,7 @@ impl Summary {
              leader",
             self.cases, self.promised, self.possible_led, self.possible
         );
+
         for (what, numbers) in [
             ("without a leader, us", &mut self.leaderless),
             ("terms before the settling", &mut self.terms_before),

@@ -83,7 +83,8 @@ fn wrong_previous(history: &mut [Operation], _: &Oracle, random: &mut Random) ->
         Some(_) if random.percent(50) => None,
         Some(pair) => Some(Pair { version: pair.version + 1, ..pair }),
         None => {
-            let (created, modified) = (*revision, *revision);
+            let created = *revision;
+            let modified = *revision;
             Some(Pair { key, value, created, modified, version: 1 })
         }
     };
