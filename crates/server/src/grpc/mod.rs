@@ -1,6 +1,6 @@
 //! The gRPC adapters. Each one decodes a request, calls [`crate::api`], and encodes the response.
 
-mod call;
+mod raw_request;
 mod encode;
 mod metadata;
 mod requests;
@@ -15,7 +15,7 @@ use http::Request;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use self::call::Call;
+use self::raw_request::Call;
 use self::requests::Requests;
 use crate::api::maintenance::inspect;
 use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue, users};
