@@ -10,7 +10,7 @@ mod directory;
 mod key;
 mod s3;
 
-use std::path::PathBuf;
+use std::path::{self, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,6 +24,9 @@ use self::directory::Directory;
 pub use self::key::Key;
 use self::s3::Bucket;
 use super::{Backup, load_store};
+
+/// The number of hexadecimal digits in the name of a branch, which is its term.
+const TERM_DIGITS: usize = 16;
 
 /// An error from using an archive.
 pub type ArchiveError = Error;
@@ -76,6 +79,28 @@ enum Storage {
     Bucket(Arc<Bucket>),
 }
 
+impl Storage {
+    /// Returns the directory at `path`, which is a part of `url` and may be relative.
+    fn directory(url: &str, path: &str) -> Result<Self, Error> {
+        let absolute = path::absolute(path).map_err(|error| invalid(url, &error.to_string()))?;
+
+        // A final slash must not change the hash of the target.
+        let normalized: PathBuf = absolute.components().collect();
+        Ok(Self::Directory(Directory::new(normalized)))
+    }
+}
+
+/// Returns the error for an invalid URL.
+fn invalid(url: &str, reason: &str) -> Error {
+    // The part before an `@` may be a password.
+    let shown = match url.rsplit_once('@') {
+        Some((_, rest)) => format!("…@{rest}"),
+        None => url.to_owned(),
+    };
+
+    Error::new(format!("'{shown}' is invalid: {reason}; use a directory, or s3://BUCKET/PATH"))
+}
+
 impl Location {
     /// Parses `s3://BUCKET/PATH`, `file:///PATH` or a path, without contacting the target. The
     /// `AWS_…` variables configure S3.
@@ -83,31 +108,17 @@ impl Location {
     /// # Errors
     /// Fails if the URL or one of those variables is invalid. The error names it.
     pub fn parse(url: &str) -> Result<Self, ArchiveError> {
-        let invalid = |reason: &str| {
-            // The part before an `@` may be a password.
-            let url = url.rsplit_once('@').map_or(url.to_owned(), |(_, rest)| format!("…@{rest}"));
-            Error::new(format!(
-                "'{url}' is invalid: {reason}; use a directory, or s3://BUCKET/PATH"
-            ))
-        };
-
         let storage = match url.split_once("://") {
-            Some(("s3", rest)) => Storage::Bucket(Bucket::new(rest, s3::variables())?.into()),
-            Some(("file", path)) if !path.starts_with('/') => {
-                return Err(invalid("its path is not absolute"));
-            }
+            Some(("s3", rest)) => Storage::Bucket(Arc::new(Bucket::new(rest, s3::variables())?)),
+            Some(("file", path)) if path.starts_with('/') => Storage::directory(url, path)?,
+            Some(("file", _)) => return Err(invalid(url, "its path is not absolute")),
+            Some(_) => return Err(invalid(url, "its scheme is unknown")),
             None if url.starts_with("s3:") || url.starts_with("file:") => {
-                return Err(invalid("a scheme needs two slashes"));
+                return Err(invalid(url, "a scheme needs two slashes"));
             }
-            Some(("file", _)) | None => {
-                let path = std::path::absolute(url.strip_prefix("file://").unwrap_or(url));
-                let path = path.map_err(|error| invalid(&error.to_string()))?;
-
-                // A final slash must not change the hash of the target.
-                Storage::Directory(Directory::new(PathBuf::from_iter(&path)))
-            }
-            Some(_) => return Err(invalid("its scheme is unknown")),
+            None => Storage::directory(url, url)?,
         };
+
         Ok(Self { url: url.trim_end_matches('/').to_owned(), storage })
     }
 
@@ -127,36 +138,40 @@ impl Target for Location {
 
     async fn create(&self, archive: &str) -> Result<(), Error> {
         match &self.storage {
-            Storage::Directory(it) => it.run(archive, Directory::create).await,
+            Storage::Directory(directory) => directory.run(archive, Directory::create).await,
             Storage::Bucket(_) => Ok(()),
         }
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Entry>, Error> {
         match &self.storage {
-            Storage::Directory(it) => it.run(folder, Directory::list).await,
-            Storage::Bucket(it) => it.list(folder).await,
+            Storage::Directory(directory) => directory.run(folder, Directory::list).await,
+            Storage::Bucket(bucket) => bucket.list(folder).await,
         }
     }
 
     async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
         match &self.storage {
-            Storage::Directory(it) => it.run(path, move |it, path| it.get(path, bytes_max)).await,
-            Storage::Bucket(it) => it.get(path, bytes_max).await,
+            Storage::Directory(directory) => {
+                directory.run(path, move |directory, path| directory.get(path, bytes_max)).await
+            }
+            Storage::Bucket(bucket) => bucket.get(path, bytes_max).await,
         }
     }
 
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
         match &self.storage {
-            Storage::Directory(it) => it.run(path, move |it, path| it.put(path, &content)).await,
-            Storage::Bucket(it) => it.put(path, content).await,
+            Storage::Directory(directory) => {
+                directory.run(path, move |directory, path| directory.put(path, &content)).await
+            }
+            Storage::Bucket(bucket) => bucket.put(path, content).await,
         }
     }
 
     async fn delete(&self, path: &str) -> Result<(), Error> {
         match &self.storage {
-            Storage::Directory(it) => it.run(path, Directory::delete).await,
-            Storage::Bucket(it) => it.delete(path).await,
+            Storage::Directory(directory) => directory.run(path, Directory::delete).await,
+            Storage::Bucket(bucket) => bucket.delete(path).await,
         }
     }
 }
@@ -206,46 +221,65 @@ pub fn verify(url: &str, key: &Key, progress: Progress<'_>) -> Result<Verified, 
     read(url, key, progress, |reader, source| reader.verify(source, now))
 }
 
+/// Opens the archive at `url`, and passes its reader to `work`.
 fn read<T>(
     url: &str,
     key: &Key,
     progress: Progress<'_>,
     work: impl FnOnce(&Reader<'_, Location, Blocking>, &Source) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let (parent, source) = split_source(url);
+    let SplitUrl { parent, source } = split_source(url);
     let location = Location::parse(parent)?;
-    let executor =
-        Blocking(Builder::new_current_thread().enable_all().build().map_err(Error::new)?);
+
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(Error::new)?;
+    let executor = Blocking { runtime };
 
     let new_state = || ServerState::default().with_loader(load_store);
     let reader = Reader::new(&location, &executor, key, new_state).with_progress(progress);
     work(&reader, &source)
 }
 
-/// Separates the names of an archive and of a branch from the end of a URL.
-fn split_source(url: &str) -> (&str, Source) {
-    fn split_last(url: &str) -> (&str, &str) {
-        match url.trim_end_matches('/').rsplit_once('/') {
-            Some(("", name)) => ("/", name),
-            Some(parts) => parts,
-            None => (".", url.trim_end_matches('/')),
-        }
-    }
-
-    let (rest, last) = split_last(url);
-    let term = u64::from_str_radix(last, 16).ok().filter(|_| last.len() == 16);
-    let (parent, archive) = if term.is_some() { split_last(rest) } else { (rest, last) };
-    if !is_archive_name(archive) {
-        return (url, Source::default());
-    }
-    (parent, Source { archive: Some(archive.to_owned()), term })
+/// The parts of a URL that may end with the names of an archive and of a branch.
+#[derive(Debug, PartialEq)]
+struct SplitUrl<'a> {
+    /// The URL of the target, as the members have it.
+    parent: &'a str,
+    source: Source,
 }
 
-struct Blocking(Runtime);
+/// Separates the names of an archive and of a branch from the end of a URL.
+fn split_source(url: &str) -> SplitUrl<'_> {
+    let (rest, last) = split_last(url);
+    let term = if last.len() == TERM_DIGITS { u64::from_str_radix(last, 16).ok() } else { None };
+    let (parent, archive) = if term.is_some() { split_last(rest) } else { (rest, last) };
+
+    // Without an archive before it, a name that looks like a branch is an ordinary directory.
+    if !is_archive_name(archive) {
+        return SplitUrl { parent: url, source: Source::default() };
+    }
+
+    SplitUrl { parent, source: Source { archive: Some(archive.to_owned()), term } }
+}
+
+/// Splits a URL or a path into its directory and its last segment.
+fn split_last(url: &str) -> (&str, &str) {
+    let url = url.trim_end_matches('/');
+
+    match url.rsplit_once('/') {
+        Some(("", name)) => ("/", name),
+        Some((directory, name)) => (directory, name),
+        None => (".", url),
+    }
+}
+
+/// The executor with which a reader blocks its own thread.
+struct Blocking {
+    runtime: Runtime,
+}
 
 impl Executor for Blocking {
     fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.0.block_on(future)
+        self.runtime.block_on(future)
     }
 }
 
@@ -263,11 +297,11 @@ mod tests {
             (archive.to_owned(), ".", None),
         ] {
             let source = Source { archive: Some(archive.to_owned()), term };
-            assert_eq!(split_source(&url), (parent, source));
+            assert_eq!(split_source(&url), SplitUrl { parent, source });
         }
 
         for url in ["backups", "s3://b/00000000000000ff", "/"] {
-            assert_eq!(split_source(url), (url, Source::default()));
+            assert_eq!(split_source(url), SplitUrl { parent: url, source: Source::default() });
         }
     }
 }
