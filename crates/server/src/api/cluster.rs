@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::Error;
 use crate::common::initial_cluster::{check_url, hex_id};
-use crate::member::LocalMember;
 use crate::member::auth::audit;
-use crate::metrics::slow::{Part, Span};
+use crate::member::{Call, LocalMember};
+use crate::metrics::slow::Part;
 
 const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
@@ -36,80 +36,80 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Adds a member with a new id, and returns it together with all members.
 pub(crate) async fn add(
-    member: &LocalMember,
+    call: &Call,
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Error> {
     let urls = peer_urls(request.peer_ur_ls)?;
     let id = NodeId::new(random_id(&urls));
     let promote = !request.is_learner;
 
-    let members = change(member, id, Change::Add { id, urls, promote }).await?;
+    let members = change(call, id, Change::Add { id, urls, promote }).await?;
 
     let added = members.iter().find(|listed| listed.id == id.value()).cloned();
-    Ok(MemberAddResponse { header: Some(member.header(0)), member: added, members })
+    Ok(MemberAddResponse { header: Some(call.member.header(0)), member: added, members })
 }
 
 pub(crate) async fn remove(
-    member: &LocalMember,
+    call: &Call,
     request: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Error> {
     let id = NodeId::new(request.id);
-    let members = change(member, id, Change::Remove { id }).await?;
-    Ok(MemberRemoveResponse { header: Some(member.header(0)), members })
+    let members = change(call, id, Change::Remove { id }).await?;
+    Ok(MemberRemoveResponse { header: Some(call.member.header(0)), members })
 }
 
 /// Replaces the peer URLs of a member.
 pub(crate) async fn update(
-    member: &LocalMember,
+    call: &Call,
     request: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Error> {
     let id = NodeId::new(request.id);
     let urls = peer_urls(request.peer_ur_ls)?;
 
-    let members = change(member, id, Change::Update { id, urls }).await?;
-    Ok(MemberUpdateResponse { header: Some(member.header(0)), members })
+    let members = change(call, id, Change::Update { id, urls }).await?;
+    Ok(MemberUpdateResponse { header: Some(call.member.header(0)), members })
 }
 
 /// Makes a learner a voter.
 pub(crate) async fn promote(
-    member: &LocalMember,
+    call: &Call,
     request: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Error> {
     let id = NodeId::new(request.id);
-    let members = change(member, id, Change::Promote { id }).await?;
-    Ok(MemberPromoteResponse { header: Some(member.header(0)), members })
+    let members = change(call, id, Change::Promote { id }).await?;
+    Ok(MemberPromoteResponse { header: Some(call.member.header(0)), members })
 }
 
 pub(crate) async fn list(
-    member: &LocalMember,
+    call: &Call,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Error> {
     if request.linearizable {
-        member.linearize().await?;
+        call.linearize().await?;
     }
 
-    let members = member.members().await?;
-    member.authorize_read(Access::AnyUser).await?;
+    let members = call.member.members().await?;
+    call.authorize_read(Access::AnyUser).await?;
 
-    Ok(MemberListResponse { header: Some(member.header(0)), members })
+    Ok(MemberListResponse { header: Some(call.member.header(0)), members })
 }
 
 /// Raises the cluster version to the highest one that all members support.
 pub(crate) async fn finalize_upgrade(
-    member: &LocalMember,
+    call: &Call,
     _: FinalizeRequest,
 ) -> Result<FinalizeResponse, Error> {
-    let previous_version = cluster_version(member).await?;
-    commit(member, Change::FinalizeUpgrade).await?;
-    let cluster_version = cluster_version(member).await?;
+    let previous_version = cluster_version(call).await?;
+    commit(call, Change::FinalizeUpgrade).await?;
+    let cluster_version = cluster_version(call).await?;
 
     Ok(FinalizeResponse { cluster_version, previous_version })
 }
 
 /// Returns the cluster version after a linearizable read.
-async fn cluster_version(member: &LocalMember) -> Result<String, Error> {
-    member.linearize().await?;
-    Ok(member.node.status().cluster_version.to_string())
+async fn cluster_version(call: &Call) -> Result<String, Error> {
+    call.linearize().await?;
+    Ok(call.member.node.status().cluster_version.to_string())
 }
 
 /// Describes a pending upgrade, with the operator's next step.
@@ -118,7 +118,7 @@ pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
         Upgrade::None => return None,
         Upgrade::Waiting { target, members } => {
             let names: Vec<_> =
-                members.iter().map(|id| member.names.of(NodeId::new(*id))).collect();
+                members.iter().map(|id| member.data.names.of(NodeId::new(*id))).collect();
             format!("The upgrade to {target} waits for {}", names.join(", "))
         }
         Upgrade::Ready { target, delay: None } => {
@@ -138,21 +138,21 @@ pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
 }
 
 /// Changes the membership, and returns the members once the change is complete.
-async fn change(member: &LocalMember, id: NodeId, change: Change) -> Result<Vec<Member>, Error> {
-    audit::record_target("member", &hex_id(id.value()));
-    commit(member, change).await?;
-    member.members().await
+async fn change(call: &Call, id: NodeId, change: Change) -> Result<Vec<Member>, Error> {
+    audit::record_target(&call.caller, "member", &hex_id(id.value()));
+    commit(call, change).await?;
+    call.member.members().await
 }
 
 /// Checks a change, and waits until it is complete.
-async fn commit(member: &LocalMember, change: Change) -> Result<(), Error> {
+async fn commit(call: &Call, change: Change) -> Result<(), Error> {
     // The change does not pass the state machine, so this check needs the current state.
-    member.await_permissions().await?;
-    member.authorize_read(Access::Admin).await?;
+    call.await_permissions().await?;
+    call.authorize_read(Access::Admin).await?;
 
-    let span = Span::of(Part::Log);
-    check_change(member, &change).await?;
-    let result = member.in_time(change_in_turn(member, &change)).await?;
+    let span = call.measurements.span(Part::Log);
+    check_change(&call.member, &change).await?;
+    let result = call.member.in_time(change_in_turn(&call.member, &change)).await?;
     drop(span);
 
     let is_removal = matches!(change, Change::Remove { .. });
@@ -166,7 +166,7 @@ async fn check_change(member: &LocalMember, change: &Change) -> Result<(), Error
             if *promote {
                 check_voter_limit(member).await?;
             }
-            if member.strict_reconfig_check {
+            if member.settings.strict_reconfig_check {
                 check_larger_quorum(member).await?;
             }
         }
@@ -213,7 +213,7 @@ async fn check_voter_limit(member: &LocalMember) -> Result<(), Error> {
 /// voter may always grow.
 async fn check_larger_quorum(member: &LocalMember) -> Result<(), Error> {
     // Voters that have just started get an election timeout to connect.
-    let deadline = Instant::now() + member.election_timeout;
+    let deadline = Instant::now() + member.settings.election_timeout;
 
     loop {
         let voter_ids = member.node.membership().await?.incoming;
@@ -243,7 +243,7 @@ fn count_connected(member: &LocalMember, ids: &BTreeSet<NodeId>) -> usize {
     let is_connected =
         |id: u64| peers.iter().any(|peer| peer.is_connected && peer.id.value() == id);
 
-    ids.iter().filter(|id| id.value() == member.id || is_connected(id.value())).count()
+    ids.iter().filter(|id| id.value() == member.identity.id || is_connected(id.value())).count()
 }
 
 fn conflict(text: &str) -> Error {

@@ -1,6 +1,5 @@
 //! The operations on locks and elections. A lock is an election without a value.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +7,6 @@ use futures_util::future::BoxFuture;
 use futures_util::{TryStreamExt, stream};
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest, TxnResponse};
-use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
@@ -18,67 +16,67 @@ use quorate_state::locks::{Claim, change_if, deletion, is_claimed};
 use quorate_store::check::{self, Limits};
 use tokio::time::timeout;
 
-use super::locks::{self, Held, Observation, Observer};
+use super::locks::{self, Held, LockState, Observation, Observer};
 use super::{Responses, interruptible, leases};
 use crate::common::Error;
-use crate::member::LocalMember;
+use crate::member::Call;
 
 /// The time to live of the lease for a request without one, in seconds.
 const DEFAULT_TTL: i64 = 60;
 
 /// Waits until the caller holds a lock.
 pub(crate) async fn lock(
-    member: Arc<LocalMember>,
+    call: &Call,
     LockRequest { name, lease }: LockRequest,
 ) -> Result<LockResponse, Error> {
     let name = detached(name);
-    let lease = lease_or_default(&member, lease).await?;
+    let lease = lease_or_default(call, lease).await?;
 
-    let held = locks::acquire(member.clone(), name, lease, Bytes::new()).await?;
+    let held = locks::acquire(call, name, lease, Bytes::new()).await?;
     let Some(Held { claim, revision }) = held else {
         return Err(Error::Other("mutex: session is expired".into()));
     };
 
-    Ok(LockResponse { header: Some(member.header(revision)), key: claim.key })
+    Ok(LockResponse { header: Some(call.member.header(revision)), key: claim.key })
 }
 
 /// Claims a lock and waits for up to `wait`. If the claim then holds the lock, returns it with the
 /// current revision. Otherwise the claim keeps its position for a later call.
 pub(crate) async fn try_lock(
-    member: &Arc<LocalMember>,
+    call: &Call,
     name: &[u8],
     lease: i64,
     value: Bytes,
     wait: Duration,
-) -> Result<Option<(i64, KeyValue)>, Error> {
+) -> Result<Option<Observation>, Error> {
     let has_wait = wait > Duration::ZERO;
     let _charge =
-        if has_wait { Some(member.charge_waiter(locks::waiter_bytes(name))?) } else { None };
+        if has_wait { Some(call.charge_waiter(locks::waiter_bytes(name))?) } else { None };
 
-    let claim = match locks::find(member, name, lease).await? {
+    let claim = match locks::find(call, name, lease).await? {
         Some(claim) => claim,
-        None => locks::enqueue(member, name, lease, value, None).await?,
+        None => locks::enqueue(call, name, lease, value, None).await?,
     };
 
     if has_wait {
-        await_turn(member, &claim, wait).await?;
+        await_turn(call, &claim, wait).await?;
     }
 
     // This read is linearizable, so a partitioned member fails instead of reporting a busy lock.
-    let (revision, holder) = locks::holder(member, name).await?;
+    let LockState { revision, holder } = locks::holder(call, name).await?;
     match holder {
-        Some(holder) if holder.key == claim.key => Ok(Some((revision, holder))),
+        Some(holder) if holder.key == claim.key => Ok(Some(Observation { revision, holder })),
         Some(_) | None => Ok(None),
     }
 }
 
 /// Waits until the claim holds the lock, or until `wait` has passed. Fails if the claim ends, or if
 /// the member drains.
-async fn await_turn(member: &Arc<LocalMember>, claim: &Claim, wait: Duration) -> Result<(), Error> {
+async fn await_turn(call: &Call, claim: &Claim, wait: Duration) -> Result<(), Error> {
     let turn = async {
         tokio::select! {
-            held_at = locks::wait(member, claim) => held_at,
-            error = member.drained() => Err(error),
+            held_at = locks::wait(call, claim) => held_at,
+            error = call.member.drained() => Err(error),
         }
     };
     let Ok(held_at) = timeout(wait, turn).await else { return Ok(()) };
@@ -91,41 +89,38 @@ async fn await_turn(member: &Arc<LocalMember>, claim: &Claim, wait: Duration) ->
 }
 
 /// Releases a lock, or leaves its queue, by deleting the claim's key.
-pub(crate) async fn unlock(
-    member: &LocalMember,
-    request: UnlockRequest,
-) -> Result<UnlockResponse, Error> {
+pub(crate) async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Error> {
     let txn = change_if(Vec::new(), deletion(request.key));
-    let deleted = change(member, txn).await?;
+    let deleted = change(call, txn).await?;
     Ok(UnlockResponse { header: deleted.header })
 }
 
 /// Waits until the caller leads an election.
 pub(crate) async fn campaign(
-    member: Arc<LocalMember>,
+    call: &Call,
     CampaignRequest { name, lease, value }: CampaignRequest,
 ) -> Result<CampaignResponse, Error> {
     let name = detached(name);
-    let lease = lease_or_default(&member, lease).await?;
+    let lease = lease_or_default(call, lease).await?;
 
-    let held = locks::acquire(member.clone(), name.clone(), lease, value).await?;
+    let held = locks::acquire(call, name.clone(), lease, value).await?;
     let Held { claim, .. } = held.ok_or_else(not_leader)?;
 
     let leader = Some(LeaderKey { name, key: claim.key, rev: claim.token, lease });
-    Ok(CampaignResponse { header: Some(member.header(claim.revision)), leader })
+    Ok(CampaignResponse { header: Some(call.member.header(claim.revision)), leader })
 }
 
 /// Changes the leader's value.
 pub(crate) async fn proclaim(
-    member: &LocalMember,
+    call: &Call,
     ProclaimRequest { leader, value }: ProclaimRequest,
 ) -> Result<ProclaimResponse, Error> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
-    let lease = lease_or_default(member, lease).await?;
+    let lease = lease_or_default(call, lease).await?;
 
     let put = RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() });
     let txn = change_if(vec![is_claimed(key, rev)], put);
-    let response = change(member, txn).await?;
+    let response = change(call, txn).await?;
 
     if !response.succeeded {
         return Err(not_leader());
@@ -134,45 +129,40 @@ pub(crate) async fn proclaim(
 }
 
 /// Deletes the leader's claim. The call also succeeds if that claim has already ended.
-pub(crate) async fn resign(
-    member: &LocalMember,
-    request: ResignRequest,
-) -> Result<ResignResponse, Error> {
+pub(crate) async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Error> {
     let LeaderKey { key, rev, .. } = request.leader.ok_or_else(no_leader_key)?;
 
     let txn = change_if(vec![is_claimed(key.clone(), rev)], deletion(key));
-    let response = change(member, txn).await?;
+    let response = change(call, txn).await?;
     Ok(ResignResponse { header: response.header })
 }
 
 /// Returns the key and the value of the current leader. Fails if the election has none.
-pub(crate) async fn leader(
-    member: &LocalMember,
-    request: LeaderRequest,
-) -> Result<LeaderResponse, Error> {
-    let (revision, holder) = locks::holder(member, &request.name).await?;
+pub(crate) async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderResponse, Error> {
+    let LockState { revision, holder } = locks::holder(call, &request.name).await?;
     if holder.is_none() {
         return Err(Error::Other("election: no leader".into()));
     }
 
-    Ok(LeaderResponse { header: Some(member.header(revision)), kv: holder })
+    Ok(LeaderResponse { header: Some(call.member.header(revision)), kv: holder })
 }
 
 /// Streams each leader and each of its values, until `interruption` completes.
 pub(crate) async fn observe(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: LeaderRequest,
     interruption: BoxFuture<'static, Error>,
 ) -> Result<Responses<LeaderResponse>, Error> {
     let name = detached(request.name);
-    locks::authorize_queue(&member, &name).await?;
+    locks::authorize_queue(call, &name).await?;
 
-    let observer = Observer::new(member.clone(), name)?;
+    let observer = Observer::new(call, name)?;
     let observations = stream::try_unfold(observer, |mut observer| async move {
         let observation = observer.next().await?;
         Ok(Some((observation, observer)))
     });
 
+    let member = call.member.clone();
     let responses = observations.map_ok(move |Observation { revision, holder }| LeaderResponse {
         header: Some(member.header(revision)),
         kv: Some(holder),
@@ -181,22 +171,22 @@ pub(crate) async fn observe(
 }
 
 /// Applies a transaction that the service has built, to which `--max-txn-ops` does not apply.
-async fn change(member: &LocalMember, txn: TxnRequest) -> Result<TxnResponse, Error> {
+async fn change(call: &Call, txn: TxnRequest) -> Result<TxnResponse, Error> {
     check::txn(&txn, Limits::default())?;
 
-    let mut response = member.propose(None, txn).await?;
-    member.complete(&mut response.header);
+    let mut response = call.propose(None, txn).await?;
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Returns `lease`. If the request names none, grants a lease of [`DEFAULT_TTL`] instead.
-async fn lease_or_default(member: &LocalMember, lease: i64) -> Result<i64, Error> {
+async fn lease_or_default(call: &Call, lease: i64) -> Result<i64, Error> {
     if lease != 0 {
         return Ok(lease);
     }
 
     let request = LeaseGrantRequest { id: 0, ttl: DEFAULT_TTL };
-    let granted = leases::grant(member, None, request).await?;
+    let granted = leases::grant(call, None, request).await?;
     Ok(granted.id)
 }
 

@@ -1,7 +1,6 @@
 //! The stream of keep-alives. A client renews all its leases on one stream, so they share batches.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::{mem, vec};
 
@@ -15,7 +14,7 @@ use super::leases::{self, Renewals};
 use super::{Responses, interruptible};
 use crate::common::Error;
 use crate::limits::account::Cover;
-use crate::member::LocalMember;
+use crate::member::Call;
 use crate::member::timers::{BATCH_QUERIES, RETRY_PAUSE};
 
 /// The memory of a keep-alive from its arrival until its response is encoded.
@@ -23,25 +22,25 @@ const KEEP_ALIVE_BYTES: usize = 128;
 
 /// Answers each of `requests`, until `interruption` completes or the caller is no longer a user.
 pub(crate) fn stream<E: From<Error> + Send + Unpin + 'static>(
-    member: Arc<LocalMember>,
+    call: &Call,
     requests: impl Stream<Item = Result<LeaseKeepAliveRequest, E>> + Send + 'static,
-    cover: Cover,
     interruption: BoxFuture<'static, Error>,
 ) -> Responses<LeaseKeepAliveResponse, E> {
     let keep_alives = KeepAlives {
-        member: member.clone(),
+        call: call.detach(),
         requests: Some(requests.boxed()),
         failure: None,
-        cover,
+        cover: call.account().cover(),
         queued: Vec::new(),
         batch: None,
         responses: vec::IntoIter::default(),
     };
 
+    let call = call.detach();
     let interruption = Box::pin(async move {
         tokio::select! {
             error = interruption => error,
-            error = member.revocation(Access::AnyUser) => error,
+            error = call.revocation(Access::AnyUser) => error,
         }
     });
     interruptible(keep_alives, interruption)
@@ -52,7 +51,7 @@ type Batch = BoxFuture<'static, Result<Renewals, Error>>;
 
 /// A stream that reads a batch of requests, renews their leases, yields the responses, and repeats.
 struct KeepAlives<E> {
-    member: Arc<LocalMember>,
+    call: Call,
     /// The client's requests, until they end or fail.
     requests: Option<BoxStream<'static, Result<LeaseKeepAliveRequest, E>>>,
     /// The error that ended the requests. It follows the responses to the earlier ones.
@@ -96,9 +95,9 @@ impl<E> KeepAlives<E> {
             return None;
         }
 
-        let member = self.member.clone();
+        let call = self.call.clone();
         Some(Box::pin(async move {
-            let renewals = leases::try_keep_alive(&member, &ids).await?;
+            let renewals = leases::try_keep_alive(&call, &ids).await?;
 
             // If all leases are expiring, the next batch retries them, and must not spin.
             if renewals.responses.is_empty() {

@@ -18,9 +18,7 @@ use super::Responses;
 use crate::common::Error;
 use crate::limits::budget::Owner;
 use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PAIR_BYTES, bytes_of_pairs};
-use crate::member::LocalMember;
-use crate::member::auth::Caller;
-use crate::metrics::slow;
+use crate::member::{Call, LocalMember};
 
 /// The size at which a chunk of a streamed range ends.
 const CHUNK_BYTES: usize = 512 * 1024;
@@ -30,112 +28,112 @@ const PAGE_LIMIT_DIVISOR: i64 = 4;
 
 /// Sets a key.
 pub(crate) async fn put(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: PutRequest,
 ) -> Result<PutResponse, Error> {
     check::put(&request)?;
 
-    let mut response = member.propose(session, request).await?;
-    member.complete(&mut response.header);
+    let mut response = call.propose(session, request).await?;
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Deletes a range of keys.
 pub(crate) async fn delete_range(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Error> {
     check::delete_range(&request)?;
 
-    let mut response = member.propose(session, request).await?;
-    member.complete(&mut response.header);
+    let mut response = call.propose(session, request).await?;
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Executes a transaction. If it only reads, it needs no log entry.
 pub(crate) async fn txn(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     staleness: Option<Duration>,
     request: TxnRequest,
 ) -> Result<TxnResponse, Error> {
     if !quorate_store::is_read_only(&request) {
-        return write_txn(member, session, request).await;
+        return write_txn(call, session, request).await;
     }
 
-    check::txn(&request, member.limits)?;
-    slow::record_txn(&request);
+    check::txn(&request, call.member.settings.limits)?;
+    call.measurements.record_txn(&request);
 
-    member.await_read(staleness, is_serializable(&request)).await?;
-    let read = member.read_txn(request).await?;
+    call.await_read(staleness, is_serializable(&request)).await?;
+    let read = call.read_txn(request).await?;
     let mut response = read.map_err(|error| Error::Store(error).saved_in(session))?;
 
-    member.complete(&mut response.header);
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Executes a transaction through the log.
 pub(crate) async fn write_txn(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: TxnRequest,
 ) -> Result<TxnResponse, Error> {
-    check::txn(&request, member.limits)?;
+    check::txn(&request, call.member.settings.limits)?;
 
-    let mut response = member.propose(session, request).await?;
-    member.complete(&mut response.header);
+    let mut response = call.propose(session, request).await?;
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Discards the history before a revision.
 pub(crate) async fn compact(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Error> {
     check::compact(&request)?;
 
-    let mut response = member.propose(session, request).await?;
+    let mut response = call.propose(session, request).await?;
     if request.physical {
         // Waiting fails only if the member has stopped, which also frees the memory.
-        member.is_freeing.clone().wait_for(|is_freeing| !is_freeing).await.ok();
+        call.member.data.is_freeing.clone().wait_for(|is_freeing| !is_freeing).await.ok();
     }
 
-    member.complete(&mut response.header);
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Reads a range of keys.
 pub(crate) async fn range(
-    member: &LocalMember,
+    call: &Call,
     staleness: Option<Duration>,
     request: RangeRequest,
 ) -> Result<RangeResponse, Error> {
     check::range(&request)?;
-    slow::record_key(&request.key, &request.range_end);
+    call.measurements.record_key(&request.key, &request.range_end);
 
-    member.await_read(staleness, request.serializable).await?;
-    let mut response = member.range(&member.reader, request).await?;
+    call.await_read(staleness, request.serializable).await?;
+    let mut response = call.range(request).await?;
 
-    member.complete(&mut response.header);
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Reads a range of keys, and lowers its limit until the response has at most `bytes_max` bytes.
 /// A single pair may be larger.
 pub(crate) async fn page(
-    member: &LocalMember,
+    call: &Call,
     mut request: RangeRequest,
     bytes_max: usize,
 ) -> Result<RangeResponse, Error> {
     check::range(&request)?;
-    member.linearize().await?;
+    call.linearize().await?;
 
-    let limited = member.reader.clone().with_read_bytes_max(bytes_max);
+    let limited = call.member.data.reader.clone().with_read_bytes_max(bytes_max);
     while request.limit > 1 {
-        match member.range(&limited, request.clone()).await {
+        match call.range_in(&limited, request.clone()).await {
             Err(Error::Store(quorate_store::Error::ReadTooLarge { .. })) => {
                 request.limit = (request.limit / PAGE_LIMIT_DIVISOR).max(1);
             }
@@ -143,41 +141,41 @@ pub(crate) async fn page(
         }
     }
 
-    member.range(&member.reader, request).await
+    call.range(request).await
 }
 
 /// Streams a range of any size. Each chunk is read only after the previous one was sent. Sorting
 /// needs all pairs, so a sorted range is one chunk, with the limits of [`range`].
 pub(crate) async fn range_stream(
-    member: Arc<LocalMember>,
+    call: &Call,
     staleness: Option<Duration>,
     request: RangeRequest,
 ) -> Result<Responses<RangeStreamResponse>, Error> {
     check_streamed(&request)?;
 
     if request.sort_target() != SortTarget::Key {
-        let sorted = range(&member, staleness, request).await?;
+        let sorted = range(call, staleness, request).await?;
         let chunk = RangeStreamResponse { range_response: Some(sorted) };
         return Ok(Box::pin(stream::iter([Ok(chunk)])));
     }
 
-    member.await_read(staleness, request.serializable).await?;
+    call.await_read(staleness, request.serializable).await?;
     let key = request.key.clone();
     let range_end = request.range_end.clone();
-    member.authorize_read(Access::Read(&key, &range_end)).await?;
+    call.authorize_read(Access::Read(&key, &range_end)).await?;
 
     let reader = ChunkReader {
-        cursor: Some(RangeCursor::new(&member.reader, request)),
-        owner: Owner::current(),
-        member: member.clone(),
-        delivery: member.delivery(),
+        cursor: Some(RangeCursor::new(&call.member.data.reader, request)),
+        owner: call.owner(),
+        member: call.member.clone(),
+        delivery: call.delivery(),
     };
     let chunks = stream::try_unfold(reader, ChunkReader::read_next);
 
     // The caller may lose its permission during the stream, so each chunk is checked again.
-    let caller = Caller::current();
+    let call = call.detach();
     Ok(Box::pin(chunks.map(move |chunk| {
-        caller.check(&member, Access::Read(&key, &range_end))?;
+        call.caller.check(&call.member, Access::Read(&key, &range_end))?;
         chunk
     })))
 }
@@ -201,9 +199,9 @@ impl ChunkReader {
         let pairs_max = CHUNK_BYTES / Reader::PAIR_BYTES + 1;
         self.delivery.reserve(bytes_of_pairs(pairs_max)).await;
 
-        let reader = self.member.reader.clone();
+        let reader = self.member.data.reader.clone();
         let read = move || cursor.read(&reader, CHUNK_BYTES);
-        let (mut chunk, rest) = self.member.long_reads.run(self.owner, read).await??;
+        let (mut chunk, rest) = self.member.resources.long_reads.run(self.owner, read).await??;
         self.delivery.shrink_to(chunk.kvs.capacity() * PAIR_BYTES + FLIGHT_BYTES);
 
         // Only the last chunk has a header.

@@ -19,10 +19,10 @@ use tokio::time::sleep;
 use crate::common::Error;
 use crate::limits::budget::Owner;
 use crate::limits::delivery::with_flight;
-use crate::member::LocalMember;
 use crate::member::auth::tokens;
 use crate::member::timers::RETRY_PAUSE;
-use crate::metrics::slow::{Part, Span};
+use crate::member::{Call, LocalMember};
+use crate::metrics::slow::Part;
 
 /// The maximum number of leases in one access check, which blocks its thread.
 const CHECKED_LEASES_MAX: usize = 64;
@@ -43,34 +43,35 @@ pub(crate) struct Renewals {
 
 /// Creates a lease. If the request has no id, the cluster chooses one.
 pub(crate) async fn grant(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Error> {
-    let ttl = granted_ttl(member, ttl);
+    let ttl = granted_ttl(&call.member, ttl);
     let mut response = match id {
-        0 => member.propose(session, NewLease { ttl, random: random() }).await?,
-        id => member.propose(session, LeaseGrantRequest { id, ttl }).await?,
+        0 => call.propose(session, NewLease { ttl, random: random(call.owner()) }).await?,
+        id => call.propose(session, LeaseGrantRequest { id, ttl }).await?,
     };
 
-    record_grant(member, ttl);
-    member.complete(&mut response.header);
+    record_grant(&call.member, ttl);
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Creates a lease, and executes a transaction whose puts use that lease.
 pub(crate) async fn grant_for_txn(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     ttl: i64,
     txn: TxnRequest,
 ) -> Result<LeasedTxnResponse, Error> {
-    check::txn(&txn, member.limits)?;
+    check::txn(&txn, call.member.settings.limits)?;
 
-    let ttl = granted_ttl(member, ttl);
-    let response = member.propose(session, LeasedTxn { ttl, txn, random: random() }).await?;
+    let ttl = granted_ttl(&call.member, ttl);
+    let request = LeasedTxn { ttl, txn, random: random(call.owner()) };
+    let response = call.propose(session, request).await?;
 
-    record_grant(member, ttl);
+    record_grant(&call.member, ttl);
     Ok(response)
 }
 
@@ -78,43 +79,43 @@ pub(crate) async fn grant_for_txn(
 /// retry in a session draws another id, but receives the saved reply with the first one.
 ///
 /// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
-fn random() -> u64 {
+fn random(owner: Owner) -> u64 {
     let random = u64::from_le_bytes(tokens::random());
     let suffix_mask = (1 << Grantee::SUFFIX_BITS) - 1;
 
-    match Owner::current() {
+    match owner {
         Owner::Connection(hash) => (hash & !suffix_mask) | (random & suffix_mask),
         Owner::User(_) | Owner::Anonymous | Owner::Member => random,
     }
 }
 
 fn record_grant(member: &LocalMember, ttl: i64) {
-    member.metrics.lease_ttls.record(Duration::from_secs(ttl.unsigned_abs()));
+    member.telemetry.metrics.lease_ttls.record(Duration::from_secs(ttl.unsigned_abs()));
 }
 
 /// Raises a time to live, in seconds, to at least one and a half election timeouts, as in etcd.
 fn granted_ttl(member: &LocalMember, ttl: i64) -> i64 {
-    let duration_min = member.election_timeout * 3 / 2;
+    let duration_min = member.settings.election_timeout * 3 / 2;
     let seconds_min = duration_min.as_nanos().div_ceil(NANOS_PER_SECOND);
     ttl.max(seconds_min.try_into().expect("the election timeout is limited"))
 }
 
 /// Ends a lease, and deletes its keys.
 pub(crate) async fn revoke(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Error> {
-    let mut response = member.propose(session, request).await?;
-    member.complete(&mut response.header);
+    let mut response = call.propose(session, request).await?;
+    call.member.complete(&mut response.header);
     Ok(response)
 }
 
 /// Renews a lease. Returns its time to live, which is 0 if the lease does not exist.
-pub(crate) async fn keep_alive(member: &LocalMember, id: i64) -> Result<i64, Error> {
+pub(crate) async fn keep_alive(call: &Call, id: i64) -> Result<i64, Error> {
     let renewal = async {
         loop {
-            let renewals = try_keep_alive(member, &[id]).await?;
+            let renewals = try_keep_alive(call, &[id]).await?;
             if let Some(response) = renewals.responses.first() {
                 return Ok(response.ttl);
             }
@@ -122,22 +123,22 @@ pub(crate) async fn keep_alive(member: &LocalMember, id: i64) -> Result<i64, Err
         }
     };
 
-    member.in_time(renewal).await?
+    call.member.in_time(renewal).await?
 }
 
 /// Renews leases like [`keep_alive`], but returns the expiring ones instead of retrying them.
-pub(crate) async fn try_keep_alive(member: &LocalMember, ids: &[i64]) -> Result<Renewals, Error> {
+pub(crate) async fn try_keep_alive(call: &Call, ids: &[i64]) -> Result<Renewals, Error> {
     // The leader does not know the caller, so this member needs the current keys of the leases.
-    if member.auth.is_enabled() || !member.caught_up.initialized() {
-        Box::pin(member.await_permissions()).await?;
+    if call.member.access.auth.is_enabled() || !call.member.lifecycle.has_caught_up() {
+        Box::pin(call.await_permissions()).await?;
     }
     for &id in ids {
-        member.authorize_read(Access::WriteLease(id)).await?;
+        call.authorize_read(Access::WriteLease(id)).await?;
     }
 
     // The revision is read first, so a renewed lease had not ended at that revision.
-    let header = member.current_header();
-    let timers = query(member, ids, true).await?;
+    let header = call.member.current_header();
+    let timers = query(call, ids, true).await?;
 
     let mut responses = Vec::with_capacity(ids.len());
     let mut expiring = Vec::new();
@@ -154,22 +155,22 @@ pub(crate) async fn try_keep_alive(member: &LocalMember, ids: &[i64]) -> Result<
 
 /// Returns the remaining time of a lease, which is -1 if the lease does not exist.
 pub(crate) async fn time_to_live(
-    member: &LocalMember,
+    call: &Call,
     LeaseTimeToLiveRequest { id, keys: wants_keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Error> {
     // A member that still replays its log may not know that users are enabled.
-    if !member.caught_up.initialized() {
-        member.await_permissions().await?;
+    if !call.member.lifecycle.has_caught_up() {
+        call.await_permissions().await?;
     }
-    member.authorize_read(Access::AnyUser).await?;
+    call.authorize_read(Access::AnyUser).await?;
 
-    let timers = query(member, &[id], false).await?;
+    let timers = query(call, &[id], false).await?;
     let TimerState { mut granted_ttl, mut ttl, .. } = timers[0];
     let exists = granted_ttl > 0;
 
     let mut keys = Vec::new();
     if wants_keys && exists {
-        if let Some(attached) = attached_keys(member, id).await? {
+        if let Some(attached) = attached_keys(call, id).await? {
             keys = attached;
         } else {
             // The lease has ended since the leader answered.
@@ -178,27 +179,27 @@ pub(crate) async fn time_to_live(
         }
     }
 
-    let header = member.current_header();
+    let header = call.member.current_header();
     Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
 }
 
 /// Returns the keys of a lease, or `None` if it does not exist. Fails unless the caller may read
 /// all of them.
-async fn attached_keys(member: &LocalMember, id: i64) -> Result<Option<Vec<Bytes>>, Error> {
-    member.linearize().await?;
-    member.authorize_read(Access::ReadLeases(&[id])).await?;
+async fn attached_keys(call: &Call, id: i64) -> Result<Option<Vec<Bytes>>, Error> {
+    call.linearize().await?;
+    call.authorize_read(Access::ReadLeases(&[id])).await?;
 
     let read = || {
-        let reader = member.reader.clone();
-        member.run_long(move || reader.lease_keys(id))
+        let reader = call.member.data.reader.clone();
+        call.run_long(move || reader.lease_keys(id))
     };
     let bytes = |keys: &Option<Vec<Bytes>>| bytes_of_keys(keys.as_deref().unwrap_or_default());
-    let Some(keys) = member.delivery().build(read, bytes).await? else { return Ok(None) };
+    let Some(keys) = call.delivery().build(read, bytes).await? else { return Ok(None) };
 
     // The lease may have had other keys during the first check.
-    if !member.is_allowed(Access::Admin) {
+    if !call.is_allowed(Access::Admin) {
         for key in &keys {
-            member.authorize_read(Access::Read(key, &[])).await?;
+            call.authorize_read(Access::Read(key, &[])).await?;
             consume_budget().await;
         }
     }
@@ -212,33 +213,30 @@ fn bytes_of_keys(keys: &[Bytes]) -> usize {
 }
 
 /// Returns all leases, sorted by id.
-pub(crate) async fn list(
-    member: &LocalMember,
-    _: LeaseLeasesRequest,
-) -> Result<LeaseLeasesResponse, Error> {
-    member.linearize().await?;
+pub(crate) async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Error> {
+    call.linearize().await?;
 
     let read = || {
-        let reader = member.reader.clone();
-        member.run_long(move || reader.leases())
+        let reader = call.member.data.reader.clone();
+        call.run_long(move || reader.leases())
     };
-    let ids = member.delivery().build(read, |ids| with_flight(ids.len() * LISTED_BYTES)).await?;
+    let ids = call.delivery().build(read, |ids| with_flight(ids.len() * LISTED_BYTES)).await?;
 
     // The loop checks nothing if the list is empty.
-    member.authorize_read(Access::AnyUser).await?;
+    call.authorize_read(Access::AnyUser).await?;
     for chunk in ids.chunks(CHECKED_LEASES_MAX) {
-        member.authorize_read(Access::ReadLeases(chunk)).await?;
+        call.authorize_read(Access::ReadLeases(chunk)).await?;
         consume_budget().await;
     }
 
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(LeaseLeasesResponse { header: member.current_header(), leases })
+    Ok(LeaseLeasesResponse { header: call.member.current_header(), leases })
 }
 
 /// Returns the leader's timer of each lease. With `renews`, the leader first restarts the timers.
-async fn query(member: &LocalMember, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Error> {
+async fn query(call: &Call, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Error> {
     let queries = ids.iter().map(|&id| TimerQuery { id, renews }).collect();
 
-    let _span = Span::of(Part::Leader);
-    member.in_time(member.lease_timers.query(queries)).await?
+    let _span = call.measurements.span(Part::Leader);
+    call.member.in_time(call.member.lease_timers.query(queries)).await?
 }

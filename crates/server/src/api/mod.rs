@@ -1,7 +1,8 @@
 //! The operations that clients can request, with one function for each.
 //!
-//! A function validates its request, proposes it or reads the local state, and fills in the header
-//! of the response. It knows no protocol: gRPC and REST call the same functions.
+//! A function receives its [`Call`](crate::member::Call). It validates the request, proposes it or
+//! reads the local state, and fills in the header of the response. It knows no protocol: gRPC and
+//! REST call the same functions.
 
 pub(crate) mod cluster;
 pub(crate) mod elections;
@@ -21,25 +22,21 @@ use futures_util::stream::{self, BoxStream, Stream};
 use futures_util::{FutureExt, StreamExt};
 
 use crate::common::Error;
-use crate::member::auth::Caller;
 
 /// The responses of an operation that has several.
 pub(crate) type Responses<T, E = Error> = BoxStream<'static, Result<T, E>>;
 
-/// Runs a stream of responses as the current caller, and fails it once `interruption` completes.
+/// Fails a stream of responses once `interruption` completes.
 fn interruptible<T: 'static, E: From<Error> + 'static>(
     responses: impl Stream<Item = Result<T, E>> + Send + 'static,
     interruption: BoxFuture<'static, Error>,
 ) -> Responses<T, E> {
     let mut responses = responses.boxed();
     let mut interruption = interruption.fuse();
-    let caller = Caller::current();
 
-    Box::pin(stream::poll_fn(move |context| {
-        caller.enter(|| match responses.poll_next_unpin(context) {
-            Poll::Ready(next) => Poll::Ready(next),
-            // A response that is ready takes precedence over the interruption.
-            Poll::Pending => interruption.poll_unpin(context).map(|error| Some(Err(error.into()))),
-        })
+    Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
+        Poll::Ready(next) => Poll::Ready(next),
+        // A response that is ready takes precedence over the interruption.
+        Poll::Pending => interruption.poll_unpin(context).map(|error| Some(Err(error.into()))),
     }))
 }

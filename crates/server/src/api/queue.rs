@@ -34,7 +34,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::common::Error;
 use crate::limits::delivery::bytes_of_copies;
-use crate::member::LocalMember;
+use crate::member::Call;
 use crate::member::waiters::{WAITER_BYTES, Waiter};
 
 /// The maximum wait of a blocking take, after which it returns no messages.
@@ -42,47 +42,47 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// Creates a topic.
 pub(crate) async fn create_topic(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: CreateTopicRequest,
 ) -> Result<CreateTopicResponse, Error> {
     check::name(&request.topic)?;
-    member.propose(session, request).await
+    call.propose(session, request).await
 }
 
 /// Removes a topic with its messages.
 pub(crate) async fn delete_topic(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: DeleteTopicRequest,
 ) -> Result<DeleteTopicResponse, Error> {
     check::name(&request.topic)?;
-    member.propose(session, request).await
+    call.propose(session, request).await
 }
 
 /// Appends messages to a topic.
 pub(crate) async fn append(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: AppendRequest,
 ) -> Result<AppendResponse, Error> {
     check::append(&request)?;
-    member.propose(session, request).await
+    call.propose(session, request).await
 }
 
 /// Removes and returns the oldest messages of a topic, without waiting.
 pub(crate) async fn take(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: TakeRequest,
 ) -> Result<TakeResponse, Error> {
     check::take(&request)?;
-    member.propose(session, request).await
+    call.propose(session, request).await
 }
 
 /// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait_ms`.
 pub(crate) async fn take_wait(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     TakeWaitRequest { topic, max, wait_ms, ack_within_ms }: TakeWaitRequest,
 ) -> Result<TakeResponse, Error> {
@@ -91,8 +91,8 @@ pub(crate) async fn take_wait(
     let deadline = Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX);
 
     let access = Access::TakeFromTopic(&request.topic);
-    member.authorize(access).await?;
-    let _charge = member.charge_waiter(WAITER_BYTES)?;
+    call.authorize(access).await?;
+    let _charge = call.charge_waiter(WAITER_BYTES)?;
 
     // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
     // the waiter passes the wake-up to another request.
@@ -100,14 +100,14 @@ pub(crate) async fn take_wait(
 
     loop {
         // Register before the take, so that a message that arrives right after it is not missed.
-        let mut waiter = member.waiters.register(&request.topic);
+        let mut waiter = call.member.data.waiters.register(&request.topic);
 
-        let taken = match member.propose(session, TakeWait(request.clone())).await {
+        let taken = match call.propose(session, TakeWait(request.clone())).await {
             Ok(taken) => taken,
             // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
             // saved reply of that command.
             Err(Error::Session(SessionError::Reused { .. })) => {
-                return member.propose(session, request).await;
+                return call.propose(session, request).await;
             }
             Err(error) => return Err(error),
         };
@@ -122,17 +122,17 @@ pub(crate) async fn take_wait(
         tokio::select! {
             woken = timeout_at(deadline, waiter.woken()) => match woken {
                 Ok(()) => woken_by = Some(waiter),
-                Err(_) => return close(member, session, request.clone()).await,
+                Err(_) => return close(call, session, request.clone()).await,
             },
-            error = member.revocation(access) => return Err(error),
-            error = member.drained() => return Err(error),
+            error = call.revocation(access) => return Err(error),
+            error = call.member.drained() => return Err(error),
         }
     }
 }
 
 /// Closes a blocking take whose deadline has passed.
 async fn close(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: TakeRequest,
 ) -> Result<TakeResponse, Error> {
@@ -141,10 +141,10 @@ async fn close(
         return Ok(TakeResponse::default());
     }
 
-    match member.propose(session, request.clone()).await {
+    match call.propose(session, request.clone()).await {
         // Another attempt consumed messages first; fetch its saved reply.
         Err(Error::Session(SessionError::Reused { .. })) => {
-            member.propose(session, TakeWait(request)).await
+            call.propose(session, TakeWait(request)).await
         }
         closed => closed,
     }
@@ -152,61 +152,56 @@ async fn close(
 
 /// Acknowledges messages that are in flight.
 pub(crate) async fn ack(
-    member: &LocalMember,
+    call: &Call,
     session: Option<RequestHeader>,
     request: AckRequest,
 ) -> Result<AckResponse, Error> {
     check::ack(&request)?;
-    member.propose(session, request).await
+    call.propose(session, request).await
 }
 
 /// Returns the topics that the caller may read, in creation order.
 pub(crate) async fn list_topics(
-    member: &LocalMember,
+    call: &Call,
     request: ListTopicsRequest,
 ) -> Result<ListTopicsResponse, Error> {
-    member.await_read(None, request.serializable).await?;
+    call.await_read(None, request.serializable).await?;
 
-    let read = || ready(Ok::<_, Error>(ListTopicsResponse { topics: member.topics.topics() }));
+    let topics = &call.member.data.topics;
+    let read = || ready(Ok::<_, Error>(ListTopicsResponse { topics: topics.topics() }));
     let bytes = |list: &ListTopicsResponse| bytes_of_copies(list, list.topics.len());
-    let mut list = member.delivery().build(read, bytes).await?;
+    let mut list = call.delivery().build(read, bytes).await?;
 
-    member.authorize_read(Access::AnyUser).await?;
-    list.topics.retain(|topic| member.is_allowed(Access::ReadTopic(&topic.name)));
+    call.authorize_read(Access::AnyUser).await?;
+    list.topics.retain(|topic| call.is_allowed(Access::ReadTopic(&topic.name)));
     Ok(list)
 }
 
 /// Returns the oldest messages of a topic without removing them.
-pub(crate) async fn peek(
-    member: &LocalMember,
-    request: PeekRequest,
-) -> Result<PeekResponse, Error> {
+pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekResponse, Error> {
     check::name(&request.topic)?;
-    member.await_read(None, request.serializable).await?;
+    call.await_read(None, request.serializable).await?;
 
     let read = || {
-        let messages = member.topics.peek(&request.topic, request.max);
+        let messages = call.member.data.topics.peek(&request.topic, request.max);
         ready(messages.map(|messages| PeekResponse { messages }))
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
-    let response = member.delivery().build(read, bytes).await;
+    let response = call.delivery().build(read, bytes).await;
 
     // A denial precedes the error of the read, which would reveal whether the topic exists.
-    member.authorize_read(Access::ReadTopic(&request.topic)).await?;
+    call.authorize_read(Access::ReadTopic(&request.topic)).await?;
     Ok(response?)
 }
 
 /// Returns the number of messages in a topic.
-pub(crate) async fn length(
-    member: &LocalMember,
-    request: LenRequest,
-) -> Result<LenResponse, Error> {
+pub(crate) async fn length(call: &Call, request: LenRequest) -> Result<LenResponse, Error> {
     check::name(&request.topic)?;
-    member.await_read(None, request.serializable).await?;
+    call.await_read(None, request.serializable).await?;
 
-    let length = member.topics.length(&request.topic);
+    let length = call.member.data.topics.length(&request.topic);
 
     // A denial precedes the error of the read, which would reveal whether the topic exists.
-    member.authorize_read(Access::ReadTopic(&request.topic)).await?;
+    call.authorize_read(Access::ReadTopic(&request.topic)).await?;
     Ok(LenResponse { length: length? })
 }

@@ -13,65 +13,65 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::common::Error;
 use crate::limits::delivery::bytes_of_copies;
-use crate::member::LocalMember;
+use crate::member::Call;
 use crate::member::auth::tokens::simple;
 use crate::member::auth::{audit, login};
 
 const INVALID_HASH: &str = "quorate: hashedPassword is invalid; send a bcrypt hash in base64";
 
 pub(crate) async fn enable(
-    member: &LocalMember,
+    call: &Call,
     _: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, Error> {
-    let header = change(member, Command::Enable).await?;
+    let header = change(call, Command::Enable).await?;
     Ok(pb::AuthEnableResponse { header })
 }
 
 pub(crate) async fn disable(
-    member: &LocalMember,
+    call: &Call,
     _: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse, Error> {
-    let header = change(member, Command::Disable).await?;
+    let header = change(call, Command::Disable).await?;
     Ok(pb::AuthDisableResponse { header })
 }
 
 pub(crate) async fn status(
-    member: &LocalMember,
+    call: &Call,
     _: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, Error> {
-    let view = read(member, Access::Public).await?;
+    let view = read(call, Access::Public).await?;
 
     Ok(pb::AuthStatusResponse {
-        header: member.current_header(),
+        header: call.member.current_header(),
         enabled: view.is_enabled(),
         auth_revision: view.revision(),
     })
 }
 
 pub(crate) async fn authenticate(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthenticateRequest { name, password }: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Error> {
-    let token = login::log_in(member, &name, &password).await?;
-    Ok(pb::AuthenticateResponse { header: member.current_header(), token })
+    let token = login::log_in(call, &name, &password).await?;
+    Ok(pb::AuthenticateResponse { header: call.member.current_header(), token })
 }
 
 /// Invalidates a simple token on all members. A JWT cannot be revoked.
-pub(crate) async fn log_out(member: &LocalMember, token: &str) -> Result<(), Error> {
+pub(crate) async fn log_out(call: &Call, token: &str) -> Result<(), Error> {
     let Some(token_hash) = simple::parse(token) else { return Ok(()) };
-    if !member.auth.is_enabled() {
+    if !call.member.access.auth.is_enabled() {
         return Ok(());
     }
 
-    member.propose(None, Command::Logout { token_hash }).await
+    call.propose(None, Command::Logout { token_hash }).await
 }
 
 pub(crate) async fn add_user(
-    member: &LocalMember,
+    call: &Call,
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, Error> {
     let pb::AuthUserAddRequest { name: user, password, options, hashed_password } = request;
-    record_user(&user);
+    record_user(call, &user);
 
     let password_hash = if options.is_some_and(|options| options.no_password) {
         None
@@ -82,204 +82,201 @@ pub(crate) async fn add_user(
             Some(_) | None => return Err(Error::Invalid(INVALID_HASH.into())),
         }
     } else {
-        Some(hash(member, &user, password).await?)
+        Some(hash(call, &user, password).await?)
     };
 
-    let header = change(member, Command::UserAdd { user, password_hash }).await?;
+    let header = change(call, Command::UserAdd { user, password_hash }).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
 pub(crate) async fn get_user(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthUserGetRequest { name }: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, Error> {
-    record_user(&name);
+    record_user(call, &name);
 
     let respond = |view: &View| {
         let user = view.user(&name).ok_or(UserNotFound)?;
         let roles = user.roles.iter().cloned().collect();
-        Ok(pb::AuthUserGetResponse { header: member.current_header(), roles })
+        Ok(pb::AuthUserGetResponse { header: call.member.current_header(), roles })
     };
-    list(member, Access::UserGet(&name), respond, |user| user.roles.len()).await
+    list(call, Access::UserGet(&name), respond, |user| user.roles.len()).await
 }
 
 pub(crate) async fn list_users(
-    member: &LocalMember,
+    call: &Call,
     _: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, Error> {
     let respond = |view: &View| {
         let users = view.users().map(|(name, _)| name.to_owned()).collect();
-        Ok(pb::AuthUserListResponse { header: member.current_header(), users })
+        Ok(pb::AuthUserListResponse { header: call.member.current_header(), users })
     };
-    list(member, Access::Admin, respond, |list| list.users.len()).await
+    list(call, Access::Admin, respond, |list| list.users.len()).await
 }
 
 pub(crate) async fn delete_user(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthUserDeleteRequest { name: user }: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, Error> {
-    record_user(&user);
+    record_user(call, &user);
 
-    let header = change(member, Command::UserDelete { user }).await?;
+    let header = change(call, Command::UserDelete { user }).await?;
     Ok(pb::AuthUserDeleteResponse { header })
 }
 
 pub(crate) async fn change_password(
-    member: &LocalMember,
+    call: &Call,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, Error> {
     let pb::AuthUserChangePasswordRequest { name: user, password, hashed_password } = request;
-    record_user(&user);
+    record_user(call, &user);
 
     let password_hash = if password.is_empty() {
-        decode_hash(member, &user, &hashed_password).await?
+        decode_hash(call, &user, &hashed_password).await?
     } else {
-        hash(member, &user, password).await?
+        hash(call, &user, password).await?
     };
 
-    let header = change(member, Command::UserChangePassword { user, password_hash }).await?;
+    let header = change(call, Command::UserChangePassword { user, password_hash }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
 pub(crate) async fn grant_role(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthUserGrantRoleRequest { user, role }: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, Error> {
-    record_user(&user);
-    record_role(&role);
+    record_user(call, &user);
+    record_role(call, &role);
 
-    let header = change(member, Command::UserGrantRole { user, role }).await?;
+    let header = change(call, Command::UserGrantRole { user, role }).await?;
     Ok(pb::AuthUserGrantRoleResponse { header })
 }
 
 pub(crate) async fn revoke_role(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthUserRevokeRoleRequest { name: user, role }: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, Error> {
-    record_user(&user);
-    record_role(&role);
+    record_user(call, &user);
+    record_role(call, &role);
 
-    let header = change(member, Command::UserRevokeRole { user, role }).await?;
+    let header = change(call, Command::UserRevokeRole { user, role }).await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
 
 pub(crate) async fn add_role(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthRoleAddRequest { name: role }: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Error> {
-    record_role(&role);
+    record_role(call, &role);
 
-    let header = change(member, Command::RoleAdd { role }).await?;
+    let header = change(call, Command::RoleAdd { role }).await?;
     Ok(pb::AuthRoleAddResponse { header })
 }
 
 pub(crate) async fn get_role(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthRoleGetRequest { role }: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, Error> {
-    record_role(&role);
+    record_role(call, &role);
 
     let respond = |view: &View| {
         let perm = view.permissions(&role)?;
-        Ok(pb::AuthRoleGetResponse { header: member.current_header(), perm })
+        Ok(pb::AuthRoleGetResponse { header: call.member.current_header(), perm })
     };
-    list(member, Access::RoleGet(&role), respond, |role| role.perm.len()).await
+    list(call, Access::RoleGet(&role), respond, |role| role.perm.len()).await
 }
 
 pub(crate) async fn list_roles(
-    member: &LocalMember,
+    call: &Call,
     _: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, Error> {
     let respond = |view: &View| {
         let roles = view.roles().map(str::to_owned).collect();
-        Ok(pb::AuthRoleListResponse { header: member.current_header(), roles })
+        Ok(pb::AuthRoleListResponse { header: call.member.current_header(), roles })
     };
-    list(member, Access::Admin, respond, |list| list.roles.len()).await
+    list(call, Access::Admin, respond, |list| list.roles.len()).await
 }
 
 pub(crate) async fn delete_role(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthRoleDeleteRequest { role }: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, Error> {
-    record_role(&role);
+    record_role(call, &role);
 
-    let header = change(member, Command::RoleDelete { role }).await?;
+    let header = change(call, Command::RoleDelete { role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header })
 }
 
 pub(crate) async fn grant_permission(
-    member: &LocalMember,
+    call: &Call,
     pb::AuthRoleGrantPermissionRequest { name: role, perm }: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
-    record_role(&role);
+    record_role(call, &role);
     if let Some(permission) = &perm {
-        audit::record_key(&permission.key, &permission.range_end);
+        audit::record_key(&call.caller, &permission.key, &permission.range_end);
     }
 
-    let header = change(member, Command::RoleGrantPermission { role, permission: perm }).await?;
+    let header = change(call, Command::RoleGrantPermission { role, permission: perm }).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
 
 pub(crate) async fn revoke_permission(
-    member: &LocalMember,
+    call: &Call,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, Error> {
     let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request;
-    record_role(&role);
-    audit::record_key(&key, &range_end);
+    record_role(call, &role);
+    audit::record_key(&call.caller, &key, &range_end);
 
-    let header = change(member, Command::RoleRevokePermission { role, key, range_end }).await?;
+    let header = change(call, Command::RoleRevokePermission { role, key, range_end }).await?;
     Ok(pb::AuthRoleRevokePermissionResponse { header })
 }
 
 /// Proposes a command, and returns the header of its response. The command has no session, because
 /// each retry would have another salt.
-async fn change(
-    member: &LocalMember,
-    command: Command,
-) -> Result<Option<pb::ResponseHeader>, Error> {
-    member.propose(None, command).await?;
-    Ok(member.current_header())
+async fn change(call: &Call, command: Command) -> Result<Option<pb::ResponseHeader>, Error> {
+    call.propose(None, command).await?;
+    Ok(call.member.current_header())
 }
 
 /// Returns the current users and roles, if the caller has `access`.
-async fn read(member: &LocalMember, access: Access<'_>) -> Result<Arc<View>, Error> {
-    member.linearize().await?;
-    let view = member.auth.view();
+async fn read(call: &Call, access: Access<'_>) -> Result<Arc<View>, Error> {
+    call.linearize().await?;
+    let view = call.member.access.auth.view();
 
     // The check follows the read, so it is at least as new as the data.
-    member.authorize_read(access).await?;
+    call.authorize_read(access).await?;
     Ok(view)
 }
 
 /// Builds a response with a list, once its memory is available. `length` returns the number of
 /// elements in that list.
 async fn list<T: Message>(
-    member: &LocalMember,
+    call: &Call,
     access: Access<'_>,
     respond: impl Fn(&View) -> Result<T, Error>,
     length: fn(&T) -> usize,
 ) -> Result<T, Error> {
     let build = || async {
-        let view = read(member, access).await?;
+        let view = read(call, access).await?;
         respond(&view)
     };
-    member.delivery().build(build, |response| bytes_of_copies(response, length(response))).await
+    call.delivery().build(build, |response| bytes_of_copies(response, length(response))).await
 }
 
 /// Hashes a password. That is expensive, so the caller is checked first.
-async fn hash(member: &LocalMember, user: &str, password: String) -> Result<PasswordHash, Error> {
-    member.authorize(Access::Admin).await?;
-    member.passwords.hash(user, password).await
+async fn hash(call: &Call, user: &str, password: String) -> Result<PasswordHash, Error> {
+    call.authorize(Access::Admin).await?;
+    call.member.access.passwords.hash(user, password).await
 }
 
 /// Decodes a client's own hash. As in etcd, an invalid one fails only if it would be stored.
-async fn decode_hash(member: &LocalMember, user: &str, text: &str) -> Result<PasswordHash, Error> {
+async fn decode_hash(call: &Call, user: &str, text: &str) -> Result<PasswordHash, Error> {
     if let Some(hash) = decode(text) {
         return Ok(hash);
     }
 
-    let view = read(member, Access::Admin).await?;
+    let view = read(call, Access::Admin).await?;
     let user = view.user(user).ok_or(UserNotFound)?;
     if user.password_hash.is_some() {
         return Err(NoPasswordUser.into());
@@ -296,10 +293,10 @@ fn decode(hashed_password: &str) -> Option<PasswordHash> {
     Some(PasswordHash::from_bcrypt(&hash))
 }
 
-fn record_user(name: &str) {
-    audit::record_target("target_user", name);
+fn record_user(call: &Call, name: &str) {
+    audit::record_target(&call.caller, "target_user", name);
 }
 
-fn record_role(name: &str) {
-    audit::record_target("target_role", name);
+fn record_role(call: &Call, name: &str) {
+    audit::record_target(&call.caller, "target_role", name);
 }

@@ -1,6 +1,5 @@
 //! The operations that watch keys (`docs/using/watches.md`).
 
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
@@ -11,28 +10,36 @@ use quorate_store::{Events, Notification};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::common::Error;
-use crate::member::LocalMember;
-use crate::member::watches::Watch;
+use crate::member::watches::{Created, Revoked, Watch};
+use crate::member::{Call, LocalMember};
 
 /// The id in a response that belongs to no watcher.
 const NO_WATCHER: i64 = -1;
 
-/// Watches one range from a revision, which defaults to the next one. Also returns that revision.
+/// A watch of one range.
+pub(crate) struct RangeWatch {
+    pub(crate) watch: Watch,
+    /// The revision of the first change that the watch reports.
+    pub(crate) start_revision: i64,
+}
+
+/// Watches one range from a revision, which defaults to the next one.
 pub(crate) async fn range(
-    member: &Arc<LocalMember>,
+    call: &Call,
     request: WatchCreateRequest,
     revision: Option<i64>,
-) -> Result<(Watch, i64), Error> {
-    member.linearize().await?;
-    member.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+) -> Result<RangeWatch, Error> {
+    call.linearize().await?;
+    call.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
 
-    let start_revision = revision.unwrap_or_else(|| member.reader.revision() + 1).max(1);
-    if start_revision < member.reader.compacted() {
+    let reader = &call.member.data.reader;
+    let start_revision = revision.unwrap_or_else(|| reader.revision() + 1).max(1);
+    if start_revision < reader.compacted() {
         return Err(quorate_store::Error::Compacted.into());
     }
 
-    let watch = Watch::new(member).with(&WatchCreateRequest { start_revision, ..request })?;
-    Ok((watch, start_revision))
+    let watch = Watch::new(call).with(&WatchCreateRequest { start_revision, ..request })?;
+    Ok(RangeWatch { watch, start_revision })
 }
 
 /// The queue of a stream's unsent responses.
@@ -54,7 +61,6 @@ pub(crate) trait Outbox {
 /// A stream of etcd's Watch service, on which a client creates and cancels watchers.
 pub(crate) struct Watchers<O> {
     pub(crate) outbox: O,
-    member: Arc<LocalMember>,
     watch: Watch,
     /// A denied request for a watcher. It is checked again once this member has caught up.
     postponed: Option<BoxFuture<'static, Result<WatchCreateRequest, Error>>>,
@@ -63,12 +69,12 @@ pub(crate) struct Watchers<O> {
 }
 
 impl<O: Outbox> Watchers<O> {
-    /// Opens a stream for the current caller.
-    pub(crate) async fn open(member: Arc<LocalMember>, outbox: O) -> Result<Self, Error> {
+    /// Opens a stream for the caller.
+    pub(crate) async fn open(call: &Call, outbox: O) -> Result<Self, Error> {
         // While the log is replayed, the current revision is one that clients have already passed.
-        member.catch_up().await?;
+        call.catch_up().await?;
 
-        Ok(Self { outbox, watch: Watch::new(&member), member, postponed: None, progress: None })
+        Ok(Self { outbox, watch: Watch::new(call), postponed: None, progress: None })
     }
 
     /// Returns whether an ended watcher is unreported. Until it is, only [`Self::poll_next`] may
@@ -124,7 +130,7 @@ impl<O: Outbox> Watchers<O> {
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match ready!(self.watch.poll_next(context)) {
             Ok(notification) => self.notify(notification),
-            Err((id, denial)) => {
+            Err(Revoked { id, denial }) => {
                 let response = self.cancellation(id, cancel_reason(denial));
                 self.outbox.push(response);
             }
@@ -135,8 +141,9 @@ impl<O: Outbox> Watchers<O> {
 
     /// Returns the reason why the caller may not create a watcher.
     fn denial(&self, request: &WatchCreateRequest) -> Option<Denial> {
+        let call = &self.watch.call;
         let access = Access::Read(&request.key, &request.range_end);
-        let denial = self.watch.caller.evaluate(&self.member, access).err()?;
+        let denial = call.caller.evaluate(&call.member, access).err()?;
 
         // The store rejects a negative revision, and that error takes precedence in etcd.
         if request.start_revision < 0 {
@@ -147,11 +154,10 @@ impl<O: Outbox> Watchers<O> {
 
     /// Keeps a denied request until this member has caught up. [`Self::poll_ready`] resumes it.
     fn postpone(&mut self, request: WatchCreateRequest) {
-        let member = self.member.clone();
-        let caller = self.watch.caller.clone();
+        let call = self.watch.call.clone();
 
         self.postponed = Some(Box::pin(async move {
-            caller.prepare(&member, Access::Read(&request.key, &request.range_end)).await?;
+            call.prepare_check(Access::Read(&request.key, &request.range_end)).await?;
             Ok(request)
         }));
     }
@@ -170,18 +176,18 @@ impl<O: Outbox> Watchers<O> {
 
         let result = if created.is_ok() { "Created" } else { "Rejected" };
         let range = (&request.key[..], &request.range_end[..]);
-        self.watch.caller.audit(|audit| audit.on_watcher(range, result, denial));
+        self.watch.call.caller.audit(|audit| audit.on_watcher(range, result, denial));
 
         // As in etcd, a rejection is a response with both `created` and `canceled`.
         let response = match created {
-            Ok((id, revision)) => self.response(id, revision),
+            Ok(Created { id, revision }) => self.response(id, revision),
             Err(reason) => self.cancellation(NO_WATCHER, reason),
         };
         self.outbox.push(WatchResponse { created: true, ..response });
     }
 
     fn start_progress_timer(&mut self) {
-        let period = self.member.watch_progress_interval;
+        let period = self.member().settings.watch_progress_interval;
         let mut timer = interval_at(Instant::now() + period, period);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.progress = Some(timer);
@@ -217,13 +223,18 @@ impl<O: Outbox> Watchers<O> {
         }
     }
 
+    fn member(&self) -> &LocalMember {
+        &self.watch.call.member
+    }
+
     fn cancellation(&self, id: i64, cancel_reason: String) -> WatchResponse {
-        let response = self.response(id, self.member.reader.revision());
+        let response = self.response(id, self.member().data.reader.revision());
         WatchResponse { canceled: true, cancel_reason, ..response }
     }
 
     fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {
-        WatchResponse { header: Some(self.member.header(revision)), watch_id, ..Default::default() }
+        let header = Some(self.member().header(revision));
+        WatchResponse { header, watch_id, ..Default::default() }
     }
 }
 

@@ -129,10 +129,20 @@ pub(crate) enum Rule {
 }
 
 /// The name of a method or an HTTP route, and its rule (`docs/operating/users.md`).
-pub(crate) type Row = (&'static str, Rule);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Row {
+    pub(crate) name: &'static str,
+    pub(crate) rule: Rule,
+}
+
+impl Row {
+    pub(crate) const fn new(name: &'static str, rule: Rule) -> Self {
+        Self { name, rule }
+    }
+}
 
 /// The row of a call that the tables lack. Its path could contain a secret, so it has no name.
-pub(crate) const UNKNOWN: Row = ("unknown", Rule::Deny);
+pub(crate) const UNKNOWN: Row = Row::new("unknown", Rule::Deny);
 
 /// The size limit of a request message.
 #[derive(Clone, Copy, Debug)]
@@ -208,7 +218,7 @@ impl Method {
 
     /// Returns the name and the rule with which the callers of this method are checked.
     pub(crate) fn row(&'static self) -> Row {
-        (&self.path, self.rule)
+        Row::new(&self.path, self.rule)
     }
 
     /// Returns true if the call has one request and one response.
@@ -243,7 +253,7 @@ mod tests {
     fn only_an_exact_path_has_a_row() {
         assert_eq!(
             Method::find("/etcdserverpb.KV/Put").unwrap().row(),
-            ("/etcdserverpb.KV/Put", User)
+            Row::new("/etcdserverpb.KV/Put", User)
         );
 
         for path in ["/etcdserverpb.KV/Other", "/etcdserverpb.KV/Put/", "etcdserverpb.KV/Put", ""] {

@@ -23,19 +23,35 @@ pub(crate) use self::error::Error;
 /// The pending response to a request. A failure is a response too.
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
 
-/// Returns the start and end of the key range with this prefix.
+/// A half-open range of keys.
+pub(crate) struct KeyRange {
+    pub(crate) start: Bytes,
+    /// The first key after the range, or [`NO_END`].
+    pub(crate) end: Bytes,
+}
+
+impl KeyRange {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.end != NO_END && self.start >= self.end
+    }
+}
+
+/// The end of a range that includes all keys from its start.
+pub(crate) const NO_END: &[u8] = b"\0";
+
+/// Returns the range of the keys with this prefix.
 ///
 /// As in etcd, a zero byte is the lowest key, and as the end of a range it means no end.
-pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    let unbounded = Bytes::from_static(b"\0");
+pub(crate) fn prefix_range(prefix: &[u8]) -> KeyRange {
+    let unbounded = Bytes::from_static(NO_END);
     let start = if prefix.is_empty() { unbounded.clone() } else { Bytes::copy_from_slice(prefix) };
 
     // Increment the last byte that is below 0xff, and drop the bytes after it.
     let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else {
-        return (start, unbounded);
+        return KeyRange { start, end: unbounded };
     };
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
 
-    (start, end.into())
+    KeyRange { start, end: end.into() }
 }

@@ -7,43 +7,43 @@ use super::methods::{Row, UNKNOWN};
 
 /// The routes of REST and of the status. The gateway uses the rows of the gRPC methods.
 pub(crate) const TABLE: &[Row] = &[
-    ("GET /kv/{*key}", User),
-    ("PUT /kv/{*key}", User),
-    ("DELETE /kv/{*key}", User),
-    ("GET /kv", User),
-    ("PUT /kv", User),
-    ("DELETE /kv", User),
-    ("GET /watch", User),
-    ("GET /topic", User),
-    ("PUT /topic", User),
-    ("GET /topic/{*topic}", User),
-    ("PUT /message", User),
-    ("GET /message/{*topic}", User),
-    ("POST /ack", User),
-    ("GET /lease", User),
-    ("POST /lease", User),
-    ("GET /lease/{id}", User),
-    ("DELETE /lease/{id}", User),
-    ("POST /lease/{id}/keep-alive", User),
-    ("GET /lock/{*name}", User),
-    ("POST /lock/{*name}", User),
-    ("DELETE /lock/{*name}", User),
-    ("POST /executeCommand", User),
-    ("POST /logout", User),
-    ("POST /login", Login),
-    ("GET /login", Diagnostic),
-    ("GET /status", Diagnostic),
-    ("GET /cluster", Diagnostic),
-    ("GET /version", Public),
-    ("GET /health", Public),
-    ("GET /metrics", Public),
-    ("GET /livez", Public),
-    ("GET /livez/{check}", Public),
-    ("GET /readyz", Public),
-    ("GET /readyz/{check}", Public),
-    ("GET /openapi.json", Public),
-    ("GET /", Public),
-    ("GET /dashboard/{file}", Public),
+    Row::new("GET /kv/{*key}", User),
+    Row::new("PUT /kv/{*key}", User),
+    Row::new("DELETE /kv/{*key}", User),
+    Row::new("GET /kv", User),
+    Row::new("PUT /kv", User),
+    Row::new("DELETE /kv", User),
+    Row::new("GET /watch", User),
+    Row::new("GET /topic", User),
+    Row::new("PUT /topic", User),
+    Row::new("GET /topic/{*topic}", User),
+    Row::new("PUT /message", User),
+    Row::new("GET /message/{*topic}", User),
+    Row::new("POST /ack", User),
+    Row::new("GET /lease", User),
+    Row::new("POST /lease", User),
+    Row::new("GET /lease/{id}", User),
+    Row::new("DELETE /lease/{id}", User),
+    Row::new("POST /lease/{id}/keep-alive", User),
+    Row::new("GET /lock/{*name}", User),
+    Row::new("POST /lock/{*name}", User),
+    Row::new("DELETE /lock/{*name}", User),
+    Row::new("POST /executeCommand", User),
+    Row::new("POST /logout", User),
+    Row::new("POST /login", Login),
+    Row::new("GET /login", Diagnostic),
+    Row::new("GET /status", Diagnostic),
+    Row::new("GET /cluster", Diagnostic),
+    Row::new("GET /version", Public),
+    Row::new("GET /health", Public),
+    Row::new("GET /metrics", Public),
+    Row::new("GET /livez", Public),
+    Row::new("GET /livez/{check}", Public),
+    Row::new("GET /readyz", Public),
+    Row::new("GET /readyz/{check}", Public),
+    Row::new("GET /openapi.json", Public),
+    Row::new("GET /", Public),
+    Row::new("GET /dashboard/{file}", Public),
 ];
 
 /// The probe paths, which are served to all clients and under any load.
@@ -59,10 +59,10 @@ pub(crate) fn find(method: &Method, path: &str) -> Row {
     // A `HEAD` request is a `GET` without the body, so it has the same rule.
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
 
-    for &(name, rule) in TABLE {
-        let route = name.strip_prefix(method).and_then(|rest| rest.strip_prefix(' '));
+    for &row in TABLE {
+        let route = row.name.strip_prefix(method).and_then(|rest| rest.strip_prefix(' '));
         if route.is_some_and(|route| is_match(route, path)) {
-            return (name, rule);
+            return row;
         }
     }
 
@@ -100,7 +100,7 @@ mod tests {
             routes.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
         }
 
-        let rows: BTreeSet<_> = TABLE.iter().map(|(name, _)| name.replace("{*", "{")).collect();
+        let rows: BTreeSet<_> = TABLE.iter().map(|row| row.name.replace("{*", "{")).collect();
         assert_eq!(rows.len(), TABLE.len());
         assert_eq!(routes.symmetric_difference(&rows).next(), None);
     }
@@ -111,6 +111,6 @@ mod tests {
         for path in ["/livez/../kv/a", "/dashboard/", "/health/", "//", "/etcdserverpb.KV/Put"] {
             assert_eq!(find(&Method::GET, path), UNKNOWN, "{path}");
         }
-        assert_eq!(find(&Method::HEAD, "/kv/a/b"), ("GET /kv/{*key}", User));
+        assert_eq!(find(&Method::HEAD, "/kv/a/b"), Row::new("GET /kv/{*key}", User));
     }
 }

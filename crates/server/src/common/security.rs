@@ -23,11 +23,19 @@ const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 /// The transport security of one member.
 #[derive(Debug)]
 pub(crate) struct Security {
-    /// The ports that have TLS settings, as `client` or `peer`.
-    pub(crate) ports: Vec<(&'static str, Tls)>,
+    /// The ports that have TLS settings.
+    pub(crate) ports: Vec<TlsPort>,
     /// One warning for each unprotected listener.
     pub(crate) exposures: Vec<String>,
     window: Mutex<FailureWindow>,
+}
+
+/// The TLS settings for clients or for peers.
+#[derive(Debug)]
+pub(crate) struct TlsPort {
+    /// The label in the metrics: `client` or `peer`.
+    pub(crate) name: &'static str,
+    pub(crate) tls: Tls,
 }
 
 /// The failed handshakes in the current [`FAILURE_WINDOW`].
@@ -62,10 +70,10 @@ impl Security {
 
         let mut ports = Vec::new();
         if let Some(tls) = client {
-            ports.push(("client", tls.clone()));
+            ports.push(TlsPort { name: "client", tls: tls.clone() });
         }
         if let Some(tls) = peer {
-            ports.push(("peer", tls.clone()));
+            ports.push(TlsPort { name: "peer", tls: tls.clone() });
         }
 
         Arc::new(Self { ports, exposures, window: Mutex::new(FailureWindow::begin()) })
@@ -79,7 +87,7 @@ impl Security {
     /// Returns the sorted warnings about certificates that have expired, or soon will.
     pub(crate) fn expiry_warnings(&self) -> Vec<String> {
         let now = SystemTime::now();
-        let expiries = self.ports.iter().flat_map(|(_, tls)| tls.expiries());
+        let expiries = self.ports.iter().flat_map(|port| port.tls.expiries());
         let mut warnings: Vec<_> = expiries.filter_map(|expiry| expiry.warning(now)).collect();
 
         // Both ports may use the same file.

@@ -31,8 +31,8 @@ use tonic::body::Body;
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
 use crate::common::{Error, ResponseFuture, methods};
-use crate::limits::delivery::Delivery;
 use crate::limits::upload::PREFIX_BYTES;
+use crate::member::Call;
 
 /// The size of the largest request that is converted on the runtime thread.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
@@ -60,16 +60,16 @@ impl Gateway {
     /// Serves a request with the gRPC services behind `dispatch`.
     pub(crate) async fn respond(
         &self,
+        call: &Call,
         route: Option<&'static Route>,
         request: Request,
-        delivery: Delivery,
         dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
     ) -> Response {
         if request.method() != Method::POST {
             return error::method_not_allowed();
         }
 
-        match self.call(route, request, delivery, dispatch).await {
+        match self.run(call, route, request, dispatch).await {
             Ok(response) => response,
             Err(status) => error::unary(&status),
         }
@@ -77,19 +77,22 @@ impl Gateway {
 
     /// Converts the request, runs its gRPC call, and converts the responses. A failed stream is
     /// not an error here, because it has a format of its own.
-    async fn call(
+    async fn run(
         &self,
+        call: &Call,
         route: Option<&'static Route>,
         request: Request,
-        delivery: Delivery,
         dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
     ) -> Result<Response, Status> {
+        let account = call.account();
+        let delivery = call.delivery();
+
         let (mut head, body) = request.into_parts();
         let mut deadline = deadline(&head.headers)?;
 
         let Some(Route { method, uri, descriptor }) = route else {
             // An unread body would close the connection.
-            requests::read(self, body).await?;
+            requests::read(self, account, body).await?;
             return Err(Status::not_found("Not Found"));
         };
 
@@ -101,9 +104,9 @@ impl Gateway {
         // The client's timeout also covers the upload and the conversion of its request.
         let start_call = async {
             let body = if descriptor.is_client_streaming() {
-                requests::stream(self.clone(), body, descriptor.input()).await?
+                requests::stream(self.clone(), account.clone(), body, descriptor.input()).await?
             } else {
-                requests::single(self, body, descriptor.input()).await?
+                requests::single(self, account, body, descriptor.input()).await?
             };
 
             let Ok(response) = dispatch(method, Request::from_parts(head, body)).await;

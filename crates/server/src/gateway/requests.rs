@@ -56,20 +56,23 @@ fn with_prefix(message: &[u8]) -> Result<Bytes, Status> {
 /// Converts a body with one request.
 pub(super) async fn single(
     gateway: &Gateway,
+    account: &Arc<Account>,
     body: HttpBody,
     input: MessageDescriptor,
 ) -> Result<Body, Status> {
-    let json = read(gateway, body).await?;
+    let json = read(gateway, account, body).await?;
     let message = json.convert(gateway, input).await?;
     Ok(Body::new(Full::new(message)))
 }
 
 /// Reads a whole body.
-pub(super) async fn read(gateway: &Gateway, body: HttpBody) -> Result<Json, Status> {
-    let account = Account::current();
-    let text = read_json(body, &account, gateway.json_bytes_max)
-        .await
-        .map_err(UploadError::into_status)?;
+pub(super) async fn read(
+    gateway: &Gateway,
+    account: &Arc<Account>,
+    body: HttpBody,
+) -> Result<Json, Status> {
+    let text =
+        read_json(body, account, gateway.json_bytes_max).await.map_err(UploadError::into_status)?;
 
     Ok(Json { text, cover: account.cover() })
 }
@@ -78,11 +81,11 @@ pub(super) async fn read(gateway: &Gateway, body: HttpBody) -> Result<Json, Stat
 /// request is invalid. As in etcd, a later invalid request ends the requests, but not the call.
 pub(super) async fn stream(
     gateway: Gateway,
+    account: Arc<Account>,
     body: HttpBody,
     input: MessageDescriptor,
 ) -> Result<Body, Status> {
     let body = StreamExt::fuse(body.into_data_stream());
-    let account = Account::current();
     let cover = account.cover();
     let mut requests = Requests { gateway, input, body, unread: Bytes::new(), cover, account };
 
@@ -256,8 +259,8 @@ mod tests {
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
         let gateway = Gateway::new(20_000);
 
-        let opened = stream(gateway, HttpBody::from_stream(body), input);
-        accounts(0).open_only(USER).scope(opened).await
+        let account = accounts(0).open_only(USER);
+        stream(gateway, account, HttpBody::from_stream(body), input).await
     }
 
     #[tokio::test]

@@ -1,6 +1,5 @@
 //! The adapters of the methods that take options from the request's metadata.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::{
@@ -19,7 +18,7 @@ use crate::api::maintenance::snapshot::{self, Format};
 use crate::api::{Responses, elections, kv, maintenance};
 use crate::backup::etcd::STORAGE_VERSION;
 use crate::common::{Error, session};
-use crate::member::LocalMember;
+use crate::member::Call;
 
 /// The maximum staleness of a read, as an integer with a unit, such as `250ms`.
 ///
@@ -35,64 +34,64 @@ const ALLOW_STALE: &str = "quorate-allow-stale";
 const FORMAT: &str = "quorate-snapshot-format";
 
 pub(super) async fn range(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<RangeRequest>,
 ) -> Result<Response<RangeResponse>, Error> {
     let staleness = staleness(request.metadata())?;
-    kv::range(&member, staleness, request.into_inner()).await.map(Response::new)
+    kv::range(call, staleness, request.into_inner()).await.map(Response::new)
 }
 
 pub(super) async fn range_stream(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<RangeRequest>,
 ) -> Result<Responses<RangeStreamResponse>, Error> {
     let staleness = staleness(request.metadata())?;
-    kv::range_stream(member, staleness, request.into_inner()).await
+    kv::range_stream(call, staleness, request.into_inner()).await
 }
 
 pub(super) async fn txn(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<TxnRequest>,
 ) -> Result<Response<TxnResponse>, Error> {
     let staleness = staleness(request.metadata())?;
     let session = session::of(request.metadata().as_ref())?;
-    kv::txn(&member, session, staleness, request.into_inner()).await.map(Response::new)
+    kv::txn(call, session, staleness, request.into_inner()).await.map(Response::new)
 }
 
 pub(super) async fn lock(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<LockRequest>,
 ) -> Result<Response<LockResponse>, Error> {
     tokio::select! {
-        error = member.interruption(request.metadata().as_ref()) => Err(error),
-        held = elections::lock(member.clone(), request.into_inner()) => held.map(Response::new),
+        error = call.member.interruption(request.metadata().as_ref()) => Err(error),
+        held = elections::lock(call, request.into_inner()) => held.map(Response::new),
     }
 }
 
 pub(super) async fn campaign(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<CampaignRequest>,
 ) -> Result<Response<CampaignResponse>, Error> {
     tokio::select! {
-        error = member.interruption(request.metadata().as_ref()) => Err(error),
-        won = elections::campaign(member.clone(), request.into_inner()) => won.map(Response::new),
+        error = call.member.interruption(request.metadata().as_ref()) => Err(error),
+        won = elections::campaign(call, request.into_inner()) => won.map(Response::new),
     }
 }
 
 pub(super) async fn observe(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<LeaderRequest>,
 ) -> Result<Responses<LeaderResponse>, Error> {
-    let interruption = member.interruption(request.metadata().as_ref());
-    elections::observe(member, request.into_inner(), interruption).await
+    let interruption = call.member.interruption(request.metadata().as_ref());
+    elections::observe(call, request.into_inner(), interruption).await
 }
 
 pub(super) async fn status(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<StatusRequest>,
 ) -> Result<Response<StatusResponse>, Error> {
     let allows_stale = request.metadata().contains_key(ALLOW_STALE);
-    let status = maintenance::status(&member, allows_stale).await?;
+    let status = maintenance::status(call, allows_stale).await?;
 
     // Clients use this index to start a session.
     let index = status.raft_applied_index.into();
@@ -103,11 +102,11 @@ pub(super) async fn status(
 
 /// Streams a backup.
 pub(super) async fn snapshot(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<SnapshotRequest>,
 ) -> Result<Responses<SnapshotResponse>, Error> {
     let format = snapshot_format(request.metadata())?;
-    snapshot::stream(member, format).await
+    snapshot::stream(call, format).await
 }
 
 /// Returns the format that a client wants. etcd's clients select no format, and expect etcd's.

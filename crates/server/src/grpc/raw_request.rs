@@ -1,6 +1,4 @@
-//! The decoding of a call's request, and the encoding of its responses.
-
-use std::sync::Arc;
+//! The decoding of a call's only request, and the encoding of its responses.
 
 use bytes::Bytes;
 use futures_util::{Stream, TryFutureExt, TryStreamExt};
@@ -9,13 +7,13 @@ use quorate_replica::sessions::RequestHeader;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
-use super::encode;
 use super::encode::parts::ResponseMessage;
 use super::requests::decode;
-use crate::common::{Error, ResponseFuture, session};
+use super::{Responding, encode};
+use crate::common::{Error, session};
 use crate::limits::account::Cover;
 use crate::limits::lists::Lists;
-use crate::member::LocalMember;
+use crate::member::Call;
 
 /// The size up to which a request can be neither long nor deep enough to need counting.
 const UNCOUNTED_BYTES_MAX: usize = 192;
@@ -23,51 +21,17 @@ const UNCOUNTED_BYTES_MAX: usize = 192;
 /// The conversion of an error to the form that a service uses.
 type StatusOf = fn(Error) -> Status;
 
-/// A call with one request, which has not been decoded yet.
-pub(super) struct Call {
-    pub(super) member: Arc<LocalMember>,
+/// The only request of a call, which has not been decoded yet.
+pub(super) struct RawRequest<'c> {
+    pub(super) call: &'c Call,
     request: http::Request<Bytes>,
-    /// The charge for the decoded lists of the request.
-    cover: Cover,
     lists: Option<Lists>,
     status_of: StatusOf,
 }
 
-/// An `async fn(&LocalMember, In) -> Result<Out, Error>`. Unlike `AsyncFn`, it promises `Send`.
-pub(super) trait Operation<'m, In, Out>: Fn(&'m LocalMember, In) -> Self::Future {
-    type Future: Future<Output = Result<Out, Error>> + Send;
-}
-
-impl<'m, In, Out, T, F> Operation<'m, In, Out> for T
-where
-    T: Fn(&'m LocalMember, In) -> F,
-    F: Future<Output = Result<Out, Error>> + Send,
-{
-    type Future = F;
-}
-
-/// An [`Operation`] that also takes the session header.
-pub(super) trait Write<'m, In, Out>:
-    Fn(&'m LocalMember, Option<RequestHeader>, In) -> Self::Future
-{
-    type Future: Future<Output = Result<Out, Error>> + Send;
-}
-
-impl<'m, In, Out, T, F> Write<'m, In, Out> for T
-where
-    T: Fn(&'m LocalMember, Option<RequestHeader>, In) -> F,
-    F: Future<Output = Result<Out, Error>> + Send,
-{
-    type Future = F;
-}
-
-impl Call {
-    pub(super) fn new(
-        member: Arc<LocalMember>,
-        request: http::Request<Bytes>,
-        cover: Cover,
-    ) -> Self {
-        Self { member, request, cover, lists: None, status_of: Status::from }
+impl<'c> RawRequest<'c> {
+    pub(super) fn new(call: &'c Call, request: http::Request<Bytes>) -> Self {
+        Self { call, request, lists: None, status_of: Status::from }
     }
 
     /// Checks the number of elements in the request before it is decoded.
@@ -81,37 +45,43 @@ impl Call {
     }
 
     /// Serves an operation that needs only its request.
-    pub(super) fn unary<In: Message + Default + 'static, Out: ResponseMessage>(
+    pub(super) fn unary<In: Message + Default + 'static, Out: ResponseMessage, F>(
         self,
-        operation: impl for<'m> Operation<'m, In, Out> + Copy + Send + 'static,
-    ) -> ResponseFuture {
-        self.with_metadata(move |member, request: Request<In>| async move {
-            operation(&member, request.into_inner()).await.map(Response::new)
+        operation: impl FnOnce(&'c Call, In) -> F + Send + 'c,
+    ) -> Responding<'c>
+    where
+        F: Future<Output = Result<Out, Error>> + Send + 'c,
+    {
+        self.with_metadata(move |call, request: Request<In>| {
+            operation(call, request.into_inner()).map_ok(Response::new)
         })
     }
 
     /// Serves an operation that a session applies at most once.
-    pub(super) fn write<In: Message + Default + 'static, Out: ResponseMessage>(
+    pub(super) fn write<In: Message + Default + 'static, Out: ResponseMessage, F>(
         self,
-        operation: impl for<'m> Write<'m, In, Out> + Copy + Send + 'static,
-    ) -> ResponseFuture {
-        self.with_metadata(move |member, request: Request<In>| async move {
+        operation: impl FnOnce(&'c Call, Option<RequestHeader>, In) -> F + Send + 'c,
+    ) -> Responding<'c>
+    where
+        F: Future<Output = Result<Out, Error>> + Send + 'c,
+    {
+        self.with_metadata(move |call, request: Request<In>| async move {
             let session = session::of(request.metadata().as_ref())?;
-            operation(&member, session, request.into_inner()).await.map(Response::new)
+            operation(call, session, request.into_inner()).await.map(Response::new)
         })
     }
 
     /// Serves a method with an adapter of its own.
     pub(super) fn with_metadata<In: Message + Default + 'static, Out: ResponseMessage, F>(
         self,
-        adapter: impl Fn(Arc<LocalMember>, Request<In>) -> F + Send + 'static,
-    ) -> ResponseFuture
+        adapter: impl FnOnce(&'c Call, Request<In>) -> F + Send + 'c,
+    ) -> Responding<'c>
     where
-        F: Future<Output = Result<Response<Out>, Error>> + Send,
+        F: Future<Output = Result<Response<Out>, Error>> + Send + 'c,
     {
-        self.respond(move |member, request, status_of| {
-            let delivery = member.delivery();
-            let response = adapter(member, request);
+        self.respond(move |call, request, status_of| {
+            let delivery = call.delivery();
+            let response = adapter(call, request);
 
             async move {
                 let response = response.await.map_err(status_of)?;
@@ -123,15 +93,15 @@ impl Call {
     /// Serves a method that responds with a stream.
     pub(super) fn streaming<In: Message + Default + 'static, Out: ResponseMessage, F, S>(
         self,
-        adapter: impl Fn(Arc<LocalMember>, Request<In>) -> F + Send + 'static,
-    ) -> ResponseFuture
+        adapter: impl FnOnce(&'c Call, Request<In>) -> F + Send + 'c,
+    ) -> Responding<'c>
     where
-        F: Future<Output = Result<S, Error>> + Send,
+        F: Future<Output = Result<S, Error>> + Send + 'c,
         S: Stream<Item = Result<Out, Error>> + Send + Unpin + 'static,
     {
-        self.respond(move |member, request, status_of| {
-            let delivery = member.delivery();
-            let opening = adapter(member, request);
+        self.respond(move |call, request, status_of| {
+            let delivery = call.delivery();
+            let opening = adapter(call, request);
 
             // Both the opening of the stream and each of its messages can fail.
             let respond =
@@ -140,23 +110,26 @@ impl Call {
         })
     }
 
-    /// Decodes the request, and passes it to `respond`. A failure of either becomes the response.
+    /// Decodes the request, and passes it to `respond`.
     fn respond<In: Message + Default + 'static, F>(
         self,
-        respond: impl FnOnce(Arc<LocalMember>, Request<In>, StatusOf) -> F + Send + 'static,
-    ) -> ResponseFuture
+        respond: impl FnOnce(&'c Call, Request<In>, StatusOf) -> F + Send + 'c,
+    ) -> Responding<'c>
     where
-        F: Future<Output = Result<http::Response<Body>, Status>> + Send,
+        F: Future<Output = Result<http::Response<Body>, Status>> + Send + 'c,
     {
-        let Self { member, request, mut cover, lists, status_of } = self;
+        let Self { call, request, lists, status_of } = self;
 
-        // The future owns `cover`, so the charge lasts as long as the handler runs.
         Box::pin(async move {
-            let response = match decode_counted(request, lists, &mut cover) {
-                Ok(request) => respond(member, request, status_of),
-                Err(status) => return Ok(status.into_http()),
+            // The charge for the decoded lists lasts as long as the handler runs.
+            let mut cover = call.account().cover();
+
+            // The block ends before the wait, so the future keeps no space for the request.
+            let response = {
+                let request = decode_counted(request, lists, &mut cover)?;
+                respond(call, request, status_of)
             };
-            Ok(response.await.unwrap_or_else(Status::into_http))
+            response.await
         })
     }
 }

@@ -31,10 +31,6 @@ const FIELD_BYTES: usize = 128;
 const SPARE_CALLS: usize = 2;
 const SPARE_BYTES_MAX: usize = 3 * CALL_BYTES;
 
-tokio::task_local! {
-    static ACCOUNT: Arc<Account>;
-}
-
 /// The expected duration of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifetime {
@@ -144,15 +140,8 @@ impl Payment {
 }
 
 impl Account {
-    /// Returns the account of the running handler. Tasks and response streams do not inherit it,
-    /// and must not call this.
-    pub(crate) fn current() -> Arc<Self> {
-        ACCOUNT.with(Arc::clone)
-    }
-
-    /// Runs a handler with this account as the current one. A short call's request is charged
-    /// until the handler ends.
-    pub(crate) async fn scope<F: Future>(self: Arc<Self>, handler: F) -> F::Output {
+    /// Runs the call's handler. A short call's request is charged until the handler ends.
+    pub(crate) async fn run_handler<F: Future>(self: Arc<Self>, handler: F) -> F::Output {
         struct Executing(Arc<Account>);
         impl Drop for Executing {
             fn drop(&mut self) {
@@ -162,8 +151,8 @@ impl Account {
                 }
             }
         }
-        let _executing = Executing(self.clone());
-        ACCOUNT.scope(self, handler).await
+        let _executing = Executing(self);
+        handler.await
     }
 
     pub(crate) fn connection(&self) -> &Connection {

@@ -235,7 +235,7 @@ mod tests {
         let parts = message[..message.len() - missing].chunks(2000).map(Bytes::copy_from_slice);
         let frames = stream::iter(parts).chain(stream::pending().take(missing));
         let body = StreamBody::new(frames.map(|data| Ok::<_, Status>(Frame::data(data))));
-        account.clone().scope(read_message(body, &account, 100_000)).await.unwrap().len()
+        account.clone().run_handler(read_message(body, &account, 100_000)).await.unwrap().len()
     }
 
     #[tokio::test]

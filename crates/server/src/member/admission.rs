@@ -12,7 +12,7 @@ use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, is_t
 use quorate_store::{Cost, Grantee};
 use tokio::sync::Notify;
 
-use super::{LocalMember, quota};
+use super::{Call, LocalMember, quota};
 use crate::common::Error;
 use crate::limits::budget::{Budget, Charge, Owner};
 use crate::limits::delivery::{FLIGHT_BYTES, PAIR_BYTES, PREPAID_BYTES};
@@ -127,11 +127,11 @@ struct Demand {
 impl Demand {
     /// Estimates the demand of an entry by the local state. Fails if it is too slow or too large.
     fn of(member: &LocalMember, entry: &Entry) -> Result<Self, Error> {
-        let cost = entry.cost(&member.reader);
-        if is_too_slow(cost, &member.reader) {
+        let cost = entry.cost(&member.data.reader);
+        if is_too_slow(cost, &member.data.reader) {
             return Err(Error::Exhausted(TOO_SLOW.into()));
         }
-        if cost.pairs > member.pairs_max as u64 {
+        if cost.pairs > member.resources.pairs_max as u64 {
             return Err(Error::Exhausted(TOO_MANY_PAIRS.into()));
         }
 
@@ -144,9 +144,9 @@ impl Demand {
     fn try_reserve(self, member: &LocalMember, owner: Owner) -> Option<Charges> {
         let reply = match self.reply {
             0 => None,
-            amount => Some(member.budgets.responses.try_reserve(owner, amount)?),
+            amount => Some(member.resources.budgets.responses.try_reserve(owner, amount)?),
         };
-        let share = member.admission.budget.try_reserve(owner, self.share)?;
+        let share = member.resources.admission.budget.try_reserve(owner, self.share)?;
         Some(Charges { _share: share, reply })
     }
 
@@ -165,8 +165,8 @@ fn dominant_share(member: &LocalMember, entry: &Entry, cost: Cost) -> usize {
     let growth = cost.growth.max(entry.growth() as u64);
 
     let of_number = CAPACITY / PROPOSALS_MAX;
-    let of_bytes = share(bytes, member.admission.bytes_max);
-    let of_growth = share(growth, member.quota.limit() / GROWTH_DIVISOR);
+    let of_bytes = share(bytes, member.resources.admission.bytes_max);
+    let of_growth = share(growth, member.data.quota.limit() / GROWTH_DIVISOR);
     let of_work = share(cost.steps, STEPS_MAX);
     of_number.max(of_bytes).max(of_growth).max(of_work)
 }
@@ -174,7 +174,7 @@ fn dominant_share(member: &LocalMember, entry: &Entry, cost: Cost) -> usize {
 /// Returns the memory of a reply. Pairs share their values with the store, but messages are copies.
 fn reply_bytes(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
     if let Operation::Take(take) | Operation::TakeWait(take) = &entry.operation {
-        let (messages, bytes) = member.topics.take_size_max(&take.topic, take.max);
+        let (messages, bytes) = member.data.topics.take_size_max(&take.topic, take.max);
         return messages.saturating_mul(PAIR_BYTES as u64).saturating_add(bytes);
     }
 
@@ -188,34 +188,35 @@ fn share(amount: u64, whole: u64) -> usize {
     usize::try_from(share).unwrap_or(usize::MAX)
 }
 
-/// Waits until the current caller may propose an entry. Dropping the future costs nothing.
+/// Waits until the caller may propose an entry. Dropping the future costs nothing.
 ///
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted without room in the quota, and apply rejects it if it is new.
-pub(super) async fn admit(member: &LocalMember, entry: &mut Entry) -> Result<Charges, Error> {
-    let owner = Owner::current();
+pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Error> {
+    let member = &call.member;
+    let owner = call.owner();
     let mut demand = Demand::of(member, entry)?;
 
     // The boxes in this function keep the future of every other write small.
     let is_huge_txn = demand.share > CAPACITY && matches!(entry.operation, Operation::Txn(_));
     if is_huge_txn {
         // Hundreds of ranges can stall all members. One that lags would measure them in old data.
-        Box::pin(member.linearize()).await?;
+        Box::pin(call.linearize()).await?;
         demand = Demand::of(member, entry)?;
-    } else if *member.quota.is_loading.borrow() {
+    } else if *member.data.quota.is_loading.borrow() {
         // The state is discarded until a peer's snapshot is loaded, so the estimate was too low.
-        Box::pin(member.catch_up()).await?;
+        Box::pin(call.catch_up()).await?;
         demand = Demand::of(member, entry)?;
     }
 
     let charges = match demand.try_reserve(member, owner) {
         Some(charges) => charges,
-        None => Box::pin(wait(member, entry, owner, demand)).await?,
+        None => Box::pin(wait(call, entry, owner, demand)).await?,
     };
 
-    let is_full = quota::is_full(member, entry).await?;
+    let is_full = quota::is_full(call, entry).await?;
     let is_over_quota = if entry.copies_values() {
-        Box::pin(copies_too_much(member, entry)).await?
+        Box::pin(copies_too_much(call, entry)).await?
     } else {
         has_too_many_leases(member, entry)
     };
@@ -231,20 +232,21 @@ pub(super) async fn admit(member: &LocalMember, entry: &mut Entry) -> Result<Cha
 
 /// Waits for the charges. If the store has outgrown the estimate meanwhile, waits again.
 async fn wait(
-    member: &LocalMember,
+    call: &Call,
     entry: &Entry,
     owner: Owner,
     mut demand: Demand,
 ) -> Result<Charges, Error> {
+    let member = &call.member;
     if demand.reply > 0 {
         // An earlier step of this call may hold a part of the same budget.
-        member.delivery().release();
+        call.delivery().release();
     }
 
     loop {
-        let turn = member.budgets.responses.reserve(owner, demand.reply);
+        let turn = member.resources.budgets.responses.reserve(owner, demand.reply);
         let reply = member.while_it_may_fit(demand.reply, turn).await?;
-        let share = member.admission.budget.reserve(owner, demand.share).await;
+        let share = member.resources.admission.budget.reserve(owner, demand.share).await;
 
         let current = Demand::of(member, entry)?;
         if demand.covers(current) {
@@ -264,16 +266,18 @@ fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
         _ => return false,
     };
 
-    let user = entry.principal.number(|| member.auth.view());
+    let user = entry.principal.number(|| member.access.auth.view());
     let grantee = Grantee::of(id, user);
-    !can_grant(member.quota.usage(), member.reader.empty_lease_bytes(grantee))
+    !can_grant(member.data.quota.usage(), member.data.reader.empty_lease_bytes(grantee))
 }
 
 /// Returns whether the values that a transaction copies could exceed the quota by too much.
-async fn copies_too_much(member: &LocalMember, entry: &Entry) -> Result<bool, Error> {
+async fn copies_too_much(call: &Call, entry: &Entry) -> Result<bool, Error> {
     // A member that lags would measure old values.
-    member.linearize().await?;
+    call.linearize().await?;
 
+    let member = &call.member;
     let members = member.node.members().await?.len() as u64;
-    Ok(!can_copy(member.quota.usage(), entry.cost(&member.reader).growth, members))
+    let growth = entry.cost(&member.data.reader).growth;
+    Ok(!can_copy(member.data.quota.usage(), growth, members))
 }

@@ -45,7 +45,7 @@ impl Needs {
 
 impl LocalMember {
     pub(crate) fn availability(&self) -> Availability {
-        *self.availability.borrow()
+        *self.lifecycle.availability.borrow()
     }
 
     /// Returns the reason why this member cannot serve, as a sentence for operators.
@@ -68,21 +68,22 @@ impl LocalMember {
     /// otherwise have no ready member.
     pub(crate) fn certain_problem(&self) -> Option<String> {
         let is_only_late = self.availability() == Availability::Impaired(Impairment::CatchingUp)
-            && self.caught_up.initialized()
+            && self.lifecycle.has_caught_up()
             && !self.node.status().awaits_vote;
         if is_only_late { None } else { self.problem() }
     }
 
     /// Waits until the availability satisfies `holds`.
     pub(crate) async fn until(&self, holds: impl Fn(Availability) -> bool) {
-        wait_for(self.availability.subscribe(), |current| holds(current).then_some(())).await;
+        wait_for(self.lifecycle.availability.subscribe(), |current| holds(current).then_some(()))
+            .await;
     }
 
     /// Sends all clients away, because the member is about to stop.
     pub(crate) fn begin_stop(&self) {
         self.node.impair(Impairment::Stopping);
-        self.availability.send_replace(STOPPING);
-        self.is_stopping.send_replace(true);
+        self.lifecycle.availability.send_replace(STOPPING);
+        self.lifecycle.is_stopping.send_replace(true);
     }
 
     /// Runs a gRPC call, unless its needs are not met.
@@ -125,11 +126,13 @@ impl LocalMember {
 
     /// Runs a call, and cancels it if the member drains because of a fault.
     pub(crate) async fn unless_draining<F: Future>(&self, call: F) -> Result<F::Output, Error> {
+        let availability = &self.lifecycle.availability;
+
         // The async block delays the subscription, which a call that is ready at once never needs.
         tokio::select! {
             biased;
             output = call => Ok(output),
-            impairment = async { wait_for(self.availability.subscribe(), fault).await } => {
+            impairment = async { wait_for(availability.subscribe(), fault).await } => {
                 Err(Error::CannotServe(impairment))
             }
         }
@@ -152,8 +155,8 @@ impl LocalMember {
     /// a fault of the disk, so that a client without another endpoint keeps its leases. With users,
     /// each renewal needs current permissions, which this member may lack.
     pub(crate) fn renewal_interruption(&self, headers: &HeaderMap) -> BoxFuture<'static, Error> {
-        let auth = self.auth.clone();
-        let has_caught_up = self.caught_up.initialized();
+        let auth = self.access.auth.clone();
+        let has_caught_up = self.lifecycle.has_caught_up();
 
         self.interruption_unless(headers, move |impairment| {
             let is_disk = matches!(
@@ -182,7 +185,7 @@ impl LocalMember {
             }
             Availability::Serving | Availability::Impaired(_) => None,
         };
-        Box::pin(wait_for(self.availability.subscribe(), error_of))
+        Box::pin(wait_for(self.lifecycle.availability.subscribe(), error_of))
     }
 }
 
@@ -218,7 +221,7 @@ async fn wait_for<T>(
     }
 }
 
-/// Maintains [`LocalMember::availability`] until the node stops.
+/// Maintains [`super::parts::Lifecycle::availability`] until the node stops.
 pub(crate) async fn track<M: RawStateMachine<Reply: Send + 'static> + Send + 'static>(
     node: RawNode<M>,
     availability: watch::Sender<Availability>,

@@ -4,9 +4,12 @@ pub(crate) mod admission;
 pub(crate) mod auth;
 pub(crate) mod availability;
 pub(crate) mod backup;
+mod call;
 pub(crate) mod clock;
 pub(crate) mod hashes;
 pub(crate) mod machine;
+pub(crate) mod measurements;
+pub(crate) mod parts;
 pub(crate) mod propose;
 pub(crate) mod quota;
 mod read;
@@ -19,113 +22,51 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use quorate_node::{Availability, Error as NodeError, MemberInfo, Names, RawNode};
+use quorate_node::{Error as NodeError, RawNode};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
-use quorate_proto::v1::Load;
 use quorate_replica::EnqueueError;
-use quorate_state::Attributes;
-use quorate_store::Reader;
-use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::auth::AccessControl;
+use self::backup::BackupState;
+pub(crate) use self::call::{Arrival, Call};
+use self::clock::SharedClock;
+use self::machine::MeasuredState;
+use self::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
+use self::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::common::Error;
 use crate::common::security::Security;
-use crate::limits::budget::{Budgets, Charge, Owner};
-use crate::limits::delivery::Deliveries;
-use crate::limits::reads::{LongReads, Scans};
-use crate::member::admission::Admission;
-use crate::member::auth::Caller;
-use crate::member::auth::audit::AuditLog;
-use crate::member::auth::passwords::Passwords;
-use crate::member::auth::tokens::Tokens;
-use crate::member::hashes::RecentHashes;
-use crate::member::machine::MeasuredState;
-use crate::member::quota::Quota;
-use crate::member::timers::{LeaseTimers, RETRY_PAUSE};
-use crate::member::waiters::Waiters;
-use crate::metrics::ServerMetrics;
-use crate::metrics::calls::Calls;
-use crate::metrics::load::{LoadMeter, prefix_of};
-use crate::metrics::probes::Probes;
-use crate::metrics::slow::{self, SlowLog};
 
-/// The local member, shared by all request handlers. It has further methods in `propose.rs`,
-/// `read.rs`, `availability.rs`, `auth/mod.rs` and `auth/barrier.rs`.
+/// The pause between two steps of a defragmentation, which leaves the store's lock to the writer.
+const DEFRAGMENT_PAUSE: Duration = Duration::from_millis(1);
+
+/// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
+///
+/// It has further methods in `propose.rs`, `read.rs`, `availability.rs`, `clock/mod.rs`,
+/// `auth/mod.rs` and `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
     pub(crate) node: RawNode<MeasuredState>,
-    pub(crate) quota: Arc<Quota>,
-    pub(crate) admission: Admission,
-    pub(crate) reader: Reader,
-    /// The users and roles.
-    pub(crate) auth: quorate_auth::Reader,
-    /// The signal that a caller may have lost a permission.
-    pub(crate) auth_changes: watch::Receiver<()>,
-    pub(crate) tokens: Tokens,
-    pub(crate) passwords: Arc<Passwords>,
-    pub(crate) watch_progress_interval: Duration,
-    pub(crate) lease_timers: LeaseTimers,
-    /// The channel of [`MeasuredState::is_freeing`].
-    pub(crate) is_freeing: watch::Receiver<bool>,
-    pub(crate) topics: quorate_queue::Reader,
-    /// The requests that are blocked on empty topics.
-    pub(crate) waiters: Arc<Waiters>,
-    /// The cluster's id.
-    pub(crate) cluster: u64,
-    pub(crate) id: u64,
-    pub(crate) name: String,
-    pub(crate) attributes: Attributes,
-    /// The names of all members.
-    pub(crate) names: Names,
-    pub(crate) request_timeout: Duration,
-    pub(crate) election_timeout: Duration,
-    /// The field of [`crate::ServerConfig`].
-    pub(crate) strict_reconfig_check: bool,
-    /// The maximum size of a request.
-    pub(crate) request_bytes_max: usize,
-    pub(crate) limits: quorate_store::check::Limits,
-    /// The maximum number of pairs in a response.
-    pub(crate) pairs_max: usize,
-    /// The memory beside the quota for compacted values that responses hold, in bytes.
-    pub(crate) retained_share: usize,
-    pub(crate) long_reads: LongReads,
-    pub(crate) scans: Scans,
-    pub(crate) hashes: RecentHashes,
-    pub(crate) budgets: Budgets,
-    /// The calls that use `budgets.responses`.
-    pub(crate) deliveries: Arc<Deliveries>,
-    /// A flag that is set once the member has applied all entries committed before its latest
-    /// start.
-    pub(crate) caught_up: SetOnce<()>,
-    /// The signal that a write would get the right time and revision. It precedes `caught_up`.
-    pub(crate) accepts_writes: SetOnce<()>,
-    /// The ability to serve clients, which all probes, tools and listeners use.
-    pub(crate) availability: watch::Sender<Availability>,
-    /// True once a shutdown has begun. Each listener and connection holds a receiver.
-    pub(crate) is_stopping: watch::Sender<bool>,
-    /// The gRPC metrics.
-    pub(crate) calls: Calls,
-    pub(crate) metrics: Arc<ServerMetrics>,
-    pub(crate) probes: Probes,
+    pub(crate) identity: MemberIdentity,
+    pub(crate) settings: Settings,
+    pub(crate) data: LocalData,
+    pub(crate) access: AccessControl,
     pub(crate) security: Arc<Security>,
-    pub(crate) audit_log: Option<AuditLog>,
-    /// True if users were enabled before this start, or if this start enables them.
-    pub(crate) expects_users: bool,
-    pub(crate) slow_log: Arc<SlowLog>,
-    pub(crate) load: LoadMeter,
+    pub(crate) resources: Resources,
+    pub(crate) telemetry: Telemetry,
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) lease_timers: LeaseTimers,
     /// The continuous backup, if it is enabled.
-    pub(crate) backup: backup::BackupState,
-    pub(crate) clock: clock::SharedClock,
-    /// See [`crate::ServerConfig::controls_url`].
-    pub(crate) controls_url: Option<String>,
+    pub(crate) backup: BackupState,
+    pub(crate) clock: SharedClock,
 }
 
 impl LocalMember {
     /// Returns the header for a response at `revision`.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
-            cluster_id: self.cluster,
-            member_id: self.id,
+            cluster_id: self.identity.cluster,
+            member_id: self.identity.id,
             revision,
             raft_term: self.node.status().term,
         }
@@ -134,10 +75,11 @@ impl LocalMember {
     /// Returns one alarm for each member that has a replicated alarm, or whose full disk stops
     /// this member's writes. `etcdctl endpoint health` fails for every member that lists an alarm.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
-        let mut full: BTreeSet<_> = self.quota.alarms().iter().map(|(id, _)| id).collect();
+        let mut full: BTreeSet<_> = self.data.quota.alarms().iter().map(|(id, _)| id).collect();
         if self.node.status().rejects_writes {
             full.extend(self.node.members_without_space().iter().map(|id| id.value()));
         }
+
         let alarm = AlarmType::Nospace.into();
         full.into_iter().map(|member_id| AlarmMember { member_id, alarm }).collect()
     }
@@ -150,7 +92,7 @@ impl LocalMember {
 
     /// Returns the header for a response at the current revision.
     pub(crate) fn current_header(&self) -> Option<ResponseHeader> {
-        Some(self.header(self.reader.revision()))
+        Some(self.header(self.data.reader.revision()))
     }
 
     /// Waits for `work`, and fails if it exceeds the timeout of a request.
@@ -158,76 +100,64 @@ impl LocalMember {
         &self,
         work: F,
     ) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
-        timeout(self.request_timeout, work).map_err(|_| Error::TimedOut)
+        timeout(self.settings.request_timeout, work).map_err(|_| Error::TimedOut)
     }
 
     /// Moves the store's values together, so that the allocator can return the pages between them.
     pub(crate) async fn defragment(&self) {
-        let _active = self.metrics.defragmenting.raise();
-        let (started, mut next) = (Instant::now(), Some(Box::default()));
-        while let Some(from) = next {
-            next = self.reader.defragment(&from);
-            // The pause leaves the store's lock to the writer.
-            sleep(Duration::from_millis(1)).await;
+        let _active = self.telemetry.metrics.defragmenting.raise();
+        let started = Instant::now();
+
+        // The empty key is the lowest one.
+        let mut next_key = Some(Box::default());
+        while let Some(from) = next_key {
+            next_key = self.data.reader.defragment(&from);
+            sleep(DEFRAGMENT_PAUSE).await;
         }
-        self.metrics.defragmentations.record(started.elapsed());
+
+        self.telemetry.metrics.defragmentations.record(started.elapsed());
     }
 
-    /// Adds the current request to the load, unless it is no client's or has no key.
-    fn record_load(&self, is_write: bool, bytes: usize) {
-        let Some(weight) = self.load.sample(bytes) else { return };
-        slow::with_key(|key| {
-            let (caller, writes) = (Caller::current(), if is_write { weight } else { 0 });
-            let (client, user) = (caller.host(), caller.user().unwrap_or_default());
-            let bytes = weight * bytes as u64;
-            let load = Load { reads: weight - writes, writes, bytes, ..Load::default() };
-            let names = [prefix_of(key), client.as_bytes(), user.as_bytes()];
-            self.load.record(Instant::now(), names, &load);
-        });
-    }
-
-    /// Repeats a call while the node rejects it as overloaded. The caller sets the timeout.
+    /// Repeats an attempt while the node rejects it as overloaded. The caller sets the timeout.
     async fn until_accepted<T, F: Future<Output = Result<T, NodeError>>>(
-        call: impl Fn() -> F,
+        attempt: impl Fn() -> F,
     ) -> Result<T, NodeError> {
         loop {
-            match call().await {
+            match attempt().await {
                 Err(NodeError::Rejected(EnqueueError::Overloaded)) => {}
                 result => return result,
             }
+
+            // The box keeps the future of every other request small.
             Box::pin(sleep(RETRY_PAUSE)).await;
         }
-    }
-
-    /// Charges the current caller for the memory that a call holds while it waits.
-    pub(crate) fn charge_waiter(&self, bytes: usize) -> Result<Charge, Error> {
-        let charge = self.budgets.streams.try_reserve_lasting(Owner::current(), bytes);
-        charge.ok_or(Error::TooManyRequests)
     }
 
     /// Returns whether the member `id` was added as a voter, but has no vote yet.
     pub(crate) async fn awaits_promotion(&self, id: u64) -> bool {
         let members = self.node.members().await.unwrap_or_default();
-        members.iter().any(|member| member.id == id && member.awaits_promotion)
+        members.iter().any(|listed| listed.id == id && listed.awaits_promotion)
     }
 
     /// Returns all members with their published attributes, sorted by id. A member that was added
     /// as a voter is listed as one, even while it catches up.
     pub(crate) async fn members(&self) -> Result<Vec<MemberRecord>, Error> {
         let members = self.node.members().await?;
-        let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner);
-        let record = |member: MemberInfo| {
-            let published = known.get(&member.id).cloned().unwrap_or_default();
-            MemberRecord {
-                id: member.id,
+        let known = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
+
+        let mut records = Vec::with_capacity(members.len());
+        for listed in members {
+            let published = known.get(&listed.id).cloned().unwrap_or_default();
+            records.push(MemberRecord {
+                id: listed.id,
                 name: published.name,
-                peer_ur_ls: member.urls,
+                peer_ur_ls: listed.urls,
                 client_ur_ls: published.client_urls,
-                is_learner: !member.is_voter && !member.awaits_promotion,
-            }
-        };
-        let mut members: Vec<_> = members.into_iter().map(record).collect();
-        members.sort_unstable_by_key(|member| member.id);
-        Ok(members)
+                is_learner: !listed.is_voter && !listed.awaits_promotion,
+            });
+        }
+
+        records.sort_unstable_by_key(|record| record.id);
+        Ok(records)
     }
 }

@@ -5,17 +5,16 @@ use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
 use tokio::sync::SetOnce;
 
-use super::auth::Caller;
-use super::{LocalMember, admission, quota};
+use super::measurements::Measurements;
+use super::{Call, LocalMember, admission, quota};
 use crate::common::Error;
-use crate::metrics::slow;
 
 /// The signal that a write is no longer wanted, although its outcome is still needed.
 pub(crate) type Cancellation = SetOnce<()>;
 
-impl LocalMember {
+impl Call {
     /// Proposes a request and waits until it is applied. In a session, the request is applied at
-    /// most once across retries. The current caller is checked now, and again in apply.
+    /// most once across retries. The caller is checked now, and again in apply.
     ///
     /// Dropping the future abandons the request, as in [`quorate_node::RawNode::propose`].
     pub(crate) fn propose<R: Request>(
@@ -35,7 +34,7 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
     ) -> Result<R::Response, Error> {
         let bytes = request.size();
-        if bytes > self.request_bytes_max {
+        if bytes > self.member.settings.request_bytes_max {
             return Err(Error::TooLarge);
         }
 
@@ -46,24 +45,13 @@ impl LocalMember {
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
 
-    /// Proposes a request of this member itself. It needs no permission, and has no size limit.
-    /// It does not wait for the clients' proposals, because those may be waiting for it.
-    pub(crate) async fn propose_as_system<R: Request>(
-        &self,
-        request: R,
-    ) -> Result<R::Response, Error> {
-        let mut entry = Entry { principal: Principal::System, ..Entry::new(request) };
-        let reply = self.in_time(self.submit(&mut entry, None)).await??;
-        reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
-    }
-
-    /// Authorizes the current caller, and proposes the entry on its behalf.
+    /// Authorizes the caller, and proposes the entry on its behalf.
     async fn propose_for_caller(
         &self,
         mut entry: Entry,
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
-        record_keys(&entry.operation);
+        record_keys(&self.measurements, &entry.operation);
 
         let mut has_retried = false;
         loop {
@@ -77,7 +65,7 @@ impl LocalMember {
             // If users were enabled after the check, the caller's credentials now matter.
             let can_retry = entry.principal == Principal::Anonymous && !has_retried;
             if !can_retry {
-                return Err(Caller::current().denial(denial));
+                return Err(self.caller.denial(denial));
             }
             has_retried = true;
         }
@@ -90,14 +78,14 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
         let proposed = async {
-            if !self.accepts_writes.initialized() {
+            if !self.member.lifecycle.accepts_writes.initialized() {
                 // The box keeps the future of every other write small.
-                Box::pin(self.accepts_writes.wait()).await;
+                Box::pin(self.member.lifecycle.accepts_writes.wait()).await;
             }
 
             let charges = admission::admit(self, entry).await?;
-            let pending = self.admission.guard(charges);
-            let reply = self.submit(entry, cancellation).await;
+            let pending = self.member.resources.admission.guard(charges);
+            let reply = self.member.submit(entry, cancellation, &self.measurements).await;
 
             // The reply stays in memory until the response is written, so its charge must too.
             if let Some(charge) = pending.finish(reply.as_ref().ok()) {
@@ -106,7 +94,20 @@ impl LocalMember {
             reply
         };
 
-        quota::in_time(self, proposed).await?
+        quota::in_time(&self.member, proposed).await?
+    }
+}
+
+impl LocalMember {
+    /// Proposes a request of this member itself. It needs no permission, and has no size limit.
+    /// It does not wait for the clients' proposals, because those may be waiting for it.
+    pub(crate) async fn propose_as_system<R: Request>(
+        &self,
+        request: R,
+    ) -> Result<R::Response, Error> {
+        let mut entry = Entry { principal: Principal::System, ..Entry::new(request) };
+        let reply = self.in_time(self.submit(&mut entry, None, &Measurements::NONE)).await??;
+        reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
     }
 
     /// Passes the entry to the node, and waits until it is applied. The caller sets the timeout.
@@ -114,6 +115,7 @@ impl LocalMember {
         &self,
         entry: &mut Entry,
         cancellation: Option<&Cancellation>,
+        measurements: &Measurements,
     ) -> Result<Reply, Error> {
         if cancellation.is_some_and(Cancellation::initialized) {
             return Err(Error::TimedOut);
@@ -126,8 +128,11 @@ impl LocalMember {
         let propose = || {
             let body = entry.encode();
             let cluster_version = || self.node.status().cluster_version;
-            let body = quorate_state::next_release::with_proposer(body, self.id, cluster_version);
-            self.node.propose_timed(body, cancelled(cancellation), slow::record_stages)
+            let proposer = self.identity.id;
+            let body = quorate_state::next_release::with_proposer(body, proposer, cluster_version);
+
+            let report = |stages| measurements.record_stages(stages);
+            self.node.propose_timed(body, cancelled(cancellation), report)
         };
         Ok(Self::until_accepted(propose).await?)
     }
@@ -147,18 +152,20 @@ async fn cancelled(cancellation: Option<&Cancellation>) {
     }
 }
 
-/// Records the keys or the topic for the log of slow requests.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the log names only keys and topics")]
-fn record_keys(operation: &Operation) {
+/// Records the keys or the topic for the log of slow requests and the load.
+#[expect(clippy::wildcard_enum_match_arm, reason = "only keys and topics are measured")]
+fn record_keys(measurements: &Measurements, operation: &Operation) {
     match operation {
-        Operation::Put(put) => slow::record_key(&put.key, &[]),
-        Operation::DeleteRange(range) => slow::record_key(&range.key, &range.range_end),
-        Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => slow::record_txn(txn),
-        Operation::CreateTopic(create) => slow::record_topic(&create.topic),
-        Operation::DeleteTopic(delete) => slow::record_topic(&delete.topic),
-        Operation::Append(append) => slow::record_topic(&append.topic),
-        Operation::Take(take) | Operation::TakeWait(take) => slow::record_topic(&take.topic),
-        Operation::Ack(ack) => slow::record_topic(&ack.topic),
+        Operation::Put(put) => measurements.record_key(&put.key, &[]),
+        Operation::DeleteRange(range) => measurements.record_key(&range.key, &range.range_end),
+        Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => {
+            measurements.record_txn(txn)
+        }
+        Operation::CreateTopic(create) => measurements.record_topic(&create.topic),
+        Operation::DeleteTopic(delete) => measurements.record_topic(&delete.topic),
+        Operation::Append(append) => measurements.record_topic(&append.topic),
+        Operation::Take(take) | Operation::TakeWait(take) => measurements.record_topic(&take.topic),
+        Operation::Ack(ack) => measurements.record_topic(&ack.topic),
         _ => {}
     }
 }

@@ -10,7 +10,7 @@ use quorate_state::{Alarms, Entry, ServerState};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::LocalMember;
+use super::{Call, LocalMember};
 use crate::common::Error;
 
 /// The time between two checks by the first of the writes that wait for memory.
@@ -147,36 +147,37 @@ impl Quota {
 /// A compaction frees no value that a response holds. If the writes continued until such responses
 /// are ended, they could fill the quota several times.
 fn must_wait(member: &LocalMember) -> bool {
-    let responses_hold_too_much = member.retained().is_exceeded() && !member.deliveries.is_idle();
-    responses_hold_too_much || member.quota.is_exceeded() || member.quota.is_paused()
+    let responses_hold_too_much =
+        member.retained().is_exceeded() && !member.resources.deliveries.is_idle();
+    responses_hold_too_much || member.data.quota.is_exceeded() || member.data.quota.is_paused()
 }
 
 /// Returns whether an alarm would reject an entry.
-pub(super) async fn is_full(member: &LocalMember, entry: &Entry) -> Result<bool, Error> {
+pub(super) async fn is_full(call: &Call, entry: &Entry) -> Result<bool, Error> {
     if entry.growth() == 0 {
         return Ok(false);
     }
-    if !member.quota.has_alarm() && !must_wait(member) {
+    if !call.member.data.quota.has_alarm() && !must_wait(&call.member) {
         return Ok(false);
     }
 
     // The box keeps the future of every other write small.
-    Box::pin(confirm_full(member)).await
+    Box::pin(confirm_full(call)).await
 }
 
 /// Waits until new data fits, or until an alarm rejects it. Returns whether an alarm is active.
 /// The task `QuotaCheck` either frees memory or raises the alarm.
-pub(super) async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
+async fn confirm_full(call: &Call) -> Result<bool, Error> {
     // A member that lags would act on an old usage or an old alarm.
-    member.linearize().await?;
+    call.linearize().await?;
 
     // Only the first of the waiting writes polls. The others queue for this lock.
-    let quota = &member.quota;
+    let quota = &call.member.data.quota;
     let _first = quota.waiting.lock().await;
 
     // The alarm is read once for each decision, because it may be disarmed at any moment.
     while !quota.has_alarm() {
-        if !must_wait(member) {
+        if !must_wait(&call.member) {
             return Ok(false);
         }
         quota.write_waits.fetch_add(1, Ordering::Relaxed);
@@ -190,11 +191,11 @@ pub(super) async fn in_time<F: Future>(member: &LocalMember, write: F) -> Result
     let mut write = pin!(write);
     let mut since = Instant::now();
     loop {
-        if let Ok(output) = timeout_at(since + member.request_timeout, &mut write).await {
+        if let Ok(output) = timeout_at(since + member.settings.request_timeout, &mut write).await {
             return Ok(output);
         }
 
-        let paused_until = member.quota.paused_until();
+        let paused_until = member.data.quota.paused_until();
         if paused_until <= since {
             return Err(Error::TimedOut);
         }
@@ -211,7 +212,8 @@ pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn(
     loop {
         sleep(Duration::from_secs(1)).await;
 
-        let delays_writes = member.quota.is_exceeded() && member.reader.compacted() > compacted;
+        let delays_writes =
+            member.data.quota.is_exceeded() && member.data.reader.compacted() > compacted;
         if !delays_writes {
             countdown = Countdown::default();
             continue;

@@ -17,11 +17,11 @@ use quorate_store::{Cost, Reader};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::LocalMember;
+use super::measurements::Measurements;
+use super::{Call, LocalMember};
 use crate::common::Error;
-use crate::limits::budget::Owner;
 use crate::limits::delivery::{Delivery, PREPAID_BYTES, Retained, bytes_of_pairs};
-use crate::metrics::slow::{self, Part, Span};
+use crate::metrics::slow::Part;
 
 /// The pause between two checks whether a new voter counts.
 const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ fn bytes_of(response: &RangeResponse) -> usize {
     response.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum()
 }
 
-impl LocalMember {
+impl Call {
     /// Waits until the local state satisfies the requested consistency: bounded staleness,
     /// serializable or linearizable.
     pub(crate) async fn await_read(
@@ -48,7 +48,7 @@ impl LocalMember {
             return self.catch_up().await;
         }
 
-        self.confirm(staleness).await?;
+        self.member.confirm(staleness, &self.measurements).await?;
         self.await_vote().await
     }
 
@@ -56,58 +56,52 @@ impl LocalMember {
     /// vote once the member answers, and may then stop another one. Call this once the member has
     /// applied the log.
     pub(super) async fn await_vote(&self) -> Result<(), Error> {
-        if !self.node.status().awaits_vote {
+        if !self.member.node.status().awaits_vote {
             return Ok(());
         }
 
         // The box keeps the future of every other request small.
-        Box::pin(self.in_time(self.until_vote_counts())).await?;
+        Box::pin(self.member.in_time(self.member.until_vote_counts())).await?;
         self.catch_up().await
-    }
-
-    /// Waits while this member is meant to vote, but its vote does not count yet.
-    pub(crate) async fn until_vote_counts(&self) {
-        while self.node.status().awaits_vote {
-            sleep(VOTE_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// Waits until the local state has every acknowledged write. With a `staleness`, it may lack
-    /// the writes of that last period.
-    async fn confirm(&self, staleness: Option<Duration>) -> Result<(), Error> {
-        let confirmed =
-            Self::until_accepted(|| self.node.linearize_timed(staleness, slow::record_stages));
-        Ok(self.in_time(confirmed).await??)
     }
 
     /// Waits until a read of the local state is linearizable.
     pub(crate) async fn linearize(&self) -> Result<(), Error> {
-        self.confirm(None).await
+        self.member.confirm(None, &self.measurements).await
     }
 
     /// Waits until the local state is at least as new as before the last restart. Otherwise, reads
     /// during log replay could return older data than earlier reads did. Also waits while a
     /// peer's snapshot is loaded.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
-        if self.node.halted().is_some() {
+        let LocalMember { node, lifecycle, data, .. } = &*self.member;
+        if node.halted().is_some() {
             return Err(Error::Stopped);
         }
-        if self.caught_up.get().is_some() && !*self.quota.is_loading.borrow() {
+        if lifecycle.has_caught_up() && !*data.quota.is_loading.borrow() {
             return Ok(());
         }
 
-        let _span = Span::of(Part::Leader);
-        let loaded = self.caught_up.wait().then(|()| self.quota.until_loading(false));
-        Box::pin(self.in_time(loaded)).await
+        let _span = self.measurements.span(Part::Leader);
+        let loaded = lifecycle.caught_up.wait().then(|()| data.quota.until_loading(false));
+        Box::pin(self.member.in_time(loaded)).await
     }
 
-    /// Reads a range of keys.
-    pub(crate) async fn range(
+    /// Reads a range of keys from the local state.
+    pub(crate) fn range(
+        &self,
+        request: RangeRequest,
+    ) -> impl Future<Output = Result<RangeResponse, Error>> {
+        self.range_in(&self.member.data.reader, request)
+    }
+
+    /// Like [`Self::range`], with the limits of `reader`.
+    pub(crate) async fn range_in(
         &self,
         reader: &Reader,
         request: RangeRequest,
     ) -> Result<RangeResponse, Error> {
-        slow::record_key(&request.key, &request.range_end);
+        self.measurements.record_key(&request.key, &request.range_end);
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
 
         // A single key is at most one pair, which needs no charge.
@@ -118,7 +112,7 @@ impl LocalMember {
         };
 
         // A long read moves the request to its thread and back, because the last check needs it.
-        let span = Span::of(Part::Apply);
+        let span = self.measurements.span(Part::Apply);
         let (response, request) = if reader.is_short(&request) {
             (reader.range(&request), request)
         } else {
@@ -133,8 +127,8 @@ impl LocalMember {
         }
 
         match &response {
-            Ok(_) => self.metrics.ranges.record(span.elapsed()),
-            Err(_) => self.metrics.failed_ranges.record(span.elapsed()),
+            Ok(_) => self.member.telemetry.metrics.ranges.record(span.elapsed()),
+            Err(_) => self.member.telemetry.metrics.failed_ranges.record(span.elapsed()),
         }
 
         // The data may be newer than the permissions of the first check.
@@ -148,15 +142,16 @@ impl LocalMember {
         &self,
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
+        let reader = &self.member.data.reader;
         self.authorize_read(Access::Txn(&request)).await?;
-        self.reserve_pairs(|| self.reader.cost_of_txn(&request)).await?;
+        self.reserve_pairs(|| reader.cost_of_txn(&request)).await?;
 
         // A long read moves the request to its thread and back, because the last check needs it.
-        let _span = Span::of(Part::Apply);
-        let (response, request) = if self.reader.is_short_txn(&request) {
-            (self.reader.txn(&request), request)
+        let _span = self.measurements.span(Part::Apply);
+        let (response, request) = if reader.is_short_txn(&request) {
+            (reader.txn(&request), request)
         } else {
-            let reader = self.reader.clone();
+            let reader = reader.clone();
             self.run_long(move || (reader.txn(&request), request)).await?
         };
 
@@ -168,7 +163,7 @@ impl LocalMember {
 
     /// Waits until the call holds the memory for a read's pairs. Returns `None` for a few pairs.
     async fn reserve_pairs(&self, estimate: impl Fn() -> Cost) -> Result<Option<Delivery>, Error> {
-        let mut needed = self.bytes_of_estimate(estimate());
+        let mut needed = self.member.bytes_of_estimate(estimate());
         if needed <= PREPAID_BYTES {
             return Ok(None);
         }
@@ -177,35 +172,10 @@ impl LocalMember {
         while !delivery.try_reserve(needed) {
             // The margin allows the range to grow while the call waits.
             let amount = needed + needed / 8;
-            self.while_it_may_fit(amount, delivery.reserve(amount)).await?;
-            needed = self.bytes_of_estimate(estimate());
+            self.member.while_it_may_fit(amount, delivery.reserve(amount)).await?;
+            needed = self.member.bytes_of_estimate(estimate());
         }
         Ok(Some(delivery))
-    }
-
-    /// Returns the charge for the pairs of a read with this cost.
-    fn bytes_of_estimate(&self, cost: Cost) -> usize {
-        let pairs = usize::try_from(cost.pairs).unwrap_or(usize::MAX);
-        bytes_of_pairs(pairs.min(self.pairs_max))
-    }
-
-    /// Waits for the `turn` of a response with `bytes`. Fails if the member keeps lacking them.
-    pub(super) async fn while_it_may_fit<T>(
-        &self,
-        bytes: usize,
-        turn: impl Future<Output = T>,
-    ) -> Result<T, Error> {
-        let mut turn = pin!(turn);
-        loop {
-            if let Ok(granted) = timeout(self.request_timeout / 2, &mut turn).await {
-                return Ok(granted);
-            }
-
-            // If the budget's exemption can cover the response, it only has to wait for its turn.
-            if !self.budgets.responses.can_exempt(bytes) {
-                return Err(Error::Exhausted(RESPONSE_TOO_LARGE.into()));
-            }
-        }
     }
 
     /// Runs a long read on a blocking thread. The call's charge lasts until the read has ended.
@@ -216,28 +186,75 @@ impl LocalMember {
         // The thread holds the handle, because it continues even if the call is cancelled.
         let delivery = self.delivery();
         let (answer, _delivery) =
-            self.long_reads.run(Owner::current(), move || (read(), delivery)).await?;
+            self.member.resources.long_reads.run(self.owner(), move || (read(), delivery)).await?;
         Ok(answer)
     }
+}
 
-    /// Returns the handle for the memory of the running handler's response.
-    pub(crate) fn delivery(&self) -> Delivery {
-        Delivery::current(&self.deliveries, Owner::current())
+impl LocalMember {
+    /// Waits while this member is meant to vote, but its vote does not count yet.
+    pub(crate) async fn until_vote_counts(&self) {
+        while self.node.status().awaits_vote {
+            sleep(VOTE_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the local state has every acknowledged write. With a `staleness`, it may lack
+    /// the writes of that last period.
+    async fn confirm(
+        &self,
+        staleness: Option<Duration>,
+        measurements: &Measurements,
+    ) -> Result<(), Error> {
+        let report = |stages| measurements.record_stages(stages);
+        let confirmed = Self::until_accepted(|| self.node.linearize_timed(staleness, report));
+        Ok(self.in_time(confirmed).await??)
+    }
+
+    /// Waits until a read of the local state is linearizable, for a task or a probe. A call uses
+    /// [`Call::linearize`], which also measures the wait.
+    pub(crate) async fn linearize(&self) -> Result<(), Error> {
+        self.confirm(None, &Measurements::NONE).await
+    }
+
+    /// Returns the charge for the pairs of a read with this cost.
+    fn bytes_of_estimate(&self, cost: Cost) -> usize {
+        let pairs = usize::try_from(cost.pairs).unwrap_or(usize::MAX);
+        bytes_of_pairs(pairs.min(self.resources.pairs_max))
+    }
+
+    /// Waits for the `turn` of a response with `bytes`. Fails if the member keeps lacking them.
+    pub(super) async fn while_it_may_fit<T>(
+        &self,
+        bytes: usize,
+        turn: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        let mut turn = pin!(turn);
+        loop {
+            if let Ok(granted) = timeout(self.settings.request_timeout / 2, &mut turn).await {
+                return Ok(granted);
+            }
+
+            // If the budget's exemption can cover the response, it only has to wait for its turn.
+            if !self.resources.budgets.responses.can_exempt(bytes) {
+                return Err(Error::Exhausted(RESPONSE_TOO_LARGE.into()));
+            }
+        }
     }
 
     /// Returns the size of the compacted values that are still in memory, and their limit. They
     /// may use their share, and the unused part of the quota.
     pub(super) fn retained(&self) -> Retained {
-        let usage = self.quota.usage();
+        let usage = self.data.quota.usage();
         let unused = usage.limit.saturating_sub(usage.used());
-        let bytes_max = unused.saturating_add(self.retained_share as u64);
-        Retained { bytes: self.reader.retained_bytes(), bytes_max }
+        let bytes_max = unused.saturating_add(self.resources.retained_share as u64);
+        Retained { bytes: self.data.reader.retained_bytes(), bytes_max }
     }
 
     /// Ends the responses whose memory others need, and never returns.
     pub(crate) async fn supervise_responses(self: Arc<Self>) {
         let measure = || async {
-            let reader = self.reader.clone();
+            let reader = self.data.reader.clone();
             spawn_blocking(move || reader.free_retained()).await.ok();
             self.retained()
         };
@@ -245,12 +262,12 @@ impl LocalMember {
         // A response holds values of the old state, which the install of a snapshot must free.
         let end_at_installs = async {
             loop {
-                self.quota.until_loading(true).await;
-                self.deliveries.end_all();
-                self.quota.until_loading(false).await;
+                self.data.quota.until_loading(true).await;
+                self.resources.deliveries.end_all();
+                self.data.quota.until_loading(false).await;
             }
         };
 
-        tokio::join!(self.deliveries.supervise(measure), end_at_installs);
+        tokio::join!(self.resources.deliveries.supervise(measure), end_at_installs);
     }
 }

@@ -16,8 +16,7 @@ use tokio::time::sleep;
 
 use crate::common::Error;
 use crate::limits::budget::Charge;
-use crate::member::LocalMember;
-use crate::member::auth::Caller;
+use crate::member::Call;
 
 /// The number of steps without a result after which a stream yields its thread.
 const STEPS_IN_A_ROW: usize = 8;
@@ -49,8 +48,8 @@ pub(crate) async fn dispatch(reader: Reader, applied: Arc<Notify>) {
 /// caller may no longer read.
 pub(crate) struct Watch {
     pub(crate) stream: WatchStream,
-    pub(crate) caller: Caller,
-    member: Arc<LocalMember>,
+    /// The detached call that opened the stream.
+    pub(crate) call: Call,
     /// The revision of the permissions against which all watchers were last checked.
     checked_revision: Option<u64>,
     /// The watchers that were ended, but are not yet reported.
@@ -73,27 +72,36 @@ pub(crate) enum Rejection {
     TooManyWatchers,
 }
 
-/// The id of a watcher that has lost its permission, and the reason.
-pub(crate) type Revoked = (i64, Denial);
+/// A new watcher.
+pub(crate) struct Created {
+    pub(crate) id: i64,
+    /// The revision of the store at the creation.
+    pub(crate) revision: i64,
+}
+
+/// A watcher that has lost its permission.
+pub(crate) struct Revoked {
+    pub(crate) id: i64,
+    pub(crate) denial: Denial,
+}
 
 impl Watch {
-    /// Opens a stream for the current caller.
-    pub(crate) fn new(member: &Arc<LocalMember>) -> Self {
-        let caller = Caller::current();
+    /// Opens a stream for the caller of `call`.
+    pub(crate) fn new(call: &Call) -> Self {
         Self {
-            stream: member.reader.watch().with_client(&caller.host()),
-            caller,
-            member: member.clone(),
+            stream: call.member.data.reader.watch().with_client(&call.caller.host()),
+            call: call.detach(),
             checked_revision: None,
             revoked: Vec::new(),
-            auth_change: next_change(member.auth_changes.clone()).boxed(),
+            auth_change: next_change(call.member.access.auth_changes.clone()).boxed(),
             charge: None,
         }
     }
 
     /// Adds a watcher that the server itself has specified, so it is valid.
     pub(crate) fn with(mut self, request: &WatchCreateRequest) -> Result<Self, Error> {
-        self.caller.check(&self.member, Access::Read(&request.key, &request.range_end))?;
+        let Call { member, caller, .. } = &self.call;
+        caller.check(member, Access::Read(&request.key, &request.range_end))?;
 
         match self.create(request) {
             Ok(_) => Ok(self),
@@ -101,17 +109,19 @@ impl Watch {
         }
     }
 
-    /// Adds a watcher that the caller may create. Returns its id and the current revision.
-    pub(crate) fn create(&mut self, request: &WatchCreateRequest) -> Result<(i64, i64), Rejection> {
+    /// Adds a watcher that the caller may create.
+    pub(crate) fn create(&mut self, request: &WatchCreateRequest) -> Result<Created, Rejection> {
         if !self.try_charge(WatchStream::watcher_bytes(request)) {
             return Err(Rejection::TooManyWatchers);
         }
 
-        let created = self.stream.create(request);
-        if created.is_err() {
-            self.release();
+        match self.stream.create(request) {
+            Ok((id, revision)) => Ok(Created { id, revision }),
+            Err(error) => {
+                self.release();
+                Err(error.into())
+            }
         }
-        Ok(created?)
     }
 
     /// Charges `bytes` more to the caller. Returns false if they do not fit.
@@ -120,7 +130,7 @@ impl Watch {
             return charge.try_grow_lasting(bytes);
         }
 
-        self.charge = self.member.budgets.streams.try_reserve_lasting(self.caller.owner(), bytes);
+        self.charge = self.call.charge_waiter(bytes).ok();
         self.charge.is_some()
     }
 
@@ -141,7 +151,7 @@ impl Watch {
     /// Waits for the next notification. Dropping the future loses nothing.
     pub(crate) async fn next(&mut self) -> Result<Notification, Error> {
         let next = poll_fn(|context| self.poll_next(context)).await;
-        next.map_err(|(_, error)| error.into())
+        next.map_err(|revoked| revoked.denial.into())
     }
 
     /// Polls for the next notification, or for a watcher that has lost its permission.
@@ -180,7 +190,7 @@ impl Watch {
     /// Returns whether `notification` has events for a watcher that may no longer read them.
     fn has_revoked_events(&self, notification: &Notification) -> bool {
         let Notification::Events { id, .. } = notification else { return false };
-        self.revoked.iter().any(|(revoked_id, _)| revoked_id == id)
+        self.revoked.iter().any(|revoked| revoked.id == *id)
     }
 
     /// Registers for the next change of the permissions, which must also wake an idle stream.
@@ -192,20 +202,21 @@ impl Watch {
 
     /// If the permissions have changed, ends the watchers that they do not allow.
     fn check_watchers(&mut self) {
-        let revision = self.member.auth_revision();
+        let revision = self.call.member.access.auth_revision();
         if revision == self.checked_revision {
             return;
         }
         self.checked_revision = revision;
 
+        let Call { member, caller, .. } = &self.call;
         self.revoked = self.stream.select(|(id, key, range_end)| {
-            let denial = self.caller.evaluate(&self.member, Access::Read(key, range_end)).err()?;
-            self.caller.audit(|audit| audit.on_watcher((key, range_end), "Ended", Some(denial)));
-            Some((id, denial))
+            let denial = caller.evaluate(member, Access::Read(key, range_end)).err()?;
+            caller.audit(|audit| audit.on_watcher((key, range_end), "Ended", Some(denial)));
+            Some(Revoked { id, denial })
         });
 
-        for (id, _) in &self.revoked {
-            self.stream.cancel(*id);
+        for revoked in &self.revoked {
+            self.stream.cancel(revoked.id);
         }
         self.release();
     }

@@ -5,6 +5,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod compaction;
+pub(crate) mod keys;
 pub(crate) mod load;
 pub(crate) mod page;
 pub(crate) mod probes;

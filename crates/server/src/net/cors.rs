@@ -148,7 +148,7 @@ impl Cors {
 
     /// Returns true if any member's client URL satisfies `condition`.
     fn any_member_url(&self, condition: impl Fn(&str) -> bool) -> bool {
-        let known = self.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
         let mut urls = known.values().flat_map(|member| &member.client_urls);
         urls.any(|url| condition(url))
     }

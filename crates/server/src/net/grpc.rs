@@ -2,90 +2,94 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
 
-use futures_util::TryFutureExt;
 use http::{HeaderMap, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::authenticate::Authentication;
+use super::authenticate;
 use crate::common::Error;
 use crate::common::methods::{Class, Method, Rule};
 use crate::grpc;
-use crate::limits::account::{Account, Lifetime};
-use crate::limits::connections::Call;
+use crate::limits::account::Lifetime;
 use crate::limits::metered_body::Metered;
 use crate::limits::sizes;
 use crate::limits::upload::{PREFIX_BYTES, read_message};
-use crate::member::LocalMember;
+use crate::member::Call;
 use crate::member::availability::Needs;
-use crate::metrics::slow::traced;
 
 /// Serves a call, and records it in the metrics, the audit log and the log of slow requests.
 pub(super) fn serve(
-    member: &Arc<LocalMember>,
+    call: Call,
     method: &'static Method,
     request: Request<Body>,
-    call: &Call,
-    authentication: Authentication,
-) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
-    let metrics = member.calls.begin(method, request.headers());
-    let client = Some(call.connection.address);
-    let trace = method.is_prompt().then(|| member.slow_log.begin(&request, client));
-    let (traffic, member) = (member.metrics.clone(), member.clone());
-    let response = async move {
-        let response = run(&member, method, request, &authentication).await;
-        Ok(authentication.finish(response.unwrap_or_else(Status::into_http)))
-    };
-    traced(trace, call.outgoing.scope(response))
-        .map_ok(move |response| Metered::grpc_response(response, metrics, traffic).map(Body::new))
+) -> impl Future<Output = Result<Response<Body>, Infallible>> {
+    // The measurements begin now, so they include a call that is dropped before its first poll.
+    let telemetry = &call.member.telemetry;
+    let metrics = telemetry.calls.begin(method, request.headers());
+    let client = call.account().connection().address;
+    let trace = call.measurements.begin_trace(&telemetry.slow_log, &request, client);
+
+    async move {
+        let response = run(&call, method, request).await.unwrap_or_else(Status::into_http);
+        authenticate::audit(&call, &response);
+
+        let traffic = call.member.telemetry.metrics.clone();
+        let response = Metered::grpc_response(trace.attach(response), metrics, traffic);
+        Ok(response.map(Body::new))
+    }
 }
 
-/// Admits a call, reads its request, and calls its adapter.
+/// Admits a call, reads its request and calls its adapter, while the member can serve it.
 async fn run(
-    member: &Arc<LocalMember>,
+    call: &Call,
     method: &'static Method,
     request: Request<Body>,
-    authentication: &Authentication,
 ) -> Result<Response<Body>, Status> {
-    let (needs, account) = (Needs::of(method, request.headers()), Account::current());
+    let member = &call.member;
+    let needs = Needs::of(method, request.headers());
+
+    // The future is pinned here, so that `serve` holds no second copy of it.
     let admitted_call = pin!(async {
-        admit(member, method, &account, authentication).await?;
+        admit(call, method).await?;
         check_encoding(request.headers())?;
-        let bytes_max = sizes::message(method.size, member.request_bytes_max);
-        let response = if method.has_request_stream() {
-            let serve = || grpc::serve_stream(member.clone(), request, account, bytes_max);
-            authentication.caller.enter(serve)
+
+        let bytes_max = sizes::message(method.size, member.settings.request_bytes_max);
+        let adapter = if method.has_request_stream() {
+            grpc::serve_stream(call, request, bytes_max)
         } else {
             let (head, body) = request.into_parts();
-            let message = read_message(body, &account, bytes_max).await?;
-            member.metrics.received_bytes.add((PREFIX_BYTES + message.len()) as u64);
-            grpc::serve(member.clone(), Request::from_parts(head, message), &account)
+            let message = read_message(body, call.account(), bytes_max).await?;
+            member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + message.len()) as u64);
+            grpc::serve(call, Request::from_parts(head, message))
         };
-        let Ok(response) = authentication.caller.scope(response).await;
-        Ok::<_, Status>(response)
+        adapter.await
     });
+
     member.serve(needs, admitted_call).await?
 }
 
 /// Checks the caller of a call, and charges the call to that caller.
-pub(super) async fn admit(
-    member: &LocalMember,
-    method: &Method,
-    account: &Account,
-    authentication: &Authentication,
-) -> Result<(), Status> {
-    authentication.check(member).await.map_err(|error| denial(method, error))?;
-    let lifetime = match (method.class, method.rule) {
-        (Class::Waiting, _) | (_, Rule::Watchers) => Lifetime::Lasting,
-        _ if method.is_unary() => Lifetime::Short,
-        _ => Lifetime::Essential,
-    };
-    account.settle(authentication.owner(), lifetime).map_err(|_| {
-        member.metrics.refused_calls.increment();
-        overload(method).into()
-    })
+pub(super) async fn admit(call: &Call, method: &Method) -> Result<(), Status> {
+    authenticate::check(call).await.map_err(|error| denial(method, error))?;
+
+    if call.account().settle(call.owner(), lifetime(method)).is_err() {
+        call.member.telemetry.metrics.refused_calls.increment();
+        return Err(overload(method).into());
+    }
+    Ok(())
+}
+
+/// Returns the expected duration of a method's calls.
+fn lifetime(method: &Method) -> Lifetime {
+    let waits_for_clients = method.class == Class::Waiting || method.rule == Rule::Watchers;
+    if waits_for_clients {
+        Lifetime::Lasting
+    } else if method.is_unary() {
+        Lifetime::Short
+    } else {
+        Lifetime::Essential
+    }
 }
 
 /// Returns the error for a call that does not fit. etcd's clients reopen a stream after it.
@@ -93,11 +97,12 @@ pub(super) fn overload(method: &Method) -> Error {
     if method.has_request_stream() { Error::StreamOverloaded } else { Error::TooManyRequests }
 }
 
+/// Fails if the request is compressed.
 fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
-    match headers.get("grpc-encoding").filter(|encoding| *encoding != "identity") {
-        Some(_) => Err(Status::unimplemented("requests cannot be compressed; disable compression")),
-        None => Ok(()),
+    if headers.get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
+        return Err(Status::unimplemented("requests cannot be compressed; disable compression"));
     }
+    Ok(())
 }
 
 /// Returns a failed check in the form that the method's service uses.

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::Version;
+use axum::http::{Uri, Version};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Body as _;
 
-use super::authenticate::Authentication;
+use super::authenticate;
 use super::cors::Cors;
-use crate::common::methods::Rule;
+use crate::common::methods::{Row, Rule};
 use crate::common::routes::{self, is_probe};
-use crate::limits::account::{Account, Lifetime};
+use crate::limits::account::Lifetime;
 use crate::limits::sizes;
 use crate::limits::upload::discard;
-use crate::member::LocalMember;
-use crate::member::auth::Source;
+use crate::member::measurements::Measurements;
+use crate::member::{Arrival, Call, LocalMember};
 use crate::rest;
 use crate::rest::error::ApiError;
 use crate::rest::request::{is_long_poll, parameters};
@@ -25,61 +25,94 @@ use crate::status::{self, dashboard};
 /// The size of a body that fits one frame of HTTP/2.
 const SHORT_BODY_BYTES_MAX: u64 = 16 * 1024;
 
+/// The extension that each request for [`router`] must have.
+///
+/// The call begins only after the checks for web pages and for draining, because the audit log has
+/// no line for a request that they reject.
+#[derive(Clone)]
+pub(super) struct Unchecked {
+    pub(super) arrival: Arrival,
+    pub(super) measurements: Measurements,
+}
+
 /// Joins the routes of REST and of the status behind the common steps.
 pub(super) fn router(cors: &Arc<Cors>) -> axum::Router {
-    let routes = rest::routes(&cors.member).into_iter().chain(status::routes(&cors.member));
-    (routes.chain(dashboard::routes()))
-        .fold(axum::Router::new(), |router, (path, methods)| router.route(path, methods))
-        .fallback(async || {
-            ApiError::not_found("not found; see /openapi.json for the available paths")
-        })
+    let routes = rest::routes().into_iter().chain(status::routes(&cors.member));
+
+    let mut router = axum::Router::new();
+    for (path, methods) in routes.chain(dashboard::routes()) {
+        router = router.route(path, methods);
+    }
+
+    let not_found =
+        async || ApiError::not_found("not found; see /openapi.json for the available paths");
+    router
+        .fallback(not_found)
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(from_fn_with_state(cors.clone(), serve))
 }
 
+/// Runs a request, unless it comes from a web page that may not use this member.
 async fn serve(State(cors): State<Arc<Cors>>, request: Request, next: Next) -> Response {
-    cors.guard(request, |request| admit(&cors.member, request, next)).await
+    cors.guard(request, |request| run_unless_draining(&cors.member, request, next)).await
 }
 
 /// Runs a request, unless the member is draining.
-async fn admit(member: &LocalMember, request: Request, next: Next) -> Response {
+async fn run_unless_draining(member: &Arc<LocalMember>, request: Request, next: Next) -> Response {
     if is_diagnostic(request.uri().path()) {
         return run(member, request, next).await;
     }
+
     if let Err(error) = member.check_draining() {
         skip_body(member, request).await;
         return ApiError::from(error).into_response();
     }
+
     let response = member.unless_draining(run(member, request, next)).await;
     response.unwrap_or_else(|error| ApiError::from(error).into_response())
 }
 
-/// Checks the caller and the parameters, charges the call, and calls the handler.
-async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
-    let row @ (route, rule) = routes::find(request.method(), request.uri().path());
-    let authentication = Authentication::new(member, row, request.headers(), Source::current());
-    let checked = authentication.check(member).await.map_err(ApiError::with_grpc_text);
-    let admitted = checked.and_then(|()| parameters::check(route, request.uri())).and_then(|()| {
-        let is_lasting = route == "GET /watch" || is_long_poll(request.uri());
-        let lifetime = if is_lasting { Lifetime::Lasting } else { Lifetime::Short };
-        let account = Account::current();
-        let owner = if rule == Rule::Public { account.owner() } else { authentication.owner() };
-        account.settle(owner, lifetime).map_err(|_| {
-            member.metrics.refused_calls.increment();
-            ApiError::too_many_requests()
-        })
-    });
-    if let Err(error) = admitted {
-        let response = authentication.finish(error.into_response());
+/// Begins and admits the call, and passes it to its handler.
+async fn run(member: &Arc<LocalMember>, mut request: Request, next: Next) -> Response {
+    let Unchecked { arrival, measurements } =
+        request.extensions_mut().remove().expect("the router marks each request");
+    let row = routes::find(request.method(), request.uri().path());
+    let call = Call::begin(member, arrival, row, request.headers(), measurements);
+
+    if let Err(error) = admit(&call, row, request.uri()).await {
+        let response = error.into_response();
+        authenticate::audit(&call, &response);
         skip_body(member, request).await;
         return response;
     }
-    // A public route reads no body, and its response is small or shared.
-    if rule == Rule::Public {
-        return next.run(request).await;
+
+    // A public route needs no call. It reads no body, and its response is small or shared.
+    if row.rule != Rule::Public {
+        request.extensions_mut().insert(call.clone());
     }
-    let response = authentication.caller.scope(next.run(request)).await;
-    authentication.finish(response)
+
+    let response = next.run(request).await;
+    authenticate::audit(&call, &response);
+    response
+}
+
+/// Checks the caller and the parameters of a call, and charges the call to that caller.
+async fn admit(call: &Call, row: Row, uri: &Uri) -> Result<(), ApiError> {
+    authenticate::check(call).await.map_err(ApiError::with_grpc_text)?;
+    parameters::check(row.name, uri)?;
+
+    let is_lasting = row.name == "GET /watch" || is_long_poll(uri);
+    let lifetime = if is_lasting { Lifetime::Lasting } else { Lifetime::Short };
+
+    // A public route identifies nobody, so the presumed owner stays.
+    let account = call.account();
+    let owner = if row.rule == Rule::Public { account.owner() } else { call.owner() };
+
+    if account.settle(owner, lifetime).is_err() {
+        call.member.telemetry.metrics.refused_calls.increment();
+        return Err(ApiError::too_many_requests());
+    }
+    Ok(())
 }
 
 /// Discards the body of a rejected request. In HTTP/1, the client could otherwise miss the error.
@@ -87,9 +120,12 @@ async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
 /// HTTP/2 resets the stream after the response instead. Some versions of curl then drop the
 /// response, so a short body of a known length is awaited there too.
 pub(super) async fn skip_body(member: &LocalMember, request: Request) {
-    let is_short = request.body().size_hint().exact().is_some_and(|it| it <= SHORT_BODY_BYTES_MAX);
+    let length = request.body().size_hint().exact();
+    let is_short = length.is_some_and(|length| length <= SHORT_BODY_BYTES_MAX);
+
     if request.version() < Version::HTTP_2 || is_short {
-        discard(&mut request.into_body(), sizes::rest_body(member.request_bytes_max)).await;
+        let bytes_max = sizes::rest_body(member.settings.request_bytes_max);
+        discard(&mut request.into_body(), bytes_max).await;
     }
 }
 
@@ -112,7 +148,7 @@ mod tests {
         let document: serde_json::Value = serde_json::from_str(rest::OPENAPI).unwrap();
         let documented =
             BTreeSet::from_iter(document["paths"].as_object().unwrap().keys().cloned());
-        let of_rest = rest::table().into_iter().map(|(path, _)| path);
+        let of_rest = rest::routes().into_iter().map(|(path, _)| path);
         let served = of_rest.chain(status::table().map(|(path, _)| path));
         assert_eq!(documented, served.map(|path| path.replace("{*", "{")).collect());
     }
@@ -120,7 +156,7 @@ mod tests {
     #[test]
     fn every_file_of_the_dashboard_is_public() {
         for (path, _) in dashboard::routes() {
-            assert_eq!(routes::find(&http::Method::GET, path).1, Rule::Public, "{path}");
+            assert_eq!(routes::find(&http::Method::GET, path).rule, Rule::Public, "{path}");
         }
     }
 }

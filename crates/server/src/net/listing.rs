@@ -40,8 +40,8 @@ impl Route {
             }
         }
 
-        for (name, _) in routes::TABLE {
-            if let Some((verb, path)) = name.split_once(' ') {
+        for row in routes::TABLE {
+            if let Some((verb, path)) = row.name.split_once(' ') {
                 all.push(Self::http(verb, path));
             }
         }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use quorate_node::PeerCall;
 
 use crate::api::locks::{self, WITHDRAW_CALL};
-use crate::member::LocalMember;
 use crate::member::auth::barrier::NO_USERS_CALL;
 use crate::member::clock::CLOCK_CALL;
+use crate::member::{Call, LocalMember};
 use crate::status::cluster::{STATUS_CALL, own_status};
 
 /// Answers the calls of other members, each in its own task, until the node stops.
@@ -34,7 +34,7 @@ async fn serve(member: Arc<LocalMember>, call: PeerCall) {
 }
 
 /// Passes a request to the handler of its kind. Returns `None` if that handler has no answer.
-async fn answer(member: &LocalMember, request: Bytes) -> Option<Bytes> {
+async fn answer(member: &Arc<LocalMember>, request: Bytes) -> Option<Bytes> {
     if request == STATUS_CALL {
         let status = own_status(member).await.ok()?;
         return Some(status.get().to_owned().into());
@@ -43,10 +43,10 @@ async fn answer(member: &LocalMember, request: Bytes) -> Option<Bytes> {
         return Some(member.clock.answer());
     }
     if request == NO_USERS_CALL {
-        return member.confirm_no_users().await;
+        return Call::of_member(member).confirm_no_users().await;
     }
     if let Some(claim) = request.strip_prefix(WITHDRAW_CALL) {
-        return locks::withdraw_for_peer(member, claim).await;
+        return locks::withdraw_for_peer(&Call::of_member(member), claim).await;
     }
 
     member.lease_timers.answer_peer(request).await

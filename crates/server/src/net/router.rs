@@ -16,25 +16,24 @@ use tonic_health::pb::health_server::{HealthServer, SERVICE_NAME as HEALTH};
 use tonic_health::server::{HealthReporter, HealthService};
 use tower::Service;
 
-use super::authenticate::Authentication;
 use super::cors::{Cors, OverTls, Via, WebAccess, is_cross_origin};
-use super::grpc;
+use super::http::{Unchecked, skip_body};
 use super::listen::Scope;
-use crate::common::Error;
-use crate::common::ResponseFuture;
+use super::{authenticate, grpc};
 use crate::common::methods::{Method, Rule, UNKNOWN};
 use crate::common::routes::{self, is_probe};
+use crate::common::{Error, ResponseFuture};
 use crate::gateway::{self, Gateway, Route, is_gateway_path};
 use crate::grpc::{no_method, no_service};
 use crate::limits::account::{Account, Lifetime};
 use crate::limits::budget::Owner;
-use crate::limits::connections::{Call, Connection};
-use crate::limits::delivery::{CallBody, Delivery, Outgoing};
+use crate::limits::connections::{Call as ActiveCall, Connection};
+use crate::limits::delivery::{CallBody, Outgoing};
 use crate::limits::sizes;
-use crate::member::LocalMember;
 use crate::member::auth::Source;
 use crate::member::auth::caller::accepts_any_certificate;
-use crate::metrics::slow::traced;
+use crate::member::measurements::Measurements;
+use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::ApiError;
 
 /// The maximum size of a gRPC health request. It is small, because it is not charged.
@@ -60,6 +59,19 @@ pub(super) struct Client {
     pub(super) certificate: Option<Arc<Certificate>>,
 }
 
+impl Client {
+    /// Returns the properties of this connection that identify the caller of `request`.
+    fn source(&self, request: &Request<Body>) -> Source {
+        let connection = &self.connection;
+        let anonymous = if connection.is_anonymous() { Some(connection.clone()) } else { None };
+
+        // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
+        let certificate = self.certificate.clone().filter(|_| !is_cross_origin(request));
+
+        Source { address: connection.address, certificate, anonymous }
+    }
+}
+
 impl Router {
     pub(crate) fn new(
         member: &Arc<LocalMember>,
@@ -68,23 +80,24 @@ impl Router {
         enable_gateway: bool,
     ) -> Arc<Self> {
         let cors = Arc::new(Cors { member: member.clone(), access });
-        let json_bytes_max = sizes::gateway_body(member.request_bytes_max);
-        let health = HealthServer::new(HealthService::from_health_reporter(health));
-        Arc::new(Self {
-            member: member.clone(),
-            http: super::http::router(&cors),
-            cors,
-            gateway: enable_gateway.then(|| Gateway::new(json_bytes_max)),
-            health: health.max_decoding_message_size(HEALTH_REQUEST_MAX),
-        })
+        let http = super::http::router(&cors);
+
+        let json_bytes_max = sizes::gateway_body(member.settings.request_bytes_max);
+        let gateway = if enable_gateway { Some(Gateway::new(json_bytes_max)) } else { None };
+
+        let health = HealthServer::new(HealthService::from_health_reporter(health))
+            .max_decoding_message_size(HEALTH_REQUEST_MAX);
+
+        Arc::new(Self { member: member.clone(), cors, http, gateway, health })
     }
 
     /// Returns the owner of a new call's charges, until its caller is checked.
     pub(super) fn presumed_owner(&self, client: &Client) -> Owner {
         let connection = &client.connection;
-        match client.scope == Scope::Probes || self.member.auth.is_enabled() {
-            true => connection.user().unwrap_or(Owner::Anonymous),
-            false => Owner::connection(connection.address),
+        if client.scope == Scope::Probes || self.member.access.auth.is_enabled() {
+            connection.user().unwrap_or(Owner::Anonymous)
+        } else {
+            Owner::connection(connection.address)
         }
     }
 
@@ -94,10 +107,10 @@ impl Router {
         if client.is_tls {
             request.extensions_mut().insert(OverTls);
         }
-        self.gateway.is_some()
-            && is_gateway_path(request.uri().path())
-            && wrong_listener(client.scope, request).is_none()
-            && self.cors.allows(request)
+
+        let is_served =
+            self.gateway_for(request).is_some() && wrong_listener(client.scope, request).is_none();
+        is_served && self.cors.allows(request)
     }
 
     /// Serves one request of a connection.
@@ -107,116 +120,170 @@ impl Router {
         client: &Client,
         account: &Arc<Account>,
     ) -> ResponseFuture {
-        let call = client.connection.begin_call(Outgoing::new(account));
-        let is_grpc = is_grpc(&request);
-        if let Some(advice) = wrong_listener(client.scope, &request) {
-            return match is_grpc {
-                true => reject_grpc(Status::unimplemented(advice), call),
-                false => reject(ApiError::not_found(advice), call),
-            };
+        let active = client.connection.begin_call(Outgoing::new(account));
+        if let Some(rejection) = self.screen(&mut request, client) {
+            return reject(rejection, active);
         }
-        if client.scope == Scope::Probes {
-            if ![Verb::GET, Verb::HEAD, Verb::OPTIONS].contains(request.method()) {
-                return reject(ApiError::get_only(), call);
-            }
-        } else if !self.member.auth.is_enabled() {
-            client.connection.on_identified();
-        }
-        if client.is_tls && request.headers().contains_key(header::ORIGIN) {
-            request.extensions_mut().insert(OverTls);
-        }
-        if is_grpc && !self.cors.allows(&request) {
-            let advice = "this web page may not use this member; see --cors and --host-whitelist";
-            return reject_grpc(Status::permission_denied(advice), call);
-        }
-        let source = Source {
-            address: Some(client.connection.address),
-            // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
-            certificate: client.certificate.clone().filter(|_| !is_cross_origin(&request)),
-            anonymous: client.connection.is_anonymous().then(|| client.connection.clone()),
+
+        let arrival = Arrival {
+            source: client.source(&request),
+            account: account.clone(),
+            outgoing: active.outgoing.clone(),
         };
-        let gateway = self.gateway.as_ref().filter(|_| is_gateway_path(request.uri().path()));
-        if is_grpc && gateway.is_none() {
-            return self.serve_grpc(request, call, source, account);
+
+        let gateway = self.gateway_for(&request);
+        if gateway.is_none() && is_grpc(&request) {
+            return self.serve_grpc(request, arrival, active);
         }
+
         request.extensions_mut().insert(client.via);
         let request = request.map(axum::body::Body::new);
         match gateway {
-            Some(it) => Box::pin(self.clone().serve_gateway(it.clone(), request, call, source)),
-            None => self.serve_http(request, call, source),
+            Some(gateway) => {
+                Box::pin(self.clone().serve_gateway(gateway.clone(), request, arrival, active))
+            }
+            None => self.serve_http(request, arrival, active),
         }
+    }
+
+    /// Applies the rules of the listener, and returns the error for a request that breaks them.
+    /// Also marks the request for the checks of web pages.
+    fn screen(&self, request: &mut Request<Body>, client: &Client) -> Option<Rejection> {
+        let is_grpc = is_grpc(request);
+        if let Some(advice) = wrong_listener(client.scope, request) {
+            if is_grpc {
+                return Some(Rejection::Grpc(Status::unimplemented(advice)));
+            }
+            return Some(Rejection::Http(ApiError::not_found(advice)));
+        }
+
+        if client.scope == Scope::Probes {
+            if ![Verb::GET, Verb::HEAD, Verb::OPTIONS].contains(request.method()) {
+                return Some(Rejection::Http(ApiError::get_only()));
+            }
+        } else if !self.member.access.auth.is_enabled() {
+            // Without users, a client has no other way to identify itself.
+            client.connection.on_identified();
+        }
+
+        // Only a request of a web page needs the mark, which costs an allocation.
+        if client.is_tls && request.headers().contains_key(header::ORIGIN) {
+            request.extensions_mut().insert(OverTls);
+        }
+
+        // The other protocols check the page later, because their responses need its headers.
+        if is_grpc && !self.cors.allows(request) {
+            let advice = "this web page may not use this member; see --cors and --host-whitelist";
+            return Some(Rejection::Grpc(Status::permission_denied(advice)));
+        }
+
+        None
+    }
+
+    /// Returns the gateway, if it is enabled and serves the path of `request`.
+    fn gateway_for(&self, request: &Request<Body>) -> Option<&Gateway> {
+        self.gateway.as_ref().filter(|_| is_gateway_path(request.uri().path()))
     }
 
     fn serve_grpc(
         &self,
         request: Request<Body>,
-        call: Call,
-        source: Source,
-        account: &Arc<Account>,
+        arrival: Arrival,
+        active: ActiveCall,
     ) -> ResponseFuture {
         let path = request.uri().path();
-        let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-        let service = service.map_or("", |(service, _)| service);
-        if service == HEALTH {
-            let lifetime =
-                if path.ends_with("/Watch") { Lifetime::Essential } else { Lifetime::Short };
-            if let Err(error) = account.settle(account.owner(), lifetime) {
-                return reject_grpc(error.into(), call);
-            }
-            // A health watch may never end, so its connection must stay eligible for eviction.
-            drop(call);
-            return self.health.clone().call(request);
+        if service_of(path) == HEALTH {
+            return self.serve_health(request, &arrival.account, active);
         }
-        if call.is_for_probes() {
-            return reject_grpc(Error::TooManyRequests.into(), call);
+        if active.is_for_probes() {
+            return reject(Rejection::Grpc(Error::TooManyRequests.into()), active);
         }
         let Some(method) = Method::find(path) else {
-            return match Method::all().iter().any(|method| method.schema.service == service) {
-                true => reject_grpc(no_method(path), call),
-                false => reject_grpc(no_service(service), call),
-            };
+            return reject(Rejection::Grpc(unknown_path(path)), active);
         };
-        let authentication =
-            Authentication::new(&self.member, method.row(), request.headers(), source);
-        let response = grpc::serve(&self.member, method, request, &call, authentication);
-        Box::pin(response.map_ok(|response| with_call(response, call)))
+
+        let measurements = Measurements::new(method.is_prompt());
+        let headers = request.headers();
+        let call = Call::begin(&self.member, arrival, method.row(), headers, measurements);
+
+        let response = grpc::serve(call, method, request);
+        Box::pin(response.map_ok(|response| keep_active(response, active)))
     }
 
-    /// Serves REST and the status. Probes and anonymous callers are outside the users' memory
-    /// budget, so their responses have a deadline instead.
-    fn serve_http(&self, request: HttpRequest, call: Call, source: Source) -> ResponseFuture {
-        let is_probe = is_probe(request.uri().path());
-        if call.is_for_probes() && !is_probe {
-            return reject(ApiError::too_many_requests(), call);
+    /// Serves the standard health service, which checks no caller.
+    fn serve_health(
+        &self,
+        request: Request<Body>,
+        account: &Account,
+        active: ActiveCall,
+    ) -> ResponseFuture {
+        let is_watch = request.uri().path().ends_with("/Watch");
+        let lifetime = if is_watch { Lifetime::Essential } else { Lifetime::Short };
+        if let Err(error) = account.settle(account.owner(), lifetime) {
+            return reject(Rejection::Grpc(error.into()), active);
         }
-        let trace = (!is_probe).then(|| self.member.slow_log.begin(&request, source.address));
-        let response = call.outgoing.scope(source.scope(self.http.clone().call(request)));
-        Box::pin(traced(trace, response).map_ok(move |response| {
-            let is_anonymous = call.connection.is_anonymous();
-            match is_probe || is_anonymous && response.size_hint().exact().is_some() {
-                true => response.map(|body| Body::new(CallBody::new(body, call).uncharged())),
-                false => with_call(response, call),
+
+        // A health watch may never end, so its connection must stay eligible for eviction.
+        drop(active);
+        self.health.clone().call(request)
+    }
+
+    /// Serves REST and the status.
+    fn serve_http(
+        &self,
+        mut request: HttpRequest,
+        arrival: Arrival,
+        active: ActiveCall,
+    ) -> ResponseFuture {
+        let is_probe = is_probe(request.uri().path());
+        if active.is_for_probes() && !is_probe {
+            return reject(Rejection::Http(ApiError::too_many_requests()), active);
+        }
+
+        let measurements = Measurements::new(!is_probe);
+        let slow_log = &self.member.telemetry.slow_log;
+        let trace = measurements.begin_trace(slow_log, &request, arrival.source.address);
+        request.extensions_mut().insert(Unchecked { arrival, measurements });
+
+        let mut routes = self.http.clone();
+        Box::pin(async move {
+            let Ok(response) = routes.call(request).await;
+            let response = trace.attach(response);
+
+            // Probes and anonymous callers are outside the users' memory budget, so their responses
+            // have a deadline instead. A stream has no length, and may last indefinitely.
+            let has_length = response.size_hint().exact().is_some();
+            let needs_deadline = is_probe || (active.connection.is_anonymous() && has_length);
+            if needs_deadline {
+                return Ok(response.map(|body| Body::new(CallBody::new(body, active).uncharged())));
             }
-        }))
+            Ok(keep_active(response, active))
+        })
     }
 
     async fn serve_gateway(
         self: Arc<Self>,
         gateway: Gateway,
         request: HttpRequest,
-        call: Call,
-        source: Source,
+        arrival: Arrival,
+        active: ActiveCall,
     ) -> Result<Response<Body>, Infallible> {
-        if call.is_for_probes() {
-            return Ok(with_call(gateway::rejection(None, &Error::TooManyRequests.into()), call));
+        if active.is_for_probes() {
+            let response = gateway::rejection(None, &Error::TooManyRequests.into());
+            return Ok(keep_active(response, active));
         }
+
         let is_http1 = request.version() < Version::HTTP_2;
-        let respond = |request| self.call_as_json(gateway, request, &call, source);
-        let response = call.outgoing.scope(self.cors.guard(request, respond)).await;
-        Ok(match is_http1 && response.size_hint().exact().is_none() {
-            true => response.map(|body| Body::new(CallBody::new(body, call).with_whole_frames())),
-            false => with_call(response, call),
-        })
+        let respond = |request| self.call_as_json(gateway, request, arrival);
+        let response = self.cors.guard(request, respond).await;
+
+        // Some clients parse each chunk of a stream as one message.
+        let is_chunked = is_http1 && response.size_hint().exact().is_none();
+        if is_chunked {
+            let whole_frames = |body| Body::new(CallBody::new(body, active).with_whole_frames());
+            return Ok(response.map(whole_frames));
+        }
+        Ok(keep_active(response, active))
     }
 
     /// Checks the caller before the gateway reads the body, and then serves the converted call.
@@ -224,50 +291,86 @@ impl Router {
         &self,
         gateway: Gateway,
         request: HttpRequest,
-        call: &Call,
-        source: Source,
+        mut arrival: Arrival,
     ) -> axum::response::Response {
-        let (member, route) = (&self.member, Route::find(request.uri().path()));
+        let route = Route::find(request.uri().path());
         let row = route.map_or(UNKNOWN, |route| route.method.row());
+
         // As in etcd, a certificate gives a gateway request none of its user's permissions.
-        let certificate = source.certificate.filter(|_| accepts_any_certificate(row));
-        let source = Source { certificate, ..source };
-        let authentication =
-            Authentication::new(member, row, &gateway::credentials(request.headers()), source);
-        let account = Account::current();
+        if !accepts_any_certificate(row) {
+            arrival.source.certificate = None;
+        }
+
+        let measurements = Measurements::new(route.is_some_and(|route| route.method.is_prompt()));
+        let credentials = gateway::credentials(request.headers());
+        let call = Call::begin(&self.member, arrival, row, &credentials, measurements);
+        // The call has its own copy, and may last for a long time.
+        drop(credentials);
+
         let admitted = match route {
-            Some(route) => grpc::admit(member, route.method, &account, &authentication).await,
-            None => authentication.check(member).await.map_err(Status::from),
+            Some(route) => grpc::admit(&call, route.method).await,
+            None => authenticate::check(&call).await.map_err(Status::from),
         };
         if let Err(status) = admitted {
             let response = gateway::rejection(route, &status);
-            authentication.finish(status.into_http::<()>());
-            super::http::skip_body(member, request).await;
+            authenticate::audit(&call, &status.into_http::<()>());
+            skip_body(&self.member, request).await;
             return response;
         }
+
         let dispatch = |method, request| -> ResponseFuture {
-            Box::pin(grpc::serve(member, method, request, call, authentication.clone()))
+            Box::pin(grpc::serve(call.clone(), method, request))
         };
-        let delivery = Delivery::current(&member.deliveries, authentication.owner());
-        authentication.finish(gateway.respond(route, request, delivery, dispatch).await)
+        let response = gateway.respond(&call, route, request, dispatch).await;
+
+        // A request that failed before its gRPC call has no line yet.
+        authenticate::audit(&call, &response);
+        response
     }
 }
 
 type HttpRequest = axum::extract::Request;
 
+/// The error for a request that the router answers itself, in the form of its protocol.
+enum Rejection {
+    Grpc(Status),
+    Http(ApiError),
+}
+
 /// Returns the advice for a request outside the scope of its listener.
 fn wrong_listener(scope: Scope, request: &Request<Body>) -> Option<&'static str> {
     let path = request.uri().path();
+
     match scope {
-        Scope::All => None,
-        Scope::Grpc => (!is_grpc(request) && !matches!(path, "/status" | "/cluster"))
-            .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
-        Scope::Http => is_grpc(request)
-            .then_some("this URL does not serve gRPC; use one of --listen-client-urls"),
-        // Any other rule would check the caller's password.
-        Scope::Probes => (!is_probe(path) || routes::find(&Verb::GET, path).1 != Rule::Public)
-            .then_some("this URL serves only metrics and probes; use a client URL"),
+        Scope::Grpc if !is_grpc(request) && !matches!(path, "/status" | "/cluster") => {
+            Some("this URL serves only gRPC; use one of --listen-client-http-urls")
+        }
+        Scope::Http if is_grpc(request) => {
+            Some("this URL does not serve gRPC; use one of --listen-client-urls")
+        }
+        Scope::Probes if !is_public_probe(path) => {
+            Some("this URL serves only metrics and probes; use a client URL")
+        }
+        Scope::All | Scope::Grpc | Scope::Http | Scope::Probes => None,
     }
+}
+
+/// Returns true for a probe with a public row. Any other rule would check the caller's password.
+fn is_public_probe(path: &str) -> bool {
+    is_probe(path) && routes::find(&Verb::GET, path).rule == Rule::Public
+}
+
+/// Returns the service in a path of the form `/service/method`, or else an empty text.
+fn service_of(path: &str) -> &str {
+    let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+    parts.map_or("", |(service, _)| service)
+}
+
+/// Returns the error for a gRPC path that has no row.
+fn unknown_path(path: &str) -> Status {
+    let service = service_of(path);
+    let is_known = Method::all().iter().any(|method| method.schema.service == service);
+    if is_known { no_method(path) } else { no_service(service) }
 }
 
 /// Returns the response to a call that has no account. It has no body, which would need memory.
@@ -276,29 +379,32 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Response<()> {
         let error = Method::find(request.uri().path()).map(grpc::overload);
         return Status::from(error.unwrap_or(Error::TooManyRequests)).into_http();
     }
+
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     response
 }
 
+/// Returns true if a request speaks gRPC, which needs HTTP/2.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Keeps `call` active until the response body is dropped.
-fn with_call<B>(response: Response<B>, call: Call) -> Response<Body>
+/// Keeps a call active until the body of its response is dropped.
+fn keep_active<B>(response: Response<B>, active: ActiveCall) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<StdError>> + Send + Unpin + 'static,
 {
-    response.map(|body| Body::new(CallBody::new(body, call)))
+    response.map(|body| Body::new(CallBody::new(body, active)))
 }
 
-fn reject(error: ApiError, call: Call) -> ResponseFuture {
-    Box::pin(async { Ok(with_call(error.into_response(), call)) })
-}
-
-fn reject_grpc(status: Status, call: Call) -> ResponseFuture {
-    Box::pin(async { Ok(with_call(status.into_http::<Body>(), call)) })
+fn reject(rejection: Rejection, active: ActiveCall) -> ResponseFuture {
+    Box::pin(async {
+        match rejection {
+            Rejection::Grpc(status) => Ok(keep_active(status.into_http::<Body>(), active)),
+            Rejection::Http(error) => Ok(keep_active(error.into_response(), active)),
+        }
+    })
 }

@@ -11,9 +11,10 @@ use serde::Deserialize;
 
 use super::error::ApiError;
 use super::json::{Form, Value};
-use super::{Parsed, Reply, Web, kv, queue, request, response};
+use super::{Parsed, Reply, kv, queue, request, response};
 use crate::api;
 use crate::limits::delivery::with_flight;
+use crate::member::Call;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
 
@@ -24,13 +25,13 @@ struct Line {
 }
 
 /// Handles `POST /executeCommand`.
-pub(super) async fn run(web: Web, request: Request) -> Reply {
-    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
+pub(super) async fn run(call: Call, request: Request) -> Reply {
+    let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let command: Command = request::json::<Line>(&body, EXAMPLE)?.command.parse()?;
     // The command has its own copy of the text, and may wait for a long time.
     drop(body);
 
-    let target = LocalTarget { web: &web, session };
+    let target = LocalTarget { call: &call, session };
     let result = match execute(&command, &target).await? {
         Outcome::Done => "OK".to_owned(),
         Outcome::Text(text) => text,
@@ -40,7 +41,7 @@ pub(super) async fn run(web: Web, request: Request) -> Reply {
     let body = response::fields(StatusCode::OK, |json| {
         json.name("result").value(Value::new(Form::Text, result.into()));
     });
-    Ok(body.line(&web.member))
+    Ok(body.line(&call))
 }
 
 impl From<CommandFailure> for ApiError {
@@ -58,7 +59,7 @@ impl From<CommandFailure> for ApiError {
 
 /// The target that executes one request on the local member.
 struct LocalTarget<'a> {
-    web: &'a Web,
+    call: &'a Call,
     session: Option<RequestHeader>,
 }
 
@@ -69,38 +70,38 @@ impl Target for LocalTarget<'_> {
         let value = Bytes::copy_from_slice(value.as_bytes());
         let put = PutRequest { key: key.to_owned().into(), value, ..PutRequest::default() };
 
-        api::kv::put(&self.web.member, self.session, put).await?;
+        api::kv::put(self.call, self.session, put).await?;
         Ok(())
     }
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, ApiError> {
         let find_value = || async {
-            let pair = kv::find(self.web, key).await?;
+            let pair = kv::find(self.call, key).await?;
             Ok(pair.map(|pair| pair.value))
         };
 
         // The command copies the value, so the response needs a charge for it.
         let charge = |value: &Option<Bytes>| with_flight(value.as_ref().map_or(0, Bytes::len));
-        self.web.member.delivery().build(find_value, charge).await
+        self.call.delivery().build(find_value, charge).await
     }
 
     async fn delete(&self, key: &str) -> Result<bool, ApiError> {
         let request = kv::delete_one(key);
-        let removed = api::kv::delete_range(&self.web.member, self.session, request).await?;
+        let removed = api::kv::delete_range(self.call, self.session, request).await?;
         Ok(removed.deleted > 0)
     }
 
     async fn create(&self, topic: &str) -> Result<bool, ApiError> {
-        queue::create(self.web, self.session, topic.to_owned()).await
+        queue::create(self.call, self.session, topic.to_owned()).await
     }
 
     async fn append(&self, topic: &str, message: Bytes) -> Result<bool, ApiError> {
-        queue::append(self.web, self.session, topic.to_owned(), message).await
+        queue::append(self.call, self.session, topic.to_owned(), message).await
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
         let request = TakeRequest { topic: topic.to_owned(), max: 1, ack_within_ms: 0 };
-        let taken = api::queue::take(&self.web.member, self.session, request).await;
+        let taken = api::queue::take(self.call, self.session, request).await;
 
         let message = queue::message_of(taken)?;
         Ok(message.map(|message| message.body))

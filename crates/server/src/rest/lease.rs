@@ -12,8 +12,9 @@ use super::kv::listing::write_pair;
 use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Reply, Web, response};
+use super::{Parsed, PathTail, Reply, response};
 use crate::api::leases;
+use crate::member::Call;
 
 const EXAMPLE: &str = r#"{"ttl":30}"#;
 
@@ -84,25 +85,24 @@ struct Granted {
 }
 
 /// Handles `POST /lease`.
-pub(super) async fn grant(web: Web, request: Request) -> Reply {
-    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
+pub(super) async fn grant(call: Call, request: Request) -> Reply {
+    let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
 
     // With the id 0, the cluster chooses one.
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let lease =
-        leases::grant(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
+    let lease = leases::grant(&call, session, request).await.map_err(ApiError::with_grpc_text)?;
 
     let granted = Granted { lease: LeaseId(lease.id), ttl: lease.ttl };
     Ok(response::ok(&granted))
 }
 
 /// Handles `POST /lease/ID/keep-alive`.
-pub(super) async fn keep_alive(web: Web, id: PathTail) -> Reply {
+pub(super) async fn keep_alive(call: Call, id: PathTail) -> Reply {
     let lease = LeaseId::of_path(id)?;
 
     // The time to live of a missing lease is 0.
-    let ttl = leases::keep_alive(&web.member, lease.0).await.map_err(ApiError::with_grpc_text)?;
+    let ttl = leases::keep_alive(&call, lease.0).await.map_err(ApiError::with_grpc_text)?;
     if ttl <= 0 {
         return Err(quorate_store::Error::LeaseNotFound.into());
     }
@@ -119,13 +119,12 @@ struct Params {
 }
 
 /// Handles `GET /lease/ID`.
-pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
+pub(super) async fn show(call: Call, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
     let Params { keys } = query(&uri)?;
 
     let request = LeaseTimeToLiveRequest { id: lease.0, keys };
-    let found =
-        leases::time_to_live(&web.member, request).await.map_err(ApiError::with_grpc_text)?;
+    let found = leases::time_to_live(&call, request).await.map_err(ApiError::with_grpc_text)?;
     // The time to live of a missing lease is -1.
     if found.ttl < 0 {
         return Err(quorate_store::Error::LeaseNotFound.into());
@@ -144,28 +143,28 @@ pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
             });
         }
     });
-    Ok(body.line(&web.member))
+    Ok(body.line(&call))
 }
 
 /// Handles `GET /lease`.
-pub(super) async fn list(web: Web) -> Reply {
+pub(super) async fn list(call: Call) -> Reply {
     let found =
-        leases::list(&web.member, LeaseLeasesRequest {}).await.map_err(ApiError::with_grpc_text)?;
+        leases::list(&call, LeaseLeasesRequest {}).await.map_err(ApiError::with_grpc_text)?;
 
     let body = response::fields(StatusCode::OK, |json| {
         json.name("leases").array(found.leases, |json, lease| {
             json.short(LeaseId(lease.id));
         });
     });
-    Ok(body.line(&web.member))
+    Ok(body.line(&call))
 }
 
 /// Handles `DELETE /lease/ID`.
-pub(super) async fn revoke(web: Web, id: PathTail, headers: HeaderMap) -> Reply {
+pub(super) async fn revoke(call: Call, id: PathTail, headers: HeaderMap) -> Reply {
     let session = idempotency::session(&headers)?;
     let LeaseId(id) = LeaseId::of_path(id)?;
 
     let request = LeaseRevokeRequest { id };
-    leases::revoke(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
+    leases::revoke(&call, session, request).await.map_err(ApiError::with_grpc_text)?;
     Ok(response::ok(&()))
 }

@@ -12,9 +12,10 @@ use serde_json::json;
 
 use crate::api::users;
 use crate::common::Error;
+use crate::member::Call;
 use crate::member::auth::login::{Credentials, LOGIN_BYTES_MAX};
 use crate::rest::error::ApiError;
-use crate::rest::{Reply, Web, request, response};
+use crate::rest::{Reply, request, response};
 
 const EXAMPLE: &str = r#"{"name":"root","password":"…"}"#;
 
@@ -26,25 +27,25 @@ struct Login {
 }
 
 /// Handles `GET /login`.
-pub(crate) async fn show(web: Web) -> Reply {
-    let identity = web.member.authorize(Access::AnyUser).await?;
+pub(crate) async fn show(call: Call) -> Reply {
+    let identity = call.authorize(Access::AnyUser).await?;
     let user = identity.as_ref().map(|identity| &*identity.user);
-    let is_admin = web.member.is_allowed(Access::Admin);
+    let is_admin = call.is_allowed(Access::Admin);
 
     let body = json!({ "success": true, "user": user, "is_admin": is_admin });
     Ok(response::json(StatusCode::OK, &body))
 }
 
 /// Handles `POST /login`.
-pub(crate) async fn log_in(web: Web, request: Request) -> Reply {
-    let body = request::read(request, LOGIN_BYTES_MAX).await?;
+pub(crate) async fn log_in(call: Call, request: Request) -> Reply {
+    let body = request::read(call.account(), request, LOGIN_BYTES_MAX).await?;
 
     // The parser's own error may quote the password.
     let Login { name, password } = request::json(&body, EXAMPLE)
         .map_err(|_| request::bad_json(&"expected a name and a password as strings", EXAMPLE))?;
 
     let request = AuthenticateRequest { name, password };
-    let token = users::authenticate(&web.member, request).await.map_err(login_error)?.token;
+    let token = users::authenticate(&call, request).await.map_err(login_error)?.token;
 
     // No cache may keep the token.
     let response = response::json(StatusCode::OK, &json!({ "success": true, "token": token }));
@@ -61,9 +62,9 @@ fn login_error(error: Error) -> ApiError {
 }
 
 /// Handles `POST /logout`.
-pub(crate) async fn log_out(web: Web, headers: HeaderMap) -> Reply {
+pub(crate) async fn log_out(call: Call, headers: HeaderMap) -> Reply {
     if let Some(Credentials::Token(token)) = Credentials::of(&headers) {
-        users::log_out(&web.member, token).await.map_err(ApiError::with_grpc_text)?;
+        users::log_out(&call, token).await.map_err(ApiError::with_grpc_text)?;
     }
 
     Ok(response::ok(&()))

@@ -25,7 +25,6 @@ pub(crate) mod request;
 pub(crate) mod response;
 
 use std::convert::Infallible;
-use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Path, Request};
 use axum::http::header;
@@ -41,34 +40,18 @@ use self::request::encoding::Encoding;
 use self::request::idempotency;
 use self::response::Reply;
 use crate::limits::sizes;
-use crate::member::LocalMember;
+use crate::member::Call;
 
-/// The state shared by all handlers.
-#[derive(Clone, Debug)]
-pub(crate) struct Web {
-    pub(crate) member: Arc<LocalMember>,
-    /// The maximum size of a request body.
-    body_max: usize,
-}
-
-impl FromRequestParts<Self> for Web {
+impl<S: Sync> FromRequestParts<S> for Call {
     type Rejection = Infallible;
 
-    async fn from_request_parts(_: &mut Parts, web: &Self) -> Result<Self, Infallible> {
-        Ok(web.clone())
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(parts.extensions.remove().expect("each route that is not public receives its call"))
     }
 }
 
 /// Returns every path with its handlers.
-pub(crate) fn routes(member: &Arc<LocalMember>) -> Vec<(&'static str, MethodRouter)> {
-    let body_max = sizes::rest_body(member.request_bytes_max);
-    let web = Web { member: member.clone(), body_max };
-
-    table().into_iter().map(|(path, methods)| (path, methods.with_state(web.clone()))).collect()
-}
-
-/// Returns the routes without their state, so that a test can compare them with [`OPENAPI`].
-pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
+pub(crate) fn routes() -> Vec<(&'static str, MethodRouter)> {
     vec![
         ("/topic", put(queue::create_topic).get(queue::list_topics)),
         ("/topic/{*topic}", get(queue::show_topic)),
@@ -115,10 +98,12 @@ struct Parsed {
 }
 
 impl Parsed {
-    async fn of(web: &Web, request: Request) -> Result<Self, ApiError> {
+    async fn of(call: &Call, request: Request) -> Result<Self, ApiError> {
         let session = idempotency::session(request.headers())?;
         let encoding = Encoding::of(request.uri())?;
-        let body = request::read(request, web.body_max).await?;
+
+        let bytes_max = sizes::rest_body(call.member.settings.request_bytes_max);
+        let body = request::read(call.account(), request, bytes_max).await?;
         Ok(Self { session, encoding, body })
     }
 }

@@ -23,9 +23,10 @@ use super::error::ApiError;
 use super::request::encoding::shown_message;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Reply, Web, response};
+use super::{Parsed, PathTail, Reply, response};
 use crate::api::queue;
 use crate::common::Error;
+use crate::member::Call;
 
 const TOPIC_EXAMPLE: &str = r#"{"topic":"jobs"}"#;
 const ACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1}"#;
@@ -38,11 +39,11 @@ struct NewTopic {
 }
 
 /// Handles `PUT /topic`.
-pub(super) async fn create_topic(web: Web, request: Request) -> Reply {
-    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
+pub(super) async fn create_topic(call: Call, request: Request) -> Reply {
+    let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let NewTopic { topic } = request::json(&body, TOPIC_EXAMPLE)?;
 
-    let is_created = create(&web, session, topic).await?;
+    let is_created = create(&call, session, topic).await?;
     if !is_created {
         return Err(ApiError::bare(StatusCode::CONFLICT));
     }
@@ -51,15 +52,15 @@ pub(super) async fn create_topic(web: Web, request: Request) -> Reply {
 }
 
 /// Handles `GET /topic`.
-pub(super) async fn list_topics(web: Web) -> Reply {
-    let listed = queue::list_topics(&web.member, ListTopicsRequest::default()).await?;
+pub(super) async fn list_topics(call: Call) -> Reply {
+    let listed = queue::list_topics(&call, ListTopicsRequest::default()).await?;
 
     let body = response::fields(StatusCode::OK, |json| {
         json.name("topics").array(listed.topics, |json, topic| {
             json.short(topic.name);
         });
     });
-    Ok(body.exact(&web.member))
+    Ok(body.exact(&call))
 }
 
 /// The response to `GET /topic/T`.
@@ -70,10 +71,10 @@ struct Shown<'a> {
 }
 
 /// Handles `GET /topic/T`.
-pub(super) async fn show_topic(web: Web, PathTail(topic): PathTail) -> Reply {
+pub(super) async fn show_topic(call: Call, PathTail(topic): PathTail) -> Reply {
     let request = LenRequest { topic: topic.clone(), serializable: false };
 
-    match queue::length(&web.member, request).await {
+    match queue::length(&call, request).await {
         Ok(LenResponse { length }) => {
             let shown = Shown { topic: &topic, length };
             Ok(response::exact(StatusCode::OK, &shown))
@@ -93,12 +94,12 @@ struct NewMessage {
 }
 
 /// Handles `PUT /message`.
-pub(super) async fn append_message(web: Web, request: Request) -> Reply {
-    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
+pub(super) async fn append_message(call: Call, request: Request) -> Reply {
+    let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let NewMessage { topic, message } = request::json(&body, MESSAGE_EXAMPLE)?;
     let message = Bytes::copy_from_slice(message.get().as_bytes());
 
-    let is_appended = append(&web, session, topic, message).await?;
+    let is_appended = append(&call, session, topic, message).await?;
     if !is_appended {
         return Err(ApiError::bare(StatusCode::NOT_FOUND));
     }
@@ -107,13 +108,13 @@ pub(super) async fn append_message(web: Web, request: Request) -> Reply {
 }
 
 /// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
-pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: Request) -> Reply {
+pub(super) async fn take_message(call: Call, PathTail(topic): PathTail, request: Request) -> Reply {
     if request.method() != Method::GET {
         return Err(ApiError::get_only());
     }
 
     let session = idempotency::session(request.headers())?;
-    let wait = request::wait(request.uri())?;
+    let wait = request::wait(&call, request.uri())?;
     let TakeParams { ack_within_ms } = query(request.uri())?;
 
     // In the command, 0 means a plain take, which could lose the message.
@@ -122,7 +123,7 @@ pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: R
     }
 
     let take = TakeRequest { topic, max: 1, ack_within_ms: ack_within_ms.unwrap_or(0) };
-    let taken = take_one(&web, session, take, wait).await?;
+    let taken = take_one(&call, session, take, wait).await?;
     let message = taken.ok_or(ApiError::bare(StatusCode::NOT_FOUND))?;
 
     let body = response::fields(StatusCode::OK, |json| {
@@ -134,19 +135,19 @@ pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: R
             json.field("delivery_count", message.delivery_count);
         }
     });
-    Ok(body.exact(&web.member))
+    Ok(body.exact(&call))
 }
 
 /// Takes a message, and waits up to `wait` for one. Returns `None` if the topic is empty or
 /// missing.
 async fn take_one(
-    web: &Web,
+    call: &Call,
     session: Option<RequestHeader>,
     request: TakeRequest,
     wait: Duration,
 ) -> Result<Option<Message>, ApiError> {
     if wait.is_zero() {
-        let taken = queue::take(&web.member, session, request).await;
+        let taken = queue::take(call, session, request).await;
         return Ok(message_of(taken)?);
     }
 
@@ -154,7 +155,7 @@ async fn take_one(
     let wait_ms = wait.as_millis().try_into().expect("the wait is limited");
     let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms };
 
-    let taken = queue::take_wait(&web.member, session, request).await;
+    let taken = queue::take_wait(call, session, request).await;
     message_of(taken).map_err(ApiError::with_grpc_text)
 }
 
@@ -173,13 +174,12 @@ struct Ack {
 }
 
 /// Handles `POST /ack`.
-pub(super) async fn ack_message(web: Web, request: Request) -> Reply {
-    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
+pub(super) async fn ack_message(call: Call, request: Request) -> Reply {
+    let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let Ack { topic, delivery } = request::json(&body, ACK_EXAMPLE)?;
 
     let request = AckRequest { topic, deliveries: vec![delivery] };
-    let acked =
-        queue::ack(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
+    let acked = queue::ack(&call, session, request).await.map_err(ApiError::with_grpc_text)?;
     if !acked.unknown.is_empty() {
         return Err(ApiError::not_found(format!(
             "delivery {delivery} is not in flight in this topic; acknowledge each delivery once, \
@@ -192,23 +192,23 @@ pub(super) async fn ack_message(web: Web, request: Request) -> Reply {
 
 /// Creates a topic. Returns false if the topic already exists.
 pub(super) async fn create(
-    web: &Web,
+    call: &Call,
     session: Option<RequestHeader>,
     topic: String,
 ) -> Result<bool, ApiError> {
-    let created = queue::create_topic(&web.member, session, CreateTopicRequest { topic }).await;
+    let created = queue::create_topic(call, session, CreateTopicRequest { topic }).await;
     Ok(unless(Exists, created)?.is_some())
 }
 
 /// Appends a message. Returns false if the topic does not exist.
 pub(super) async fn append(
-    web: &Web,
+    call: &Call,
     session: Option<RequestHeader>,
     topic: String,
     message: Bytes,
 ) -> Result<bool, ApiError> {
     let request = AppendRequest { topic, messages: vec![message] };
-    let appended = queue::append(&web.member, session, request).await;
+    let appended = queue::append(call, session, request).await;
     Ok(unless(NotFound, appended)?.is_some())
 }
 

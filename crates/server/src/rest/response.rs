@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::error::ApiError;
 use super::json::Json;
 use crate::limits::delivery::{FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
-use crate::member::LocalMember;
+use crate::member::Call;
 
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, ApiError>;
@@ -84,13 +84,13 @@ pub(crate) struct Fields {
 
 impl Fields {
     /// Returns the response with a trailing newline, like [`with_status`].
-    pub(crate) fn line(mut self, member: &LocalMember) -> Response {
+    pub(crate) fn line(mut self, call: &Call) -> Response {
         self.json.raw("\n");
-        self.exact(member)
+        self.exact(call)
     }
 
     /// Returns the response without a newline, like [`exact`].
-    pub(crate) fn exact(self, member: &LocalMember) -> Response {
+    pub(crate) fn exact(self, call: &Call) -> Response {
         let Self { status, mut json } = self;
 
         // A short response needs no charge, and is sent as one piece.
@@ -100,7 +100,7 @@ impl Fields {
             return of_bytes(status, text);
         }
 
-        let mut response = of_bytes(status, streamed_body(member, json, length));
+        let mut response = of_bytes(status, streamed_body(call, json, length));
         if let Some(length) = length {
             response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
         }
@@ -109,12 +109,12 @@ impl Fields {
 }
 
 /// Returns a body that waits for the memory of its pieces, and then encodes them one at a time.
-fn streamed_body(member: &LocalMember, mut json: Json, length: Option<usize>) -> Body {
+fn streamed_body(call: &Call, mut json: Json, length: Option<usize>) -> Body {
     // Only a few pieces exist at a time, however long the text is.
     let bytes = length.unwrap_or(usize::MAX).min(FLIGHT_BYTES);
 
     // Waiting releases the call's charge, so a call that has reserved its list must not wait.
-    let delivery = member.delivery();
+    let delivery = call.delivery();
     let is_reserved = delivery.try_reserve(bytes);
     let must_wait = !is_reserved && delivery.held() == 0;
     let reservation = if must_wait { Some(delivery.reserve(bytes)) } else { None };

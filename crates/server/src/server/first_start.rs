@@ -129,7 +129,7 @@ impl FirstStart {
     /// Adopts the URLs and removes the file. The member must have caught up.
     pub(crate) async fn finish(self, member: &LocalMember) {
         if let Some(urls) = self.adopted_urls {
-            let update = Change::Update { id: NodeId::new(member.id), urls };
+            let update = Change::Update { id: NodeId::new(member.identity.id), urls };
             if let Err(error) = member.node.change(update).await {
                 tracing::warn!(%error, "cannot adopt the peer URLs; the next start tries again");
                 return;
@@ -299,9 +299,9 @@ async fn propose_bump(member: &LocalMember, revision_max: Option<i64>) -> Result
     let cluster_time = member.clock.now();
     let time = cluster_time.unwrap_or_else(|| member.clock.latest_wall());
 
-    let before = member.reader.revision();
+    let before = member.data.reader.revision();
     member.propose_as_system(bump_at(time, revision_max)).await?;
-    let revision = member.reader.revision();
+    let revision = member.data.reader.revision();
 
     // Apply adds this fixed distance if the clock yields no revision above the current one.
     let is_clock_behind = revision == before + REVISION_BUMP;

@@ -13,7 +13,7 @@ use crate::member::availability::{LEADERLESS, STOPPING};
 ///
 /// Clients choose their member by that service, so it fails only while the member drains.
 pub(super) async fn report(member: Arc<LocalMember>, health: HealthReporter) {
-    let mut changes = member.availability.subscribe();
+    let mut changes = member.lifecycle.availability.subscribe();
     let mut before = Availability::default();
     let mut log = AvailabilityLog::default();
 
@@ -45,7 +45,7 @@ fn is_worth_logging(member: &LocalMember, availability: Availability) -> bool {
 
     // Every member catches up when it starts.
     let is_catching_up = availability == Availability::Impaired(Impairment::CatchingUp);
-    let is_starting = is_catching_up && !member.caught_up.initialized();
+    let is_starting = is_catching_up && !member.lifecycle.has_caught_up();
     !is_starting
 }
 

@@ -1,5 +1,7 @@
 //! The configuration, startup and shutdown of a server.
 
+mod assemble;
+mod catch_up;
 pub(crate) mod first_start;
 mod health;
 pub(crate) mod host;
@@ -9,56 +11,35 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::{
-    Error as NodeError, Halted, Impairment, LeadershipTransferError, LeaseConfig, Names,
-    SnapshotPolicy, StartError, Timing,
+    Halted, Impairment, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
 };
 use quorate_proto::entry::Publish;
-use quorate_queue::Topics;
 use quorate_raft::{NodeId, TransferError};
 use quorate_state::tasks::AutoCompaction;
-use quorate_state::{Attributes, Entry, ServerState};
-use quorate_store::Store;
-use quorate_store::check::Limits;
 use quorate_tls::{Listener, Tls};
-use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use self::first_start::{FirstStart, FirstStartError};
 use self::host::Host;
-use self::node::{node_config, prepare_data_dir};
+use self::node::prepare_data_dir;
 use crate::backup::ImportError;
 use crate::backup::archive::BackupConfig;
 use crate::common::data_dir::files;
-use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
-use crate::common::security::Security;
-use crate::limits::delivery::Deliveries;
-use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
-use crate::member::LocalMember;
-use crate::member::admission::Admission;
+use crate::common::initial_cluster::{Cluster, ClusterError};
 use crate::member::auth::audit::AuditLog;
-use crate::member::auth::passwords::Passwords;
-use crate::member::auth::tokens::Tokens;
-use crate::member::auth::{login, marker};
-use crate::member::availability;
-use crate::member::backup::BackupState;
-use crate::member::clock::SharedClock;
-use crate::member::machine::MeasuredState;
-use crate::member::timers::LeaseTimers;
-use crate::member::waiters::Waiters;
-use crate::member::watches;
-use crate::metrics::calls::Calls;
-use crate::metrics::load::LoadMeter;
-use crate::metrics::probes::Probes;
-use crate::metrics::slow::SlowLog;
+use crate::member::auth::marker;
+use crate::member::{LocalMember, availability};
 use crate::net::cors::WebAccess;
-use crate::net::listen::{self, ClientListener, Scope};
+use crate::net::listen::{self, ClientListener};
+use crate::net::peer_calls;
 use crate::net::router::Router;
-use crate::{AuthConfig, Password};
+use crate::{AuthConfig, tasks};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before
 /// anything is written.
@@ -234,160 +215,101 @@ impl Server {
         if !config.auth.has_valid_root_password() {
             return Err(ServerError::RootPassword);
         }
-        let memory = host.memory;
-        let open =
-            |path: PathBuf| AuditLog::open(&path).map_err(|it| ServerError::AuditLog(path, it));
-        let audit_log = config.audit_log.take().map(open).transpose()?;
+
+        let audit_log = open_audit_log(&config)?;
         prepare_data_dir(&config).await?;
         let first_start = FirstStart::check(&config)?;
-        let expects_users =
-            config.auth.root_password.is_some() || marker::may_exist(&files(&config.data_dir));
-        let security =
-            Security::new(config.client_tls.as_ref(), config.peer_tls.as_ref(), exposures(&config));
-        let store = Store::new().with_watch_limits(memory.watch_limits());
-        let lessor = store.lessor(config.timing.election_timeout);
-        let lessor = lessor.with_checkpoints(config.enable_lease_checkpoints);
-        let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
-        let reader = reader.with_read_pairs_max(memory.pairs_max());
-        let attributes = Attributes::default();
-        let waiters = Arc::new(Waiters::default());
-        let topics = Topics::new().with_observer(waiters.clone());
-        let topics_reader = topics.reader();
-        let names = names(&attributes, &config.cluster);
-        let node = node_config(&mut config, names.clone(), memory).await?;
-        let id = node.member;
-        let tokens = Tokens::new(&config.auth);
-        let auth = quorate_auth::Auth::new().with_observer(tokens.observer());
-        let state = ServerState::new(store, topics, auth, attributes.clone());
-        let machine = MeasuredState::new(
-            state.with_loader(crate::backup::load_store),
-            memory.quota(config.quota_bytes),
-        );
-        let (auth, auth_changes) =
-            (machine.state.auth().reader(), machine.auth_changes.subscribe());
-        let (quota, metrics) = (machine.quota.clone(), machine.compaction.metrics.clone());
-        let (applied, is_freeing) = (machine.applied.clone(), machine.is_freeing.subscribe());
-        let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
-        let node = host.start_node(node, machine).await?;
-        let (cluster, id) = (node.cluster(), id.value());
+
         let mut tasks = JoinSet::new();
-        tasks.spawn(watches::dispatch(reader.clone(), applied));
-        let lease_timers = LeaseTimers::start(node.clone(), lessor, &mut tasks);
-        let budgets = memory.budgets();
-        let member = Arc::new(LocalMember {
-            node,
-            quota,
-            admission: Admission::new(memory),
-            reader,
-            auth,
-            auth_changes,
-            tokens,
-            passwords: Passwords::new(config.auth.bcrypt_cost, config.client_timeout),
-            watch_progress_interval: config.watch_progress_interval,
-            lease_timers,
-            is_freeing,
-            topics: topics_reader,
-            waiters,
-            cluster,
-            id,
-            name: config.name.clone(),
-            attributes,
-            names,
-            request_timeout: config.client_timeout,
-            election_timeout: config.timing.election_timeout,
-            strict_reconfig_check: config.strict_reconfig_check,
-            request_bytes_max: config.request_bytes_max,
-            limits: Limits { txn_ops_max: config.txn_ops_max },
-            pairs_max: memory.pairs_max(),
-            retained_share: memory.retained_values(),
-            long_reads: LongReads::new(LONG_READS_MAX),
-            scans: Scans::default(),
-            hashes: Default::default(),
-            deliveries: Deliveries::new(budgets.responses.clone()),
-            budgets,
-            caught_up: SetOnce::new(),
-            accepts_writes: SetOnce::new(),
-            availability: Default::default(),
-            is_stopping: Default::default(),
-            calls: Calls::new(),
-            metrics,
-            probes: Probes::default(),
-            security,
-            audit_log,
-            expects_users,
-            slow_log: SlowLog::new(config.slow_request_threshold),
-            load: LoadMeter::new(),
-            controls_url: config.controls_url.take(),
-            backup,
-            clock: SharedClock::new(&files(&config.data_dir)),
-        });
-        tasks.spawn(member.clone().supervise_responses());
-        Self::serve(member, tasks, config, host, first_start).await
+        let member = assemble::start_member(&mut config, &host, audit_log, &mut tasks).await?;
+        let stop_step_timeout = config.timing.election_timeout_max;
+        let mut server = Self { member, tasks, stop_step_timeout };
+
+        server.start_catching_up(&mut config, first_start);
+        server.start_tasks(&config)?;
+        server.start_listeners(config, &host)?;
+        server.start_monitors(host);
+        Ok(server)
     }
 
-    /// Starts the background tasks and the listeners of a running member.
-    async fn serve(
-        member: Arc<LocalMember>,
-        mut tasks: JoinSet<()>,
-        config: ServerConfig,
-        host: Host,
-        first_start: Option<FirstStart>,
-    ) -> Result<Self, ServerError> {
+    /// Starts the task after which the member serves clients.
+    fn start_catching_up(&mut self, config: &mut ServerConfig, first_start: Option<FirstStart>) {
+        let attributes = Publish {
+            id: self.member.identity.id,
+            name: config.name.clone(),
+            client_urls: config.advertise_client_urls.clone(),
+            quota: Some(self.member.data.quota.limit()),
+        };
+
+        let root_password = config.auth.root_password.take();
+        self.tasks.spawn(catch_up::run(
+            self.member.clone(),
+            attributes,
+            root_password,
+            first_start,
+        ));
+    }
+
+    /// Starts the work that the member does for its cluster and for its data directory.
+    fn start_tasks(&mut self, config: &ServerConfig) -> Result<(), ServerError> {
+        let member = &self.member;
+        let directory = files(&config.data_dir);
+
+        self.tasks.spawn(marker::maintain(member.clone(), directory.clone()));
+        self.tasks.spawn(peer_calls::run(member.clone()));
+        self.tasks.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
+        self.tasks.spawn(tasks::quota::run(member.clone()));
+        self.tasks.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
+
+        self.tasks.spawn(tasks::backup::announce_settings(member.clone()));
+        tasks::backup::start(member, directory).map_err(ServerError::Backup)
+    }
+
+    /// Starts the client listeners, and the tasks that publish whether the member can serve.
+    fn start_listeners(&mut self, config: ServerConfig, host: &Host) -> Result<(), ServerError> {
+        let member = &self.member;
+
+        let published = member.lifecycle.availability.clone();
+        let election_timeout = member.settings.election_timeout;
+        self.tasks.spawn(availability::track(member.node.clone(), published, election_timeout));
+
+        let (reporter, _) = tonic_health::server::health_reporter();
+        self.tasks.spawn(health::report(member.clone(), reporter.clone()));
+
         let mut access = config.web_access;
         for url in &config.advertise_client_urls {
             access.add_url(url);
         }
-        let record = Publish {
-            id: member.id,
-            name: config.name,
-            client_urls: config.advertise_client_urls,
-            quota: Some(member.quota.limit()),
-        };
-        tasks.spawn(publish_attributes(
-            member.clone(),
-            record,
-            config.auth.root_password,
-            first_start,
-        ));
-        tasks.spawn(marker::maintain(member.clone(), files(&config.data_dir)));
-        tasks.spawn(crate::net::peer_calls::run(member.clone()));
-        tasks.spawn(crate::tasks::runner::run_all(member.clone(), config.auto_compaction));
-        tasks.spawn(crate::tasks::quota::run(member.clone()));
-        tasks.spawn(crate::tasks::root_reset::run(member.clone(), files(&config.data_dir)));
-        tasks.spawn(crate::tasks::backup::announce_settings(member.clone()));
-        crate::tasks::backup::start(&member, files(&config.data_dir))
-            .map_err(ServerError::Backup)?;
-        let (reporter, _) = tonic_health::server::health_reporter();
-        let (node, published) = (member.node.clone(), member.availability.clone());
-        tasks.spawn(availability::track(node, published, member.election_timeout));
-        tasks.spawn(health::report(member.clone(), reporter.clone()));
-        let router = Router::new(&member, reporter, access, config.enable_gateway);
+        let router = Router::new(member, reporter, access, config.enable_gateway);
+
+        let tls = config.client_tls.as_ref();
+        let streams_max = config.streams_max;
         for listener in config.client_listeners {
-            let tls = config.client_tls.as_ref();
-            let serving = listen::serve(
-                listener,
-                tls,
-                router.clone(),
-                &host.connections,
-                config.streams_max,
-            )?;
-            tasks.spawn(serving);
+            let serving =
+                listen::serve(listener, tls, router.clone(), &host.connections, streams_max)?;
+            self.tasks.spawn(serving);
         }
-        tasks.spawn(crate::tasks::memory::run(member.clone(), host.memory, move || {
-            host.resident_bytes()
-        }));
-        tasks.spawn(member.security.clone().log_expiries());
-        Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
+        Ok(())
+    }
+
+    /// Starts the tasks that watch the memory of the process and the expiry of its certificates.
+    fn start_monitors(&mut self, host: Host) {
+        let memory = host.memory;
+        let resident_bytes = move || host.resident_bytes();
+        self.tasks.spawn(tasks::memory::run(self.member.clone(), memory, resident_bytes));
+
+        self.tasks.spawn(self.member.security.clone().log_expiries());
     }
 
     /// Waits until the member has a leader and has applied all previously committed entries.
     /// Returns false if the member stops first.
     pub async fn ready(&self) -> bool {
         let ready = async {
-            self.member.caught_up.wait().await;
-            self.member.until(|now| now.impairment() != Some(Impairment::CatchingUp)).await;
+            self.member.lifecycle.caught_up.wait().await;
+            self.member.until(|current| current.impairment() != Some(Impairment::CatchingUp)).await;
             self.member.node.linearize().await.is_ok()
         };
+
         tokio::select! {
             is_ready = ready => is_ready,
             _ = self.stopped() => false,
@@ -397,19 +319,19 @@ impl Server {
     /// Returns the cluster's id.
     #[must_use]
     pub fn cluster(&self) -> u64 {
-        self.member.cluster
+        self.member.identity.cluster
     }
 
     /// Returns the member's id.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.member.id
+        self.member.identity.id
     }
 
     /// Returns true if this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.member.node.status().leader == Some(self.member.id)
+        self.member.node.status().leader == Some(self.member.identity.id)
     }
 
     /// Waits until the member stops, and returns the reason.
@@ -422,27 +344,40 @@ impl Server {
     /// Each step has a timeout. Call this before [`Self::stop`], so that no call fails and the
     /// other members need not wait for an election timeout.
     pub async fn prepare_stop(&self) {
-        let node = &self.member.node;
         self.member.begin_stop();
+
         // The other members may be stopping too, so the last writes cannot wait for a successor.
         self.flush_backup().await;
         if self.is_leader() {
-            match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
-                Ok(Ok(to)) => {
-                    let name = self.member.names.of(NodeId::new(to));
-                    tracing::info!("transferred the leadership to {name}");
-                }
-                // The only voter remains leader until it stops.
-                Ok(Err(LeadershipTransferError::Rejected(TransferError::NoSuccessor))) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
-                Err(_) => tracing::warn!("leadership transfer timed out"),
-            }
+            self.transfer_leadership().await;
         }
-        // As in etcd, an accepted call gets the time of a request.
-        let calls = timeout(ServerConfig::CLIENT_TIMEOUT, self.member.is_stopping.closed());
-        if calls.await.is_err() || timeout(self.stop_step_timeout, node.flush()).await.is_err() {
+
+        if self.finish_requests().await.is_err() {
             tracing::warn!("stopping with pending requests; their outcome is unknown");
         }
+    }
+
+    /// Passes the leadership to any other voter, and logs the result.
+    async fn transfer_leadership(&self) {
+        let transfer = self.member.node.transfer_leadership(None);
+
+        match timeout(self.stop_step_timeout, transfer).await {
+            Ok(Ok(successor)) => {
+                let name = self.member.data.names.of(NodeId::new(successor));
+                tracing::info!("transferred the leadership to {name}");
+            }
+            // The only voter remains leader until it stops.
+            Ok(Err(LeadershipTransferError::Rejected(TransferError::NoSuccessor))) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
+            Err(_) => tracing::warn!("leadership transfer timed out"),
+        }
+    }
+
+    /// Waits until all connections have closed, and then for the node's pending proposals.
+    async fn finish_requests(&self) -> Result<(), Elapsed> {
+        // As in etcd, an accepted call gets the time of a request.
+        timeout(ServerConfig::CLIENT_TIMEOUT, self.member.lifecycle.is_stopping.closed()).await?;
+        timeout(self.stop_step_timeout, self.member.node.flush()).await.map(drop)
     }
 
     /// Waits until the continuous backup has the applied writes, for at most an election timeout.
@@ -460,103 +395,17 @@ impl Server {
     pub async fn stop(mut self) -> Halted {
         let halted = self.member.node.stop().await;
         self.tasks.shutdown().await;
-        if let Some(log) = &self.member.audit_log {
+
+        if let Some(log) = &self.member.access.audit_log {
             log.flush(self.stop_step_timeout).await;
         }
         halted
     }
 }
 
-/// Describes the unprotected listeners that other hosts can reach. Metrics and probes reveal no
-/// keys, so their listeners need no protection.
-fn exposures(config: &ServerConfig) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let mut add = |listener: &Listener, risk: &str| {
-        if let Some(address) = listener.tcp_address()
-            && !address.ip().to_canonical().is_loopback()
-        {
-            warnings.push(format!("the listener at {address} {risk} (docs/operating/tls.md)"));
-        }
-    };
-    for client in &config.client_listeners {
-        if client.accepts_clear_text && client.scope != Scope::Probes {
-            add(&client.socket, "serves clients in clear text; use an https URL");
-        }
-    }
-    for peer in &config.peer_listeners {
-        add(peer, "serves peers in clear text, so anyone can act as a member; use an https URL");
-    }
-    if !config.peer_tls.as_ref().is_some_and(Tls::requires_client_certificate) {
-        for peer in &config.peer_tls_listeners {
-            let risk = "does not authenticate peers, so anyone can act as a member; use --certs \
-                        or --peer-trusted-ca-file";
-            add(peer, risk);
-        }
-    }
-    warnings
-}
+fn open_audit_log(config: &ServerConfig) -> Result<Option<AuditLog>, ServerError> {
+    let Some(path) = &config.audit_log else { return Ok(None) };
 
-/// Returns the member names for log messages. Published names override those of the initial
-/// cluster.
-fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
-    let (attributes, members) = (attributes.clone(), cluster.members.clone());
-    Names::new(move |id| {
-        let published = attributes.read().unwrap_or_else(PoisonError::into_inner);
-        let published = published.get(&id.value()).map(|member| member.name.clone());
-        let has_id = |initial: &&InitialMember| initial.id == id.value();
-        published.or_else(|| members.iter().find(has_id).map(|initial| initial.name.clone()))
-    })
-}
-
-/// The pause before retrying to publish this member's attributes.
-const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Waits until the member has caught up, then publishes its attributes if they changed.
-async fn publish_attributes(
-    member: Arc<LocalMember>,
-    record: Publish,
-    root_password: Option<Password>,
-    first_start: Option<FirstStart>,
-) {
-    if member.node.linearize().await.is_err() {
-        return;
-    }
-
-    member.compare_clocks().await;
-    let revision_max = first_start.as_ref().and_then(FirstStart::revision_max);
-    if !first_start::bump_revision(&member, revision_max).await {
-        return;
-    }
-    member.accepts_writes.set(()).ok();
-
-    if member.node.status().awaits_vote {
-        tracing::info!("waiting to become a voter before serving clients");
-        member.until_vote_counts().await;
-    }
-    if let Some(first_start) = first_start {
-        first_start.finish(&member).await;
-    }
-    // Clients wait for `caught_up`, so none is served before users are enabled.
-    if let Some(password) = root_password
-        && !login::bootstrap(&member, password).await
-    {
-        return;
-    }
-    member.caught_up.set(()).ok();
-    let known = {
-        let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
-        known.get(&record.id) == Some(&record)
-    };
-    let entry = || {
-        let time = member.clock.now().map(|time| time.as_secs());
-        Entry { time, ..Entry::new(record.clone()) }.encode()
-    };
-    while !known && let Err(error) = member.node.propose(entry()).await {
-        if error == NodeError::Stopped {
-            return;
-        }
-        tracing::warn!(%error, "failed to publish this member's client URLs");
-        tokio::time::sleep(PUBLISH_RETRY_INTERVAL).await;
-    }
-    tracing::info!("{}", quorate_node::log_texts::PUBLISHED);
+    let log = AuditLog::open(path).map_err(|error| ServerError::AuditLog(path.clone(), error))?;
+    Ok(Some(log))
 }

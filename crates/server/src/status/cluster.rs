@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Shared;
 use crate::common::initial_cluster::hex_id;
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;
 
@@ -72,8 +72,11 @@ struct Row {
 }
 
 /// Handles `GET /cluster`, which needs no leader.
-pub(crate) async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
-    super::respond(&shared.member, &shared.cluster_bytes, || cached(&shared)).await
+pub(crate) async fn show(
+    State(shared): State<Arc<Shared>>,
+    call: Call,
+) -> Result<Response, ApiError> {
+    super::respond(&call, &shared.cluster_bytes, || cached(&shared)).await
 }
 
 /// Returns the cached body, and refreshes it first if it is older than [`AGE_MAX`].
@@ -104,7 +107,7 @@ async fn gather(member: &Arc<LocalMember>) -> Result<Body, ApiError> {
     for record in records {
         let member = member.clone();
         fetches.spawn(async move {
-            let status = if record.id == member.id {
+            let status = if record.id == member.identity.id {
                 own_status(&member).await
             } else {
                 fetch_status(&member, record.id).await
@@ -117,7 +120,11 @@ async fn gather(member: &Arc<LocalMember>) -> Result<Body, ApiError> {
     let mut members = fetches.join_all().await;
     members.sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
 
-    Ok(Body { cluster: hex_id(member.cluster), collected_by: hex_id(member.id), members })
+    Ok(Body {
+        cluster: hex_id(member.identity.cluster),
+        collected_by: hex_id(member.identity.id),
+        members,
+    })
 }
 
 /// Returns this member's unredacted status as JSON, or the text of the error.

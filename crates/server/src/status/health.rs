@@ -44,12 +44,12 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
 
     match health_failure(member, &uri).await {
         None => {
-            member.metrics.health_successes.increment();
+            member.telemetry.metrics.health_successes.increment();
             let body = Json(json!({ "health": "true", "reason": "" }));
             (StatusCode::OK, body).into_response()
         }
         Some(reason) => {
-            member.metrics.health_failures.increment();
+            member.telemetry.metrics.health_failures.increment();
             let body = Json(json!({ "health": "false", "reason": reason }));
             (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
         }
@@ -63,7 +63,7 @@ async fn health_failure(member: &LocalMember, uri: &Uri) -> Option<String> {
     }
 
     let status = member.node.status();
-    let has_alarm = status.rejects_writes || member.quota.has_alarm();
+    let has_alarm = status.rejects_writes || member.data.quota.has_alarm();
     if has_alarm && !has_param(uri, "exclude", "NOSPACE") {
         return Some("ALARM NOSPACE".to_owned());
     }
@@ -172,7 +172,7 @@ async fn run_probe(
         }
 
         let failure = failure(member, condition).await;
-        member.probes.on_check(probe, name, failure.is_none());
+        member.telemetry.probes.on_check(probe, name, failure.is_none());
         outcomes.push(Outcome { name, failure });
     }
 
@@ -219,10 +219,10 @@ fn caught_up_failure(member: &LocalMember) -> Option<String> {
     if let Some(halted) = member.node.halted() {
         return Some(halted.to_string());
     }
-    if !member.caught_up.initialized() {
+    if !member.lifecycle.has_caught_up() {
         return Some("the log is still being applied".to_owned());
     }
-    if *member.quota.is_loading.borrow() {
+    if *member.data.quota.is_loading.borrow() {
         return Some("a snapshot is being loaded".to_owned());
     }
 
@@ -274,7 +274,7 @@ fn no_leader(member: &LocalMember) -> String {
         return "no leader is known".to_owned();
     }
 
-    let names: Vec<_> = missing.iter().map(|id| member.names.of(*id)).collect();
+    let names: Vec<_> = missing.iter().map(|id| member.data.names.of(*id)).collect();
     let missing = names.join(", ");
     format!("waiting for {missing}: a new cluster starts once all initial members are running")
 }

@@ -25,6 +25,7 @@ use crate::backup::archive::ArchiveConfig;
 use crate::common::diagnostics::LOST_LOG_LINES;
 use crate::common::initial_cluster::hex_id;
 use crate::common::security::Security;
+use crate::common::security::TlsPort;
 use crate::member::LocalMember;
 use crate::metrics::page::{self, Page, counter, gauge};
 use crate::metrics::process;
@@ -36,7 +37,7 @@ const MILLIS_PER_SECOND: f64 = 1e3;
 
 /// Returns the metrics page.
 pub(super) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Response {
-    let metrics = &member.metrics;
+    let metrics = &member.telemetry.metrics;
     let _active = metrics.scrapes_active.raise();
 
     let member = member.clone();
@@ -59,9 +60,9 @@ fn collect(member: &LocalMember) -> Page {
     let mut page = Page::default();
 
     page.table(member.node.metrics(), &[]);
-    page.table(&*member.metrics, &[]);
-    member.calls.add_to(&mut page);
-    member.probes.add_to(&mut page);
+    page.table(&*member.telemetry.metrics, &[]);
+    member.telemetry.calls.add_to(&mut page);
+    member.telemetry.probes.add_to(&mut page);
 
     add_identity(&mut page, member);
     add_raft(&mut page, member);
@@ -69,7 +70,7 @@ fn collect(member: &LocalMember) -> Page {
     add_alarms(&mut page, member);
 
     // A restarted member has an old state until it has caught up.
-    if member.caught_up.initialized() {
+    if member.lifecycle.has_caught_up() {
         add_store(&mut page, member);
         add_topics(&mut page, member);
     }
@@ -88,7 +89,7 @@ fn collect(member: &LocalMember) -> Page {
 
 /// Adds the id and the versions of this member.
 fn add_identity(page: &mut Page, member: &LocalMember) {
-    let id = hex_id(member.id);
+    let id = hex_id(member.identity.id);
     add_info(page, "etcd_server_id", "The id of this member", ("server_id", &id));
 
     let label = ("server_version", API_VERSION);
@@ -190,7 +191,7 @@ fn add_quorate_raft(page: &mut Page, status: &NodeStatus, is_running: bool) {
 
 /// Adds the metrics of the connections to all other members.
 fn add_peers(page: &mut Page, member: &LocalMember) {
-    let local_id = hex_id(member.id);
+    let local_id = hex_id(member.identity.id);
     add_known_peer(page, &local_id, &local_id);
 
     for peer in member.node.peer_metrics() {
@@ -236,7 +237,7 @@ fn add_peer(page: &mut Page, local_id: &str, peer: &PeerMetrics) {
 /// Adds the alarm gauge for this member, and for other members that have an alarm.
 fn add_alarms(page: &mut Page, member: &LocalMember) {
     let full: BTreeSet<_> = member.alarms().iter().map(|alarm| alarm.member_id).collect();
-    let own = BTreeSet::from([member.id]);
+    let own = BTreeSet::from([member.identity.id]);
 
     for &id in full.union(&own) {
         page.add(
@@ -247,18 +248,18 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
         );
     }
 
-    page.gauge("etcd_server_quota_backend_bytes", "The quota.", member.quota.limit());
+    page.gauge("etcd_server_quota_backend_bytes", "The quota.", member.data.quota.limit());
 }
 
 /// Adds the size and the revisions of the store.
 fn add_store(page: &mut Page, member: &LocalMember) {
-    let store = member.reader.status();
+    let store = member.data.reader.status();
 
-    let used = member.quota.used();
+    let used = member.data.quota.used();
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory that the quota counts.", used);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
 
-    let leases = member.reader.lease_status().leases;
+    let leases = member.data.reader.lease_status().leases;
     page.gauge("quorate_leases", "The number of existing leases.", leases);
 
     // Only the compacted revision can be negative, before the first compaction.
@@ -289,7 +290,7 @@ fn add_store(page: &mut Page, member: &LocalMember) {
 
 /// Adds the totals of all topics, and the lengths of the [`TOPICS_MAX`] longest ones.
 fn add_topics(page: &mut Page, member: &LocalMember) {
-    let mut topics = member.topics.topics();
+    let mut topics = member.data.topics.topics();
     let messages: u64 = topics.iter().map(|topic| topic.length).sum();
     let bytes: u64 = topics.iter().map(|topic| topic.bytes).sum();
     let in_flight: u64 = topics.iter().map(|topic| topic.in_flight).sum();
@@ -300,7 +301,7 @@ fn add_topics(page: &mut Page, member: &LocalMember) {
     page.gauge("quorate_queue_in_flight", "The number of unacknowledged messages.", in_flight);
 
     // This page needs no credentials, but the names of topics need a permission.
-    if member.auth.is_enabled() {
+    if member.access.auth.is_enabled() {
         return;
     }
 
@@ -313,8 +314,8 @@ fn add_topics(page: &mut Page, member: &LocalMember) {
 
 /// Adds the metrics of the continuous backup. Only the uploader has ages other than 0.
 fn add_backup(page: &mut Page, member: &LocalMember) {
-    let is_leader = member.node.status().leader == Some(member.id);
-    let status = member.backup.status(&member.name, is_leader).unwrap_or_default();
+    let is_leader = member.node.status().leader == Some(member.identity.id);
+    let status = member.backup.status(&member.identity.name, is_leader).unwrap_or_default();
     let config = member.backup.archive();
     let problems = member.backup.problems();
 
@@ -359,7 +360,7 @@ fn add_clock(page: &mut Page, member: &LocalMember) {
 
 /// Adds the number of watchers, and their lag behind the store.
 fn add_watches(page: &mut Page, member: &LocalMember) {
-    let status = member.reader.watch_status();
+    let status = member.data.reader.watch_status();
 
     page.gauge(
         "etcd_debugging_mvcc_watch_stream_total",
@@ -392,7 +393,7 @@ fn add_watches(page: &mut Page, member: &LocalMember) {
 
 /// Adds the counters of the events in a lease's life.
 fn add_leases(page: &mut Page, member: &LocalMember) {
-    let status = member.reader.lease_status();
+    let status = member.data.reader.lease_status();
 
     page.counter(
         "etcd_debugging_lease_granted_total",
@@ -418,7 +419,7 @@ fn add_leases(page: &mut Page, member: &LocalMember) {
 
 /// Adds the counters of the operations on the store.
 fn add_activity(page: &mut Page, member: &LocalMember) {
-    let activity = member.reader.activity();
+    let activity = member.data.reader.activity();
 
     page.counter("etcd_mvcc_range_total", "Reads of a key or range.", activity.ranges.value());
     page.counter("etcd_mvcc_put_total", "Puts applied.", activity.puts.value());
@@ -433,7 +434,7 @@ fn add_activity(page: &mut Page, member: &LocalMember) {
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",
         "The number of open views, for long reads and snapshots.",
-        member.reader.open_views() as u64,
+        member.data.reader.open_views() as u64,
     );
     page.counter(
         "etcd_debugging_mvcc_db_compaction_keys_total",
@@ -447,7 +448,7 @@ fn add_logs(page: &mut Page, member: &LocalMember) {
     page.counter(
         "quorate_slow_requests_total",
         "The number of slow requests, including those whose log line was suppressed.",
-        member.slow_log.total(),
+        member.telemetry.slow_log.total(),
     );
     page.counter(
         "quorate_log_lines_lost_total",
@@ -457,24 +458,24 @@ fn add_logs(page: &mut Page, member: &LocalMember) {
     page.counter(
         "quorate_audit_lines_lost_total",
         "The number of lines that could not be written to the audit log.",
-        member.audit_log.as_ref().map_or(0, |log| log.lost()),
+        member.access.audit_log.as_ref().map_or(0, |log| log.lost()),
     );
 }
 
 /// Adds the state of the TLS files, and the number of unprotected listeners.
 fn add_security(page: &mut Page, security: &Security) {
-    for (port, tls) in &security.ports {
+    for TlsPort { name: port, tls } in &security.ports {
         add_expiries(page, port, tls);
     }
 
-    let reloads: u64 = security.ports.iter().map(|(_, tls)| tls.reloads()).sum();
+    let reloads: u64 = security.ports.iter().map(|port| port.tls.reloads()).sum();
     page.counter(
         "quorate_tls_reloads_total",
         "The number of times that changed TLS files were loaded.",
         reloads,
     );
 
-    let reload_failures: u64 = security.ports.iter().map(|(_, tls)| tls.reload_failures()).sum();
+    let reload_failures: u64 = security.ports.iter().map(|port| port.tls.reload_failures()).sum();
     page.counter(
         "quorate_tls_reload_failures_total",
         "The number of times that changed TLS files were rejected.",

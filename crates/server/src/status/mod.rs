@@ -32,8 +32,8 @@ use self::scrapes::Scrapes;
 use crate::API_VERSION;
 use crate::common::Error;
 use crate::common::initial_cluster::hex_id;
-use crate::member::LocalMember;
 use crate::member::backup::BackupStatus;
+use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;
 
@@ -151,23 +151,23 @@ struct Peer {
 }
 
 /// Handles `GET /status`, which needs no leader.
-async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
+async fn show(State(shared): State<Arc<Shared>>, call: Call) -> Result<Response, ApiError> {
     let build = || async {
         let status = body(&shared.member).await?;
         Ok(Bytes::from(response::line_of(&status)))
     };
 
-    respond(&shared.member, &shared.status_bytes, build).await
+    respond(&call, &shared.status_bytes, build).await
 }
 
 /// Builds a status within the memory budget. Its size is estimated from the previous one.
 async fn respond<F: Future<Output = Result<Bytes, ApiError>>>(
-    member: &LocalMember,
+    call: &Call,
     previous_bytes: &AtomicUsize,
     build: impl Fn() -> F,
 ) -> Result<Response, ApiError> {
     // Reserving first keeps the waiting calls from each holding a status without a charge.
-    let delivery = member.delivery();
+    let delivery = call.delivery();
     let estimate = previous_bytes.load(Ordering::Relaxed);
     delivery.reserve(estimate).await;
 
@@ -177,26 +177,26 @@ async fn respond<F: Future<Output = Result<Bytes, ApiError>>>(
     };
     let body = delivery.build(build, measure).await?;
 
-    redaction::redact(member, body).await
+    redaction::redact(call, body).await
 }
 
 /// Collects this member's status. Fails if the member has stopped, or its driver does not respond.
 pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
     let detail = node_detail(member).await?;
     let peers = peers(member, &detail.peers);
-    let watches = member.reader.watch_status();
+    let watches = member.data.reader.watch_status();
     let log = visible_log(member, &detail);
 
     // A restarted member has an old state until it has caught up, so it reports none of it.
-    let is_current = member.caught_up.initialized();
+    let is_current = member.lifecycle.has_caught_up();
     let is_leader = detail.role == RoleName::Leader;
 
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
-        id: hex_id(member.id),
-        name: member.name.clone(),
-        cluster: hex_id(member.cluster),
+        id: hex_id(member.identity.id),
+        name: member.identity.name.clone(),
+        cluster: hex_id(member.identity.cluster),
         is_learner: detail.member_kind != MemberKind::Voter,
         leader: detail.leader.map(|leader| hex_id(leader.value())),
         voted_for: detail.voted_for.map(|candidate| hex_id(candidate.value())),
@@ -215,9 +215,9 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
         watch_revisions_behind: watches.revisions_behind,
-        leases: is_current.then(|| member.reader.lease_status().leases),
-        revision: is_current.then(|| member.reader.revision()),
-        auth_revision: member.auth_revision(),
+        leases: is_current.then(|| member.data.reader.lease_status().leases),
+        revision: is_current.then(|| member.data.reader.revision()),
+        auth_revision: member.access.auth_revision(),
 
         version: env!("CARGO_PKG_VERSION"),
         cluster_version: member.node.status().cluster_version.to_string(),
@@ -225,9 +225,9 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         etcd_version: API_VERSION,
 
         availability: availability_name(member.availability()),
-        backup: member.backup.status(&member.name, is_leader),
+        backup: member.backup.status(&member.identity.name, is_leader),
         clock_offset_ms: member.clock.deviation_ms(),
-        controls_url: member.controls_url.clone(),
+        controls_url: member.settings.controls_url.clone(),
         problems: problems(member, is_leader),
         warnings: member.security.warnings(),
     })
@@ -259,7 +259,7 @@ fn visible_log(member: &LocalMember, detail: &NodeDetail) -> Vec<Entry> {
 /// Returns the reasons why the cluster is not healthy, as far as this member knows. Each sentence
 /// names its member, so that a dashboard can merge the lists of all members.
 fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
-    let name = &member.name;
+    let name = &member.identity.name;
     let mut problems = Vec::new();
 
     let availability = member.availability();
@@ -269,7 +269,7 @@ fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
 
     // A draining member may have missed the end of an alarm.
     if !availability.is_draining() {
-        for (id, cause) in member.quota.alarms().iter() {
+        for (id, cause) in member.data.quota.alarms().iter() {
             problems.push(describe_alarm(member, NodeId::new(id), cause));
         }
     }
@@ -291,7 +291,7 @@ fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
 
 /// Describes the alarm of the member `id`.
 fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause) -> String {
-    let name = member.names.of(id);
+    let name = member.data.names.of(id);
 
     match cause {
         Cause::Quota(_) => {
@@ -302,7 +302,7 @@ fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause) -> String {
 }
 
 fn topics(member: &LocalMember) -> Vec<Topic> {
-    let topics = member.topics.topics().into_iter();
+    let topics = member.data.topics.topics().into_iter();
     topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
 }
 
@@ -313,7 +313,7 @@ fn peers(member: &LocalMember, details: &[PeerDetail]) -> Vec<Peer> {
 
 /// Returns the published member names by id.
 fn names(member: &LocalMember) -> BTreeMap<u64, String> {
-    let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    let known = member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
     known.iter().map(|(id, member)| (*id, member.name.clone())).collect()
 }
 

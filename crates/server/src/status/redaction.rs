@@ -9,7 +9,7 @@ use quorate_node::{EntryDetail, EntryKind};
 use quorate_state::{Entry, Operation, Principal};
 use serde_json::Value;
 
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;
 
@@ -26,30 +26,30 @@ const PUBLIC_BACKUP_FIELDS: [&str; 8] = [
 ];
 
 /// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
-pub(crate) async fn redact(member: &LocalMember, body: Bytes) -> Result<Response, ApiError> {
-    member.authorize_read(Access::AnyUser).await?;
+pub(crate) async fn redact(call: &Call, body: Bytes) -> Result<Response, ApiError> {
+    call.authorize_read(Access::AnyUser).await?;
 
     let mut json: Value = serde_json::from_slice(&body)
         .map_err(|_| ApiError::unavailable("a member sent an invalid status; check its log"))?;
 
     // The body of `/cluster` has one status for each member, and that of `/status` is one itself.
     let removed = match json.get_mut("members").and_then(Value::as_array_mut) {
-        Some(rows) => rows.iter_mut().map(|row| remove_private(member, &mut row["status"])).sum(),
-        None => remove_private(member, &mut json),
+        Some(rows) => rows.iter_mut().map(|row| remove_private(call, &mut row["status"])).sum(),
+        None => remove_private(call, &mut json),
     };
 
     // An unchanged body keeps its bytes, which it may share with the cache.
     let body = if removed == 0 { body } else { response::line_of(&json).into() };
-    member.delivery().shrink_to(body.len());
+    call.delivery().shrink_to(body.len());
     Ok(response::of_bytes(StatusCode::OK, body))
 }
 
 /// Returns true if a member that has not caught up may hold data whose permissions it lacks.
 pub(crate) fn may_lack_permissions(member: &LocalMember, entries: &[EntryDetail]) -> bool {
-    if member.caught_up.initialized() {
+    if member.lifecycle.has_caught_up() {
         return false;
     }
-    if member.expects_users || member.node.status().leader.is_some() {
+    if member.access.expects_users || member.node.status().leader.is_some() {
         return true;
     }
 
@@ -68,10 +68,10 @@ fn involves_users(detail: &EntryDetail) -> bool {
 }
 
 /// Removes the parts of one status that the caller may not see, and returns their number.
-fn remove_private(member: &LocalMember, status: &mut Value) -> usize {
+fn remove_private(call: &Call, status: &mut Value) -> usize {
     // A member that is behind cannot decide who may see newer data.
-    let is_current = status["auth_revision"].as_u64() <= member.auth_revision();
-    let may_see = |access: Access<'_>| is_current && member.is_allowed(access);
+    let is_current = status["auth_revision"].as_u64() <= call.member.access.auth_revision();
+    let may_see = |access: Access<'_>| is_current && call.is_allowed(access);
 
     let mut removed = 0;
     if let Some(Value::Array(entries)) = status.get_mut("log") {

@@ -89,7 +89,7 @@ fn fail(member: &LocalMember, error: &str) {
 pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
     let Some(own) = own_settings(&member) else { return };
 
-    member.caught_up.wait().await;
+    member.lifecycle.caught_up.wait().await;
     while !has_archives(&member) {
         sleep(RETRY_PAUSE).await;
     }
@@ -97,7 +97,7 @@ pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
     let mut replicated = member.backup.replicated.clone();
     while let Ok(members) = member_ids(&member).await {
         let known = replicated.borrow_and_update().settings().to_vec();
-        let is_member = members.contains(&member.id);
+        let is_member = members.contains(&member.identity.id);
 
         if is_member && !is_announced(&own, &known, &members) {
             // If the proposal fails, the next pass repeats it.
@@ -111,8 +111,12 @@ pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
 
 /// Returns the settings to announce, or `None` if this member's backup is neither on nor off.
 fn own_settings(member: &LocalMember) -> Option<BackupSettings> {
-    let off =
-        BackupSettings { member: member.id, target: None, retention: None, members: Vec::new() };
+    let off = BackupSettings {
+        member: member.identity.id,
+        target: None,
+        retention: None,
+        members: Vec::new(),
+    };
 
     match &member.backup.config {
         BackupConfig::Unset => None,
@@ -168,7 +172,7 @@ impl Runner<'_> {
 
     /// Uploads while this member leads, and otherwise probes. Each new term restarts that work.
     async fn follow_leadership(self) {
-        self.member.caught_up.wait().await;
+        self.member.lifecycle.caught_up.wait().await;
 
         let mut leadership = self.member.node.leadership();
         loop {
@@ -318,7 +322,7 @@ impl Leader<'_> {
         let disk = rustix::fs::statvfs(scratch).map_err(Error::new)?;
 
         let state_bytes =
-            member.reader.status().bytes.unsigned_abs() + member.topics.status().bytes;
+            member.data.reader.status().bytes.unsigned_abs() + member.data.topics.status().bytes;
         let needed = 2 * state_bytes;
         let available = disk.f_bavail.saturating_mul(disk.f_frsize);
 

@@ -52,7 +52,7 @@ pub(crate) async fn run(
         }
 
         let effective_quota = apply_limits(&member, &check);
-        let is_lowered = effective_quota < member.quota.limit();
+        let is_lowered = effective_quota < member.data.quota.limit();
         let is_nearly_full = sample.used > effective_quota / 4 * 3;
 
         if is_lowered && is_nearly_full && Instant::now() >= warn_at {
@@ -71,14 +71,14 @@ pub(crate) async fn run(
 /// Combines the `resident` bytes with the size of the state. Returns `None` while that is unknown.
 fn take_sample(member: &LocalMember, resident: u64) -> Option<MemorySample> {
     // A state that is being loaded needs memory, but has no usage yet.
-    if *member.quota.is_loading.borrow() {
+    if *member.data.quota.is_loading.borrow() {
         return None;
     }
 
     // One client's large response must not stop the writes, so it gives way instead.
-    let response_bytes = member.budgets.responses.exempt() as u64;
-    let used = member.quota.used();
-    let store = member.reader.status();
+    let response_bytes = member.resources.budgets.responses.exempt() as u64;
+    let used = member.data.quota.used();
+    let store = member.data.reader.status();
 
     Some(MemorySample {
         resident: resident.saturating_sub(response_bytes),
@@ -97,11 +97,11 @@ async fn defragment(member: &LocalMember) {
 /// Limits large responses and the quota as `check` demands. Returns the effective quota in bytes.
 fn apply_limits(member: &LocalMember, check: &MemoryCheck) -> u64 {
     let response_max = usize::try_from(check.response_max()).unwrap_or(usize::MAX);
-    member.budgets.responses.limit_exemption(response_max);
+    member.resources.budgets.responses.limit_exemption(response_max);
 
-    member.quota.ceiling.store(check.ceiling(), Ordering::Relaxed);
-    let effective_quota = member.quota.usage().limit;
-    member.metrics.effective_quota.set(effective_quota);
+    member.data.quota.ceiling.store(check.ceiling(), Ordering::Relaxed);
+    let effective_quota = member.data.quota.usage().limit;
+    member.telemetry.metrics.effective_quota.set(effective_quota);
 
     effective_quota
 }

@@ -30,7 +30,7 @@ const LEARNER_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the task is aborted.
 pub(crate) async fn run(member: Arc<LocalMember>) {
-    let reclaim = member.admission.reclaim(|| async {
+    let reclaim = member.resources.admission.reclaim(|| async {
         member.node.flush().await;
         // The node forgets an abandoned proposal at its resend, although it may be committed.
         member.node.linearize().await.ok();
@@ -41,7 +41,7 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
 
 /// Returns the quotas that the voters among `members` have published.
 pub(super) fn voter_quotas(member: &LocalMember, members: &[MemberInfo]) -> Vec<u64> {
-    let attributes = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    let attributes = member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
     let voters = members.iter().filter(|info| info.is_voter);
     voters.filter_map(|voter| attributes.get(&voter.id)?.quota).collect()
 }
@@ -50,7 +50,7 @@ pub(super) fn voter_quotas(member: &LocalMember, members: &[MemberInfo]) -> Vec<
 async fn check_learner(member: &LocalMember) {
     while !is_current_voter(member) {
         sleep(LEARNER_INTERVAL).await;
-        if !member.quota.is_exceeded() {
+        if !member.data.quota.is_exceeded() {
             continue;
         }
 
@@ -59,15 +59,15 @@ async fn check_learner(member: &LocalMember) {
         let Ok(members) = member.node.members().await else { return };
 
         let fit = judge_learner(member, &members, is_current);
-        member.quota.is_excess_harmless.store(fit == Fit::Harmless, Ordering::Relaxed);
+        member.data.quota.is_excess_harmless.store(fit == Fit::Harmless, Ordering::Relaxed);
 
         if fit == Fit::TooSmall {
             return member.node.fail(format!(
                 "this learner cannot hold the cluster's data, which exceeds the {} bytes that its \
                  quota and its memory allow. The other members are not affected. Give it their \
                  memory and their --quota-backend-bytes, or run 'quorate member remove {:x}'",
-                member.quota.usage().limit,
-                member.id
+                member.data.quota.usage().limit,
+                member.identity.id
             ));
         }
     }
@@ -75,7 +75,7 @@ async fn check_learner(member: &LocalMember) {
 
 /// Returns whether this member has caught up and is a voter.
 fn is_current_voter(member: &LocalMember) -> bool {
-    member.caught_up.initialized() && member.node.status().member_kind == MemberKind::Voter
+    member.lifecycle.has_caught_up() && member.node.status().member_kind == MemberKind::Voter
 }
 
 /// The judgement on a member without a vote whose quota is exceeded.
@@ -92,11 +92,11 @@ enum Fit {
 /// Judges a member. `is_current` is true if a read has just confirmed that it has caught up.
 fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool) -> Fit {
     // The cluster already respects the quota of a voter that only replaces its disk.
-    if members.iter().any(|info| info.id == member.id && info.is_voter) {
+    if members.iter().any(|info| info.id == member.identity.id && info.is_voter) {
         return Fit::Harmless;
     }
 
-    let mut usage = member.quota.usage();
+    let mut usage = member.data.quota.usage();
     if !usage.is_exceeded() {
         // The wait for the read has ended the excess. A later one needs a new judgement.
         return Fit::Unknown;
@@ -104,15 +104,15 @@ fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool)
 
     // A replay of the log passes old states, which may be larger than the present one. Such a state
     // matters only if it exhausts the memory.
-    if !is_current || usage.freed < member.reader.compacted() {
-        let in_memory = Usage { limit: member.quota.ceiling.load(Ordering::Relaxed), ..usage };
+    if !is_current || usage.freed < member.data.reader.compacted() {
+        let in_memory = Usage { limit: member.data.quota.ceiling.load(Ordering::Relaxed), ..usage };
         return if in_memory.is_far_exceeded() { Fit::TooSmall } else { Fit::Unknown };
     }
 
     // The voters publish only their configured quotas. During an alarm, they may be as short of
     // memory as this member.
-    if member.quota.has_alarm() {
-        usage.limit = member.quota.limit();
+    if member.data.quota.has_alarm() {
+        usage.limit = member.data.quota.limit();
     }
 
     let quotas = voter_quotas(member, members);
@@ -128,14 +128,14 @@ async fn report_retention(member: &LocalMember) {
     loop {
         sleep(SAMPLE_INTERVAL).await;
 
-        let store = member.reader.status();
+        let store = member.data.reader.status();
         let now = Instant::now();
         ages.record(now, store.revision, store.compacted);
 
         let retention_seconds = ages.oldest(now).as_secs();
-        member.metrics.retention.set(retention_seconds);
+        member.telemetry.metrics.retention.set(retention_seconds);
 
-        let compactions = member.metrics.early_compactions.value();
+        let compactions = member.telemetry.metrics.early_compactions.value();
         if compactions > reported_compactions && now >= warn_at {
             reported_compactions = compactions;
             warn_at = now + WARNING_INTERVAL;
@@ -189,9 +189,9 @@ impl RevisionAges {
 /// Logs the alarms that are active once the member has caught up, and all later changes.
 async fn log_alarms(member: &LocalMember) {
     // The replay of the log passes alarms that have long been cleared.
-    member.caught_up.wait().await;
+    member.lifecycle.caught_up.wait().await;
 
-    let mut changes = member.quota.alarms.subscribe();
+    let mut changes = member.data.quota.alarms.subscribe();
     changes.mark_changed();
 
     let mut logged = Alarms::default();
@@ -204,14 +204,14 @@ async fn log_alarms(member: &LocalMember) {
 
 /// Logs each alarm that is new or has a new cause, and the end of the last one.
 fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
-    let used = local.quota.used();
+    let used = local.data.quota.used();
 
     for (id, cause) in now.iter() {
         if before.of(id) == Some(cause) {
             continue;
         }
 
-        let member = local.names.of(quorate_raft::NodeId::new(id));
+        let member = local.data.names.of(quorate_raft::NodeId::new(id));
         match cause {
             Cause::Quota(quota) => tracing::warn!(
                 %member,

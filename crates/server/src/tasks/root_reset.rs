@@ -107,14 +107,14 @@ async fn complete(member: &LocalMember, file: &Path) -> io::Result<()> {
     }
 
     let command = Command::ResetRoot { password_hash };
-    member.caught_up.wait().await;
+    member.lifecycle.caught_up.wait().await;
 
     let reply = loop {
         match member.propose_as_system(command.clone()).await {
             reply @ (Ok(()) | Err(Error::Auth(_))) => break reply,
             // The file remains, so the next start repeats the reset.
             Err(Error::Stopped) => return Ok(()),
-            Err(_) => tokio::time::sleep(member.election_timeout).await,
+            Err(_) => tokio::time::sleep(member.settings.election_timeout).await,
         }
     };
 

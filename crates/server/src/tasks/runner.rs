@@ -28,11 +28,12 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCom
     let no_signal = &Notify::new();
 
     let expiry = run(member, LeaseExpiry::default(), no_signal);
-    let redelivery = run(member, Redelivery::default(), &member.waiters.deliveries);
+    let redelivery = run(member, Redelivery::default(), &member.data.waiters.deliveries);
     let quota = async {
-        member.caught_up.wait().await;
-        let check = QuotaCheck::new(member.id, member.election_timeout, compaction);
-        run(member, check, &member.quota.exceeded).await;
+        member.lifecycle.caught_up.wait().await;
+        let check =
+            QuotaCheck::new(member.identity.id, member.settings.election_timeout, compaction);
+        run(member, check, &member.data.quota.exceeded).await;
     };
     let compaction = async {
         let Some(mode) = compaction else { return };
@@ -52,7 +53,7 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCom
 /// Updates the list of the voters' quotas.
 async fn follow_quotas(member: &LocalMember) {
     while let Ok(members) = member.node.members().await {
-        member.quota.published.send_replace(voter_quotas(member, &members).into());
+        member.data.quota.published.send_replace(voter_quotas(member, &members).into());
         sleep(QUOTAS_INTERVAL).await;
     }
 }
@@ -94,17 +95,17 @@ fn next_step(
 ) -> Step {
     let timers = &member.lease_timers;
     let clock = || timers.now();
-    let quotas = member.quota.published.borrow().clone();
-    let alarms = member.quota.alarms();
+    let quotas = member.data.quota.published.borrow().clone();
+    let alarms = member.data.quota.alarms();
 
     let context = Context {
         clock: &clock,
         leader_term,
-        store: &member.reader,
-        topics: &member.topics,
+        store: &member.data.reader,
+        topics: &member.data.topics,
         lessor: &timers.lessor,
         alarms: &alarms,
-        usage: member.quota.usage(),
+        usage: member.data.quota.usage(),
         quotas: &quotas,
         is_learner: member.node.status().member_kind != MemberKind::Voter,
     };
@@ -145,7 +146,7 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
         }
         Step::CompactEarly(revision) => {
             member.propose_as_system(CompactionRequest { revision, physical: false }).await?;
-            member.metrics.early_compactions.increment();
+            member.telemetry.metrics.early_compactions.increment();
             Ok(Event::Applied)
         }
         Step::ListMembers => health(member).await.map(Event::Members),

@@ -22,9 +22,8 @@ use quorate_state::time::Selection;
 use quorate_store::{KeySummary, Lag, View};
 use tokio::time::Instant;
 
-use crate::common::{Error, prefix_range};
-use crate::member::LocalMember;
-use crate::member::auth::Caller;
+use crate::common::{Error, KeyRange, NO_END, prefix_range};
+use crate::member::{Call, LocalMember};
 use crate::metrics::load::LoadReport;
 
 const ROWS_MAX: usize = 1000;
@@ -49,30 +48,11 @@ const RESPONSE_BYTES_MAX: usize = ROWS_MAX * (NAME_BYTES_MAX + 2 * CLAIMS_MAX * 
 
 const MILLIS_PER_SECOND: u64 = 1000;
 
-/// The end of a range that includes all keys from its start.
-const NO_END: &[u8] = b"\0";
-
-/// A half-open range of keys.
-struct KeyRange {
-    start: Bytes,
-    /// The first key after the range, or [`NO_END`].
-    end: Bytes,
-}
-
-impl KeyRange {
-    fn is_empty(&self) -> bool {
-        self.end != NO_END && self.start >= self.end
-    }
-}
-
 /// Lists one level of the tree of keys.
-pub(crate) async fn list(
-    member: &LocalMember,
-    request: ListRequest,
-) -> Result<ListResponse, Error> {
+pub(crate) async fn list(call: &Call, request: ListRequest) -> Result<ListResponse, Error> {
     let limit = row_limit(request.limit, ROWS_MAX)?;
     let prefix = request.prefix.clone();
-    read(member, &prefix, move |view, ranges| children(view, ranges, &request, limit)).await
+    read(call, &prefix, move |view, ranges| children(view, ranges, &request, limit)).await
 }
 
 /// Returns one page with at most `limit` children of the requested prefix.
@@ -146,19 +126,11 @@ fn key_after_child(name: &[u8], prefix_len: usize) -> Bytes {
     // A key that equals the prefix, or is only a `/`, is no level.
     let is_level = name.ends_with(b"/") && name.len() > prefix_len.max(1);
 
-    if is_level {
-        let (_, end) = prefix_range(name);
-        end
-    } else {
-        [name, &[0]].concat().into()
-    }
+    if is_level { prefix_range(name).end } else { [name, &[0]].concat().into() }
 }
 
 /// Sums the keys and their bytes for each prefix.
-pub(crate) async fn usage(
-    member: &LocalMember,
-    request: UsageRequest,
-) -> Result<UsageResponse, Error> {
+pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageResponse, Error> {
     let limit = row_limit(request.limit, ROWS_DEFAULT)?;
     let depth = request.depth.max(1) as usize;
     let prefix_len = request.prefix.len();
@@ -179,7 +151,7 @@ pub(crate) async fn usage(
         Ok(largest.finish(view.revision(), total_name))
     };
 
-    read(member, &request.prefix, sum).await
+    read(call, &request.prefix, sum).await
 }
 
 /// The size of a group of keys.
@@ -284,10 +256,7 @@ impl Largest {
 }
 
 /// Lists the locks and the elections.
-pub(crate) async fn locks(
-    member: &LocalMember,
-    request: LocksRequest,
-) -> Result<LocksResponse, Error> {
+pub(crate) async fn locks(call: &Call, request: LocksRequest) -> Result<LocksResponse, Error> {
     let collect = |view: &View, ranges: &[KeyRange]| {
         let mut list = LockList::default();
         for range in ranges {
@@ -298,7 +267,7 @@ pub(crate) async fn locks(
         Ok(LocksResponse { revision: view.revision(), locks, more: list.has_more })
     };
 
-    read(member, &request.prefix, collect).await
+    read(call, &request.prefix, collect).await
 }
 
 /// A collector of the first [`ROWS_MAX`] locks by name.
@@ -351,34 +320,34 @@ fn lock_name(key: &[u8], lease: i64) -> Option<&[u8]> {
 }
 
 /// Returns the recent load on this member.
-pub(crate) async fn top(member: &LocalMember, _: TopRequest) -> Result<TopResponse, Error> {
-    member.catch_up().await?;
-    member.authorize_read(Access::AnyUser).await?;
+pub(crate) async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
+    call.catch_up().await?;
+    call.authorize_read(Access::AnyUser).await?;
 
     let LoadReport { period, mut prefixes, mut clients, mut users } =
-        member.load.report(Instant::now());
+        call.member.telemetry.load.report(Instant::now());
     let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
 
     prefixes.retain(|row| {
-        let (key, range_end) = prefix_range(&row.name);
-        member.is_allowed(Access::Read(&key, &range_end))
+        let KeyRange { start, end } = prefix_range(&row.name);
+        call.is_allowed(Access::Read(&start, &end))
     });
     prefixes.truncate(ROWS_DEFAULT);
 
     // The other lists name addresses and users, which only root may see.
-    if !member.is_allowed(Access::Admin) {
+    if !call.is_allowed(Access::Admin) {
         return Ok(TopResponse { period_ms, prefixes, ..TopResponse::default() });
     }
 
     clients.truncate(ROWS_DEFAULT);
     users.truncate(ROWS_DEFAULT);
-    let watchers = slowest_watchers(member);
+    let watchers = slowest_watchers(&call.member);
     Ok(TopResponse { period_ms, prefixes, clients, users, watchers })
 }
 
 /// Returns the watchers that lag most, with at most one for each stream.
 fn slowest_watchers(member: &LocalMember) -> Vec<SlowWatcher> {
-    let mut lags = member.reader.watch_lags();
+    let mut lags = member.data.reader.watch_lags();
     lags.sort_by_key(|lag| Reverse(lag.revisions));
 
     lags.into_iter()
@@ -392,21 +361,18 @@ fn slowest_watchers(member: &LocalMember) -> Vec<SlowWatcher> {
 }
 
 /// Converts between revisions and times.
-pub(crate) async fn times(
-    member: &LocalMember,
-    request: TimesRequest,
-) -> Result<TimesResponse, Error> {
+pub(crate) async fn times(call: &Call, request: TimesRequest) -> Result<TimesResponse, Error> {
     if request.revisions.len() > REVISIONS_MAX {
         return Err(invalid(format!("request at most {REVISIONS_MAX} revisions at once")));
     }
 
-    member.await_read(None, false).await?;
-    member.authorize_read(Access::AnyUser).await?;
+    call.await_read(None, false).await?;
+    call.authorize_read(Access::AnyUser).await?;
 
-    let now = member.clock.now().unwrap_or_default();
+    let now = call.member.clock.now().unwrap_or_default();
     let convert =
-        member.node.stale_read(move |machine| convert_times(&machine.state, &request, now));
-    Ok(member.in_time(convert).await??)
+        call.member.node.stale_read(move |machine| convert_times(&machine.state, &request, now));
+    Ok(call.member.in_time(convert).await??)
 }
 
 /// Answers a request for times. In both messages, 0 stands for an absent or unknown value.
@@ -444,19 +410,19 @@ fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> 
 
 /// Runs a linearizable read on the parts of a prefix that the caller may read.
 async fn read<T: Message + 'static>(
-    member: &LocalMember,
+    call: &Call,
     prefix: &[u8],
     read: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
 ) -> Result<T, Error> {
-    member.await_read(None, false).await?;
-    member.authorize_read(Access::AnyUser).await?;
-    let ranges = readable_ranges(member, prefix);
+    call.await_read(None, false).await?;
+    call.authorize_read(Access::AnyUser).await?;
+    let ranges = readable_ranges(call, prefix);
 
     // The size of the response is unknown before the read, so the charge begins with the maximum.
-    let delivery = member.delivery();
+    let delivery = call.delivery();
     delivery.reserve(RESPONSE_BYTES_MAX).await;
 
-    let reader = member.reader.clone();
+    let reader = call.member.data.reader.clone();
     let scan = move || {
         let view = reader.view();
         let result = if view.status().is_discarded {
@@ -467,11 +433,11 @@ async fn read<T: Message + 'static>(
         };
         (result, ranges)
     };
-    let (result, ranges) = member.run_long(scan).await?;
+    let (result, ranges) = call.run_long(scan).await?;
 
     // The data may be newer than the permissions that selected the ranges.
     for range in &ranges {
-        member.authorize_read(Access::Read(&range.start, &range.end)).await?;
+        call.authorize_read(Access::Read(&range.start, &range.end)).await?;
     }
 
     let response = result?;
@@ -479,14 +445,14 @@ async fn read<T: Message + 'static>(
     Ok(response)
 }
 
-/// Returns the sorted parts of a prefix that the current caller may read.
-fn readable_ranges(member: &LocalMember, prefix: &[u8]) -> Vec<KeyRange> {
-    let (start, end) = prefix_range(prefix);
-    if member.is_allowed(Access::Read(&start, &end)) {
+/// Returns the sorted parts of a prefix that the caller may read.
+fn readable_ranges(call: &Call, prefix: &[u8]) -> Vec<KeyRange> {
+    let KeyRange { start, end } = prefix_range(prefix);
+    if call.is_allowed(Access::Read(&start, &end)) {
         return vec![KeyRange { start, end }];
     }
 
-    let readable = member.auth.view().readable(&Caller::current().user().unwrap_or_default());
+    let readable = call.member.access.auth.view().readable(&call.caller.user().unwrap_or_default());
     readable
         .into_iter()
         .map(|(key, range_end)| KeyRange {

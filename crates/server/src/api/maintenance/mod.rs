@@ -19,24 +19,22 @@ use tokio::task::spawn_blocking;
 
 use super::cluster::describe_upgrade;
 use crate::common::Error;
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
 use crate::{API_VERSION, CLUSTER_VERSION, backup};
 
 /// Returns the local status, which needs no leader. As in etcd, a restarted member first catches
 /// up, because tools would mistake its old revision for the current one. With `allows_stale`, it
 /// responds at once and omits the numbers that it does not know.
-pub(crate) async fn status(
-    member: &LocalMember,
-    allows_stale: bool,
-) -> Result<StatusResponse, Error> {
-    if !allows_stale && !member.caught_up.initialized() {
-        member.catch_up().await?;
+pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResponse, Error> {
+    let member = &call.member;
+    if !allows_stale && !member.lifecycle.has_caught_up() {
+        call.catch_up().await?;
     }
 
-    let is_stale = !member.caught_up.initialized();
+    let is_stale = !member.lifecycle.has_caught_up();
     let node = member.node.status();
-    let revision = if is_stale { 0 } else { member.reader.revision() };
-    let used_bytes = if is_stale { 0 } else { member.quota.used().cast_signed() };
+    let revision = if is_stale { 0 } else { member.data.reader.revision() };
+    let used_bytes = if is_stale { 0 } else { member.data.quota.used().cast_signed() };
     let raft_index = if is_stale { 0 } else { node.commit_index };
     let errors = status_errors(member, node.leader.is_some(), is_stale);
 
@@ -56,7 +54,7 @@ pub(crate) async fn status(
         // Both sizes are equal, because tools would answer a difference with a defragmentation.
         db_size: used_bytes,
         db_size_in_use: used_bytes,
-        db_size_quota: member.quota.limit().try_into().unwrap_or(i64::MAX),
+        db_size_quota: member.data.quota.limit().try_into().unwrap_or(i64::MAX),
 
         quorate_warnings: member.security.warnings(),
         quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -96,27 +94,25 @@ fn status_errors(member: &LocalMember, has_leader: bool, is_stale: bool) -> Vec<
 ///
 /// As in etcd, the call needs a quorum, and `etcdctl endpoint health` uses it. However, a member
 /// that knows of a full disk skips the quorum check, which that disk could block.
-pub(crate) async fn alarm(
-    member: &LocalMember,
-    request: AlarmRequest,
-) -> Result<AlarmResponse, Error> {
+pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Error> {
+    let member = &call.member;
     if member.node.members_without_space().is_empty() {
-        member.unless_draining(member.linearize()).await??;
+        member.unless_draining(call.linearize()).await??;
     }
 
     // `request.action()` would also return `Get` for an unknown number.
     if request.action == i32::from(AlarmAction::Get) {
-        member.authorize_read(Access::AnyUser).await?;
+        call.authorize_read(Access::AnyUser).await?;
     } else {
-        member.catch_up().await?;
-        member.authorize_read(Access::Admin).await?;
+        call.catch_up().await?;
+        call.authorize_read(Access::Admin).await?;
     }
 
     let alarms = match (request.action(), request.alarm()) {
         (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => member.alarms(),
-        (AlarmAction::Activate, AlarmType::Nospace) => activate(member, request.member_id).await?,
+        (AlarmAction::Activate, AlarmType::Nospace) => activate(call, request.member_id).await?,
         (AlarmAction::Deactivate, AlarmType::Nospace) => {
-            deactivate(member, request.member_id).await?
+            deactivate(call, request.member_id).await?
         }
         (AlarmAction::Activate, AlarmType::Corrupt) => {
             let text = "quorate: the alarm CORRUPT is not supported; stop the member instead";
@@ -129,11 +125,11 @@ pub(crate) async fn alarm(
 }
 
 /// Activates an alarm, and returns it.
-async fn activate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, Error> {
-    member.propose(None, ActivateAlarm { member: id }).await?;
+async fn activate(call: &Call, id: u64) -> Result<Vec<AlarmMember>, Error> {
+    call.propose(None, ActivateAlarm { member: id }).await?;
 
     // Apply ignores a new alarm if the list is full.
-    let alarms = member.quota.alarms();
+    let alarms = call.member.data.quota.alarms();
     if alarms.of(id).is_none() && alarms.iter().count() >= ALARMS_MAX {
         return Err(Error::Exhausted("quorate: too many alarms; disarm some first".into()));
     }
@@ -142,25 +138,25 @@ async fn activate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, Err
 }
 
 /// Removes and returns a replicated alarm. The alarm of a full disk lasts as long as its cause.
-async fn deactivate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, Error> {
-    if member.quota.alarms().of(id).is_none() {
+async fn deactivate(call: &Call, id: u64) -> Result<Vec<AlarmMember>, Error> {
+    if call.member.data.quota.alarms().of(id).is_none() {
         return Ok(Vec::new());
     }
 
-    member.propose(None, DeactivateAlarm { member: id }).await?;
+    call.propose(None, DeactivateAlarm { member: id }).await?;
     Ok(vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }])
 }
 
 /// Transfers leadership, and responds once the target leads. As in etcd, only the leader accepts
 /// this call.
 pub(crate) async fn move_leader(
-    member: &LocalMember,
+    call: &Call,
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Error> {
-    member.authorize(Access::Admin).await?;
+    call.authorize(Access::Admin).await?;
 
-    let transfer = member.node.transfer_leadership(Some(request.target_id));
-    member.in_time(transfer).await?.map_err(of_transfer)?;
+    let transfer = call.member.node.transfer_leadership(Some(request.target_id));
+    call.member.in_time(transfer).await?.map_err(of_transfer)?;
     Ok(MoveLeaderResponse { header: None })
 }
 
@@ -187,12 +183,12 @@ fn of_transfer(error: LeadershipTransferError) -> Error {
 /// Rejects every downgrade. A success would invite the operator to start etcd on this data
 /// directory, where etcd finds no data. A cancellation always succeeds, as in etcd.
 pub(crate) async fn downgrade(
-    member: &LocalMember,
+    call: &Call,
     request: DowngradeRequest,
 ) -> Result<DowngradeResponse, Error> {
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Cancel) => Ok(DowngradeResponse {
-            header: member.current_header(),
+            header: call.member.current_header(),
             version: CLUSTER_VERSION.trim_end_matches(".0").to_owned(),
         }),
         Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
@@ -251,35 +247,36 @@ impl MinorVersion {
 /// Defragments the memory of the store, which a member also does by itself. Unlike in etcd, reads
 /// and writes continue meanwhile.
 pub(crate) async fn defragment(
-    member: &LocalMember,
+    call: &Call,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Error> {
-    member.defragment().await;
+    call.member.defragment().await;
     Ok(DefragmentResponse { header: None })
 }
 
 /// Returns the same hash as [`hash_kv`] at the current revision.
-pub(crate) async fn hash(member: &LocalMember, _: HashRequest) -> Result<HashResponse, Error> {
-    let HashKvResponse { header, hash, .. } = hash_kv(member, HashKvRequest::default()).await?;
+pub(crate) async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Error> {
+    let HashKvResponse { header, hash, .. } = hash_kv(call, HashKvRequest::default()).await?;
     Ok(HashResponse { header, hash })
 }
 
 /// Hashes the local state up to a revision, as etcd does, so that members can be compared.
 pub(crate) async fn hash_kv(
-    member: &LocalMember,
+    call: &Call,
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Error> {
-    let permit = member.scans.permit().await;
-    member.catch_up().await?;
-    let view = member.reader.view();
-    member.authorize_read(Access::Admin).await?;
+    let member = &call.member;
+    let permit = member.resources.scans.permit().await;
+    call.catch_up().await?;
+    let view = member.data.reader.view();
+    call.authorize_read(Access::Admin).await?;
 
     let current_revision = view.revision();
     let compact_revision = view.status().compacted;
 
     // A compaction changes the hash of its own revision, but etcd returns the earlier value.
     if revision == compact_revision
-        && let Some(earlier) = member.hashes.find(revision)
+        && let Some(earlier) = member.data.hashes.find(revision)
     {
         return Ok(HashKvResponse { header: Some(member.header(current_revision)), ..earlier });
     }
@@ -296,7 +293,7 @@ pub(crate) async fn hash_kv(
     let header = Some(member.header(current_revision));
     let response = HashKvResponse { header, hash, compact_revision, hash_revision };
 
-    member.hashes.remember(response);
+    member.data.hashes.remember(response);
     Ok(response)
 }
 

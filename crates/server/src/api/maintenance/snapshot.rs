@@ -25,9 +25,8 @@ use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
 use crate::limits::budget::Charge;
 use crate::limits::slow_clients::{self, Delay, Holder};
-use crate::member::LocalMember;
-use crate::member::auth::Caller;
 use crate::member::quota::overdue;
+use crate::member::{Call, LocalMember};
 
 /// The size of a chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -74,23 +73,24 @@ impl Format {
 /// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart, however,
 /// the member must first catch up, or the backup could lack committed data.
 pub(crate) async fn stream(
-    member: Arc<LocalMember>,
+    call: &Call,
     format: Format,
 ) -> Result<Responses<SnapshotResponse>, Error> {
-    let permit = member.scans.permit().await;
-    member.catch_up().await?;
+    let member = &call.member;
+    let permit = member.resources.scans.permit().await;
+    call.catch_up().await?;
     let members = member.members().await?;
-    member.authorize_read(Access::Admin).await?;
+    call.authorize_read(Access::Admin).await?;
 
     if member.node.status().leader.is_none() {
         tracing::warn!("sending a backup without a leader; it may lack the latest writes");
     }
-    let chunks = start(&member, members, format, permit).await?;
+    let chunks = start(member, members, format, permit).await?;
 
     // The caller may lose its role during the download, so each chunk is checked again.
-    let caller = Caller::current();
+    let call = call.detach();
     Ok(Box::pin(chunks.map(move |chunk| {
-        caller.check(&member, Access::Admin)?;
+        call.caller.check(&call.member, Access::Admin)?;
         chunk
     })))
 }
@@ -105,8 +105,8 @@ async fn start(
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
     let info = BackupInfo {
-        cluster: member.cluster,
-        member: member.id,
+        cluster: member.identity.cluster,
+        member: member.identity.id,
         members,
         last_included: EntryId::new(Term::new(node.term), Index::new(node.applied_index)),
     };
@@ -219,7 +219,7 @@ impl Download {
     /// Forwards the chunks, unless the member needs the memory that the backup retains.
     async fn run(self, written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>) {
         let Self { member, format, compacted, permit } = self;
-        let contended = member.scans.clone().contended(permit);
+        let contended = member.resources.scans.clone().contended(permit);
 
         // The number of remaining bytes is unknown until the first chunk is written.
         let remaining = OnceLock::<AtomicU64>::new();
@@ -229,7 +229,7 @@ impl Download {
 
         tokio::select! {
             () = forward(written, sender, format, on_chunk, contended) => {}
-            () = member.quota.until_loading(true) => {
+            () = member.data.quota.until_loading(true) => {
                 tracing::warn!("snapshot download aborted: this member installs a peer's snapshot");
             }
             () = overdue(&member, compacted, remaining_bytes) => {

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::LeaderResponse;
+use std::sync::Arc;
 
 use super::*;
 use crate::limits::budget::{Budget, Owner};
@@ -18,7 +19,7 @@ const HEADER: Option<ResponseHeader> =
     Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 });
 
 fn delivery(budget: Budget) -> Delivery {
-    Delivery::current(&Deliveries::new(budget), Owner::Member)
+    Delivery::new(Arc::default(), Deliveries::new(budget), Owner::Member)
 }
 
 fn pair(key: usize, value: usize) -> KeyValue {
@@ -147,7 +148,7 @@ async fn once_many_calls_wait_a_stream_reserves_before_it_takes_a_list() {
     let budget = Budget::new(0);
     let exempt = budget.reserve(Owner::Member, 1).await;
     let deliveries = Deliveries::new(budget);
-    let delivery = || Delivery::current(&deliveries, Owner::Member);
+    let delivery = || Delivery::new(Arc::default(), deliveries.clone(), Owner::Member);
 
     let mut encoder = Encoder::new(delivery());
     assert!(encoder.reserve_ahead());

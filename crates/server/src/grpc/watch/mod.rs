@@ -24,27 +24,26 @@ use super::encode::{State, respond};
 use super::requests::Requests;
 use crate::api::watch::Watchers;
 use crate::common::Error;
-use crate::limits::account::Account;
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
 
 /// The maximum number of requests that a stream handles between two notifications.
 const REQUESTS_IN_A_ROW: usize = 64;
 
 /// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
 pub(super) async fn open(
-    member: Arc<LocalMember>,
+    call: &Call,
     request: Request<Body>,
-    account: &Arc<Account>,
     message_bytes_max: usize,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = request.into_parts();
-    let responses = Responses::new(member.delivery(), message_bytes_max);
-    let watchers = Watchers::open(member.clone(), responses).await?;
+    let responses = Responses::new(call.delivery(), message_bytes_max);
+    let watchers = Watchers::open(call, responses).await?;
 
-    let traffic = member.metrics.clone();
+    let member = call.member.clone();
+    let traffic = member.telemetry.metrics.clone();
     let stream = Stream {
         watchers,
-        requests: Some(Requests::new(body, account, traffic, message_bytes_max)),
+        requests: Some(Requests::new(body, call.account(), traffic, message_bytes_max)),
         interruption: member.interruption(&head.headers),
         state: State::Open,
         member,
@@ -87,7 +86,7 @@ impl Stream {
 
             match requests.poll_next_unpin(context)? {
                 Poll::Ready(Some(request)) => {
-                    self.member.calls.on_streamed(super::WATCH);
+                    self.member.telemetry.calls.on_streamed(super::WATCH);
                     self.watchers.on_request(request);
                 }
                 Poll::Ready(None) => self.requests = None,

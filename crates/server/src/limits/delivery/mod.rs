@@ -62,10 +62,6 @@ pub(crate) fn with_flight(bytes: usize) -> usize {
 /// The number of waiting calls at which [`Delivery::is_congested`] becomes true.
 const CONGESTED_CALLS: usize = 64;
 
-tokio::task_local! {
-    static CURRENT: Arc<Outgoing>;
-}
-
 /// The handle through which a call reserves the memory of its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
@@ -75,10 +71,9 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// Returns the handle of the current call. Outside a call, the charge ends with the handle.
-    pub(crate) fn current(deliveries: &Arc<Deliveries>, owner: Owner) -> Self {
-        let outgoing = CURRENT.try_with(Arc::clone).unwrap_or_default();
-        Self { outgoing, deliveries: deliveries.clone(), owner }
+    /// Creates a handle that charges the response `outgoing` to `owner`.
+    pub(crate) fn new(outgoing: Arc<Outgoing>, deliveries: Arc<Deliveries>, owner: Owner) -> Self {
+        Self { outgoing, deliveries, owner }
     }
 
     /// Returns a handle for a buffer that HTTP/1.1 writes as one chunk. It has a charge of its own,
@@ -290,14 +285,6 @@ impl Outgoing {
     /// Creates the state of the response to the call of `account`.
     pub(crate) fn new(account: &Arc<Account>) -> Arc<Self> {
         Arc::new(Self { account: Some(account.clone()), ..Self::default() })
-    }
-
-    /// Runs the handler of this response.
-    pub(crate) fn scope<F: Future>(
-        self: &Arc<Self>,
-        handler: F,
-    ) -> impl Future<Output = F::Output> + use<F> {
-        CURRENT.scope(self.clone(), handler)
     }
 
     /// Resets the stream. Closes the connection if it has no streams, or if that freed nothing.

@@ -31,8 +31,7 @@ async fn respond(deliveries: &Arc<Deliveries>, count: usize) -> (Delivery, Piece
     let connections = Connections::new(100, FIRST_CALL_MAX);
     let slot = connections.open(connections.reserve().await, RemoteAddress::Unix(1));
     let call = slot.connection().begin_call(Arc::default());
-    let handler = async { Delivery::current(deliveries, Owner::User(1)) };
-    let delivery = call.outgoing.scope(handler).await;
+    let delivery = Delivery::new(call.outgoing.clone(), deliveries.clone(), Owner::User(1));
     let pieces = (0..count).map(|_| Ok(Frame::data(vec![7; PIECE_BYTES].into())));
     (delivery, CallBody::new(Box::pin(StreamBody::new(stream::iter(pieces))), call))
 }
@@ -123,7 +122,7 @@ async fn a_response_beside_the_budget_is_ended_once_its_memory_is_needed() {
 
 /// Makes a call of `owner` wait for the whole budget, as long as the result is kept.
 async fn wait(deliveries: &Arc<Deliveries>, owner: Owner) -> impl Future<Output = ()> + use<> {
-    let turn = Delivery::current(deliveries, owner).reserve(CAPACITY);
+    let turn = Delivery::new(Arc::default(), deliveries.clone(), owner).reserve(CAPACITY);
     tokio::task::yield_now().await;
     turn
 }

@@ -9,22 +9,49 @@ use quorate_node::{Availability, Impairment};
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::member::LocalMember;
 use crate::member::timers::RETRY_PAUSE;
+use crate::member::{Call, LocalMember};
 
 /// The peer call that asks whether users are disabled. A member confirms it by an echo.
 pub(crate) const NO_USERS_CALL: Bytes = Bytes::from_static(b"\0no users");
 
-impl LocalMember {
+impl Call {
     /// Waits until the local permissions are current. Without users, the leader's confirmation is
     /// enough. The local state alone is not, because this member may have missed the enabling.
     pub(crate) async fn await_permissions(&self) -> Result<(), Error> {
+        let member = &self.member;
         tokio::select! {
             result = self.linearize() => result,
-            () = self.until_leader_has_no_users(), if !self.auth.is_enabled() => Ok(()),
+            () = member.until_leader_has_no_users(), if !member.access.auth.is_enabled() => Ok(()),
         }
     }
 
+    /// Answers [`NO_USERS_CALL`].
+    pub(crate) async fn confirm_no_users(&self) -> Option<Bytes> {
+        self.catch_up().await.ok()?;
+        self.linearize().await.ok()?;
+        if self.member.access.auth.is_enabled() { None } else { Some(NO_USERS_CALL) }
+    }
+
+    /// Passes the read barrier, unless this member has users and is stalled. Returns true if the
+    /// local state is current.
+    pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, Error> {
+        let member = &self.member;
+        if member.access.auth.is_enabled() && member.is_stalled() {
+            return Ok(false);
+        }
+
+        let stall = async {
+            member.lifecycle.availability.subscribe().wait_for(is_stalled).await.ok();
+        };
+        tokio::select! {
+            result = self.linearize() => result.map(|()| true),
+            () = stall, if member.access.auth.is_enabled() => Ok(false),
+        }
+    }
+}
+
+impl LocalMember {
     /// Repeats [`NO_USERS_CALL`] until the leader confirms it.
     async fn until_leader_has_no_users(&self) {
         loop {
@@ -37,35 +64,12 @@ impl LocalMember {
             {
                 return;
             }
-            sleep(self.election_timeout).await;
+            sleep(self.settings.election_timeout).await;
         }
-    }
-
-    /// Answers [`NO_USERS_CALL`].
-    pub(crate) async fn confirm_no_users(&self) -> Option<Bytes> {
-        self.catch_up().await.ok()?;
-        self.linearize().await.ok()?;
-        if self.auth.is_enabled() { None } else { Some(NO_USERS_CALL) }
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        is_stalled(&self.availability.borrow())
-    }
-
-    /// Passes the read barrier, unless this member has users and is stalled. Returns true if the
-    /// local state is current.
-    pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, Error> {
-        if self.auth.is_enabled() && self.is_stalled() {
-            return Ok(false);
-        }
-
-        let stall = async {
-            self.availability.subscribe().wait_for(is_stalled).await.ok();
-        };
-        tokio::select! {
-            result = self.linearize() => result.map(|()| true),
-            () = stall, if self.auth.is_enabled() => Ok(false),
-        }
+        is_stalled(&self.lifecycle.availability.borrow())
     }
 }
 

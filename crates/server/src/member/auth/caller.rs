@@ -11,7 +11,6 @@ use http::{HeaderMap, HeaderName};
 use quorate_auth::{Access, Error as Denial, Identity};
 use quorate_tls::{Certificate, RemoteAddress};
 use tokio::sync::OnceCell;
-use tokio::task::futures::TaskLocalFuture;
 
 use super::audit::Audit;
 use super::login;
@@ -19,94 +18,84 @@ use crate::common::Error;
 use crate::common::methods::{Row, Rule};
 use crate::limits::budget::Owner;
 use crate::limits::connections::Connection;
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
 
 /// The headers that carry credentials.
 static CREDENTIALS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 
-tokio::task_local! {
-    static CALLER: Caller;
-    static SOURCE: Source;
-}
-
 /// The connection of a request.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Source {
-    pub(crate) address: Option<RemoteAddress>,
+    pub(crate) address: RemoteAddress,
     /// The client's certificate, if its name may act as a user.
     pub(crate) certificate: Option<Arc<Certificate>>,
     /// The connection, if no call on it has identified a user yet.
     pub(crate) anonymous: Option<Arc<Connection>>,
 }
 
-impl Source {
-    /// Returns the source of the running HTTP request. An extension would cost an allocation.
-    pub(crate) fn current() -> Self {
-        SOURCE.try_with(Self::clone).unwrap_or_default()
-    }
-
-    /// Runs `work` with this source as the current one.
-    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Self, F> {
-        SOURCE.scope(self, work)
-    }
-}
-
-/// The caller of one request. The default is anonymous. It holds secrets, so it lacks `Debug`.
-#[derive(Clone, Default)]
+/// The caller of one request. It holds secrets, so it lacks `Debug`.
+#[derive(Clone)]
 pub(crate) struct Caller {
+    /// The state of the checks. Without it, the caller is anonymous.
     context: Option<Arc<Context>>,
     /// The owner of the call's charges, unless the caller is a user.
     owner: Owner,
+    /// The client's IP address. The member itself has none.
     host: Option<IpAddr>,
 }
 
-impl Owner {
-    /// Returns the owner of the running handler's charges. See [`Caller::current`].
-    pub(crate) fn current() -> Self {
-        CALLER.try_with(Caller::owner).unwrap_or_default()
-    }
-}
-
+/// The state of a caller that is checked or audited.
 struct Context {
-    call: Row,
+    row: Row,
     source: Source,
     credentials: HeaderMap,
     /// The result of verifying `credentials`.
-    verified: OnceCell<Result<Option<Identity>, Denial>>,
+    verified: OnceCell<Verdict>,
     audit: Option<Audit>,
 }
 
-pub(crate) fn has_credentials(headers: &HeaderMap, source: &Source) -> bool {
-    source.certificate.is_some() || CREDENTIALS.iter().any(|name| headers.contains_key(name))
-}
+/// The user that credentials name, or the reason why they are invalid. It is `Ok(None)` without
+/// credentials.
+type Verdict = Result<Option<Identity>, Denial>;
 
 /// Returns true for `MemberList` and `Status`. As in etcd, a verified certificate allows them even
 /// if it names no user. Patroni 3.0 lists the members before it logs in.
-pub(crate) fn accepts_any_certificate((name, rule): Row) -> bool {
-    rule == Rule::Diagnostic && name.starts_with("/etcdserverpb.")
+pub(crate) fn accepts_any_certificate(row: Row) -> bool {
+    row.rule == Rule::Diagnostic && row.name.starts_with("/etcdserverpb.")
 }
 
 impl Caller {
-    pub(crate) fn new(
-        call: Row,
+    /// The member itself, which is anonymous.
+    pub(in crate::member) const MEMBER: Self =
+        Self { context: None, owner: Owner::Member, host: None };
+
+    /// Creates the caller of a request. It allocates only if there is something to check or record.
+    pub(in crate::member) fn of_request(
+        member: &LocalMember,
+        row: Row,
         headers: &HeaderMap,
         source: Source,
-        audit: Option<Audit>,
-        owner: Owner,
     ) -> Self {
-        let copy = |name: &HeaderName| Some((name.clone(), headers.get(name)?.clone()));
-        let credentials: HeaderMap = CREDENTIALS.iter().filter_map(copy).collect();
-        let verified = OnceCell::new_with(credentials.is_empty().then_some(Ok(None)));
-        Self {
-            host: source.address.map(RemoteAddress::ip),
-            context: Some(Arc::new(Context { call, source, credentials, verified, audit })),
-            owner,
+        let has_users = member.is_awaiting_users() || member.access.auth.is_enabled();
+        let owner = if has_users { Owner::Anonymous } else { Owner::connection(source.address) };
+        let host = Some(source.address.ip());
+
+        // Credentials are kept even without users, because those may be enabled during the call.
+        let audit_log = &member.access.audit_log;
+        let needs_context = has_users || audit_log.is_some() || has_credentials(headers, &source);
+        if !needs_context || row.rule == Rule::Public {
+            return Self { context: None, owner, host };
         }
+
+        let audit = audit_log.clone().map(|log| Audit::new(log, row.name, Some(source.address)));
+        let context = Context::new(row, headers, source, audit);
+        Self { context: Some(Arc::new(context)), owner, host }
     }
 
-    /// Creates a caller whose credentials are not needed.
-    pub(crate) fn unchecked(owner: Owner, source: &Source) -> Self {
-        Self { context: None, owner, host: source.address.map(RemoteAddress::ip) }
+    /// Returns the rule that the caller must pass. It is [`Rule::Public`] if there is nothing to
+    /// check or to record.
+    pub(crate) fn rule(&self) -> Rule {
+        self.context.as_ref().map_or(Rule::Public, |context| context.row.rule)
     }
 
     /// Returns the client's IP address, or an empty text for the member itself.
@@ -114,92 +103,49 @@ impl Caller {
         self.host.map(|host| host.to_canonical().to_string()).unwrap_or_default()
     }
 
-    /// Returns the name of the user, if the caller is identified.
+    /// Returns the client's address, if the caller is checked or audited.
+    pub(super) fn address(&self) -> Option<RemoteAddress> {
+        self.context.as_ref().map(|context| context.source.address)
+    }
+
+    /// Returns the name of the user, if verified credentials or a certificate name one.
     pub(crate) fn user(&self) -> Option<Arc<str>> {
-        Some(self.identity().ok()??.user)
+        let Ok(Some(identity)) = self.identity() else { return None };
+        Some(identity.user)
     }
 
     /// Returns the owner of the call's charges. It can change when the caller is identified.
     pub(crate) fn owner(&self) -> Owner {
-        let identity = (self.owner == Owner::Anonymous).then(|| self.identity().ok().flatten());
-        identity.flatten().map_or(self.owner, |identity| Owner::user(&identity.user))
-    }
-
-    /// Returns the caller of the running handler. Tasks and response streams do not inherit it.
-    pub(crate) fn current() -> Self {
-        CALLER.try_with(Self::clone).unwrap_or_default()
-    }
-
-    /// Runs `work` with this caller as the current one.
-    pub(crate) fn scope<F: Future>(&self, work: F) -> TaskLocalFuture<Self, F> {
-        CALLER.scope(self.clone(), work)
-    }
-
-    /// Calls `work` with this caller as the current one.
-    pub(crate) fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
-        CALLER.sync_scope(self.clone(), work)
-    }
-
-    pub(crate) fn address(&self) -> Option<RemoteAddress> {
-        self.context.as_ref()?.source.address
+        if self.owner == Owner::Anonymous
+            && let Some(user) = self.user()
+        {
+            return Owner::user(&user);
+        }
+        self.owner
     }
 
     /// Calls `record` if the member has an audit log.
     pub(crate) fn audit(&self, record: impl FnOnce(&Audit)) {
-        if let Some(audit) = self.context.as_ref().and_then(|context| context.audit.as_ref()) {
+        if let Some(context) = &self.context
+            && let Some(audit) = &context.audit
+        {
             record(audit);
         }
     }
 
-    /// Returns true if verified credentials or a certificate name a user.
-    pub(crate) fn is_user(&self) -> bool {
-        matches!(self.identity(), Ok(Some(_)))
-    }
-
     /// Records on the connection that a user has called, if the caller is one.
     pub(crate) fn maybe_identify_connection(&self) {
-        let anonymous = self.context.as_ref().and_then(|context| context.source.anonymous.as_ref());
-        if let Some(connection) = anonymous.filter(|_| self.is_user()) {
+        if let Some(context) = &self.context
+            && let Some(connection) = &context.source.anonymous
+            && self.user().is_some()
+        {
             connection.on_user(self.owner());
         }
     }
 
-    pub(crate) fn is_unidentified(&self) -> bool {
+    /// Returns true if the caller has credentials that are not verified yet.
+    pub(super) fn is_unidentified(&self) -> bool {
         self.context.as_ref().is_some_and(|context| !context.verified.initialized())
-    }
-
-    /// Verifies the credentials. Fails only for a temporary cause; a check reports invalid ones.
-    pub(crate) async fn identify(&self, member: &LocalMember) -> Result<(), Error> {
-        let Some(context) = &self.context else { return Ok(()) };
-        let verify = || async {
-            let verified =
-                login::identify(member, &context.credentials, context.source.address, context.call);
-            match verified.await {
-                Ok(identity) => Ok(Ok(identity)),
-                Err(Error::Auth(denial)) => Ok(Err(denial)),
-                Err(Error::TooManyRequests) => Err(Error::TooManyRequests),
-                Err(_) => Err(Error::TimedOut),
-            }
-        };
-        context.verified.get_or_try_init(verify).await.map(drop)
-    }
-
-    /// Identifies the caller. If the local state denies the access, waits for the current state.
-    pub(crate) async fn prepare(
-        &self,
-        member: &LocalMember,
-        access: Access<'_>,
-    ) -> Result<(), Error> {
-        self.identify(member).await?;
-        match self.evaluate(member, access) {
-            Err(Denial::PermissionDenied | Denial::UserNotFound) => member.linearize().await?,
-            // Users may have been disabled. This is rare, so the denial needs no quorum.
-            Err(Denial::UserEmpty) if member.node.status().leader.is_some() => {
-                member.linearize().await.ok();
-            }
-            Ok(_) | Err(_) => {}
-        }
-        Ok(())
     }
 
     /// Evaluates an access like [`Self::evaluate`], and records a denial in the audit log.
@@ -223,36 +169,95 @@ impl Caller {
         member: &LocalMember,
         access: Access<'_>,
     ) -> Result<Option<Identity>, Denial> {
-        if !member.auth.is_enabled() {
+        if !member.access.auth.is_enabled() {
             return Ok(None);
         }
+
         let identity = self.identity()?;
         if let Some(identity) = &identity {
             self.audit(|audit| audit.on_user(&identity.user));
         }
+
         if matches!(access, Access::AnyUser) && self.is_certified() {
             return Ok(identity);
         }
-        let lease_key = |lease, from: &[u8]| member.reader.lease_key_from(lease, from);
-        member.auth.view().check(identity.as_ref(), access, lease_key).map(|()| identity)
+
+        let lease_key = |lease, from: &[u8]| member.data.reader.lease_key_from(lease, from);
+        member.access.auth.view().check(identity.as_ref(), access, lease_key)?;
+        Ok(identity)
     }
 
     /// Returns true if the call needs no user, because the client has a certificate.
     fn is_certified(&self) -> bool {
-        self.context.as_ref().is_some_and(|context| {
-            context.source.certificate.is_some()
-                && context.credentials.is_empty()
-                && accepts_any_certificate(context.call)
-        })
+        let Some(context) = &self.context else { return false };
+
+        let has_only_certificate =
+            context.source.certificate.is_some() && context.credentials.is_empty();
+        has_only_certificate && accepts_any_certificate(context.row)
     }
 
-    fn identity(&self) -> Result<Option<Identity>, Denial> {
+    /// Returns the user that the credentials name, or else the user of the certificate. Credentials
+    /// that are not verified yet count as invalid.
+    fn identity(&self) -> Verdict {
         let Some(context) = &self.context else { return Ok(None) };
-        let verified = context.verified.get().ok_or(Denial::InvalidToken)?.clone()?;
-        Ok(verified.or_else(|| {
-            let name = context.source.certificate.as_ref()?.common_name()?;
-            // A certificate does not depend on a password, so no revision outdates it.
-            Some(Identity { user: name.into(), revision: u64::MAX })
-        }))
+
+        match context.verified.get() {
+            Some(Ok(None)) => Ok(context.certified_identity()),
+            Some(verdict) => verdict.clone(),
+            None => Err(Denial::InvalidToken),
+        }
     }
+}
+
+impl Call {
+    /// Verifies the credentials. Fails only for a temporary cause; a check reports invalid ones.
+    pub(crate) async fn identify(&self) -> Result<(), Error> {
+        let Some(context) = &self.caller.context else { return Ok(()) };
+
+        context.verified.get_or_try_init(|| context.verify(self)).await?;
+        Ok(())
+    }
+}
+
+impl Context {
+    fn new(row: Row, headers: &HeaderMap, source: Source, audit: Option<Audit>) -> Self {
+        // A login ignores the credentials in its headers, because they may have expired.
+        let credentials =
+            if row.rule == Rule::Login { HeaderMap::new() } else { copy_credentials(headers) };
+
+        let verdict = if credentials.is_empty() { Some(Ok(None)) } else { None };
+        Self { row, source, credentials, verified: OnceCell::new_with(verdict), audit }
+    }
+
+    /// Verifies the credentials. An error is temporary, so it is no verdict and is not remembered.
+    async fn verify(&self, call: &Call) -> Result<Verdict, Error> {
+        match login::identify(call, &self.credentials, self.row).await {
+            Ok(identity) => Ok(Ok(identity)),
+            Err(Error::Auth(denial)) => Ok(Err(denial)),
+            Err(Error::TooManyRequests) => Err(Error::TooManyRequests),
+            Err(_) => Err(Error::TimedOut),
+        }
+    }
+
+    /// Returns the user that the client's certificate names.
+    fn certified_identity(&self) -> Option<Identity> {
+        let name = self.source.certificate.as_ref()?.common_name()?;
+
+        // A certificate does not depend on a password, so no revision outdates it.
+        Some(Identity { user: name.into(), revision: u64::MAX })
+    }
+}
+
+fn has_credentials(headers: &HeaderMap, source: &Source) -> bool {
+    source.certificate.is_some() || CREDENTIALS.iter().any(|name| headers.contains_key(name))
+}
+
+fn copy_credentials(headers: &HeaderMap) -> HeaderMap {
+    let mut credentials = HeaderMap::new();
+    for name in &CREDENTIALS {
+        if let Some(value) = headers.get(name) {
+            credentials.insert(name, value.clone());
+        }
+    }
+    credentials
 }

@@ -7,15 +7,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use quorate_auth::{Command, Error as Denial, Identity, PasswordHash, ROOT};
-use quorate_tls::RemoteAddress;
 
 use super::config::Password;
 use super::passwords::Guess;
-use super::{Caller, audit};
+use super::{AccessControl, audit};
 use crate::common::Error;
 use crate::common::methods::Row;
-use crate::member::LocalMember;
-use crate::metrics::slow;
+use crate::member::{Call, LocalMember};
 
 /// The maximum size of a login or a token. It is small, because any client can make one wait.
 pub(crate) const LOGIN_BYTES_MAX: usize = 8 * 1024;
@@ -54,33 +52,30 @@ impl<'h> Credentials<'h> {
 
 /// Verifies the credentials of a call, if it has any.
 pub(crate) async fn identify(
-    member: &LocalMember,
+    call: &Call,
     headers: &HeaderMap,
-    client: Option<RemoteAddress>,
-    call: Row,
+    row: Row,
 ) -> Result<Option<Identity>, Error> {
     let identity = match Credentials::of(headers) {
         None => return Ok(None),
-        Some(Credentials::Token(token)) => member.tokens.identify(member, token, call).await?,
+        Some(Credentials::Token(token)) => {
+            call.member.access.tokens.identify(call, token, row).await?
+        }
         Some(Credentials::Basic(encoded)) => {
             let decoded = BASE64.decode(encoded).unwrap_or_default();
             let text = str::from_utf8(&decoded).unwrap_or_default();
             let (user, password) = text.split_once(':').ok_or(Denial::AuthFailed)?;
-            verify(member, user, password, client).await?
+            verify(call, user, password).await?
         }
     };
     Ok(Some(identity))
 }
 
 /// Exchanges a password for a token.
-pub(crate) async fn log_in(
-    member: &LocalMember,
-    user: &str,
-    password: &str,
-) -> Result<String, Error> {
+pub(crate) async fn log_in(call: &Call, user: &str, password: &str) -> Result<String, Error> {
     loop {
-        let identity = verify(member, user, password, Caller::current().address()).await?;
-        match member.tokens.issue(member, identity).await {
+        let identity = verify(call, user, password).await?;
+        match call.member.access.tokens.issue(call, identity).await {
             // An administrator changed the password meanwhile, possibly to the same one.
             Err(Error::Auth(Denial::OldRevision)) => {}
             token => return token,
@@ -89,29 +84,27 @@ pub(crate) async fn log_in(
 }
 
 /// Checks a user's password, and returns the identity at the revision of the check.
-async fn verify(
-    member: &LocalMember,
-    user: &str,
-    password: &str,
-    client: Option<RemoteAddress>,
-) -> Result<Identity, Error> {
-    let is_current = member.linearize_unless_stalled().await?;
-    let StoredPassword { hash, revision, failure } = StoredPassword::of(member, user)?;
+async fn verify(call: &Call, user: &str, password: &str) -> Result<Identity, Error> {
+    let is_current = call.linearize_unless_stalled().await?;
+    let StoredPassword { hash, revision, failure } = StoredPassword::of(&call.member, user)?;
 
     // An unknown name may be a password that was typed into the wrong field.
     if hash.is_some() {
-        audit::record_user(user);
+        audit::record_user(&call.caller, user);
     }
 
     // A login is slow by design.
-    slow::exempt();
+    call.measurements.discard_trace();
+
+    let client = call.caller.address();
     let guess = Guess { user: user.into(), password: password.into(), hash, client };
-    if member.tokens.has_provider() && member.passwords.verify(guess).await? {
+    let AccessControl { tokens, passwords, .. } = &call.member.access;
+    if tokens.has_provider() && passwords.verify(guess).await? {
         return Ok(Identity { user: user.into(), revision });
     }
 
     // The audit log records the denial, even if the client receives another error.
-    let denial = Caller::current().denial(failure);
+    let denial = call.caller.denial(failure);
     if !is_current {
         // The password may be newer than the local state, so the client should try another member.
         return Err(Error::Unavailable(UNCONFIRMED.into()));
@@ -134,7 +127,7 @@ impl StoredPassword {
     ///
     /// An unknown name is no error yet, because it must cost one hash, like a wrong password.
     fn of(member: &LocalMember, user: &str) -> Result<Self, Denial> {
-        let view = member.auth.view();
+        let view = member.access.auth.view();
         let revision = view.revision();
 
         match view.password_hash(user) {
@@ -152,10 +145,10 @@ impl StoredPassword {
 
 /// Creates root and enables users, unless the cluster ever had a user or a role. One log entry does
 /// both, so all members may try at once. Returns false if the member stops first.
-pub(crate) async fn bootstrap(member: &LocalMember, password: Password) -> bool {
-    while member.auth.view().is_untouched() {
-        let Err(error) = propose_root(member, &password).await else { break };
-        if member.node.halted().is_some() {
+pub(crate) async fn bootstrap(call: &Call, password: Password) -> bool {
+    while call.member.access.auth.view().is_untouched() {
+        let Err(error) = propose_root(call, &password).await else { break };
+        if call.member.node.halted().is_some() {
             return false;
         }
 
@@ -163,7 +156,7 @@ pub(crate) async fn bootstrap(member: &LocalMember, password: Password) -> bool 
         tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
     }
 
-    if !member.auth.is_enabled() {
+    if !call.member.access.auth.is_enabled() {
         tracing::warn!(
             "users are disabled, so every client may do everything; the root password applies only \
              to a cluster that never had users; run `quorate auth enable`"
@@ -173,8 +166,8 @@ pub(crate) async fn bootstrap(member: &LocalMember, password: Password) -> bool 
 }
 
 /// Hashes root's password, and proposes the entry that creates root and enables users.
-async fn propose_root(member: &LocalMember, Password(password): &Password) -> Result<(), Error> {
-    let password_hash = member.passwords.hash(ROOT, password.clone()).await?;
-    member.propose(None, Command::Bootstrap { password_hash }).await?;
+async fn propose_root(call: &Call, Password(password): &Password) -> Result<(), Error> {
+    let password_hash = call.member.access.passwords.hash(ROOT, password.clone()).await?;
+    call.propose(None, Command::Bootstrap { password_hash }).await?;
     Ok(())
 }

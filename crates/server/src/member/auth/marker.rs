@@ -22,15 +22,15 @@ pub(crate) fn may_exist(data_dir: &Path) -> bool {
 
 /// Creates and removes the file as users are enabled and disabled.
 pub(crate) async fn maintain(member: Arc<LocalMember>, data_dir: PathBuf) {
-    member.caught_up.wait().await;
+    member.lifecycle.caught_up.wait().await;
 
     // The first pass stores the current state, without waiting for a change.
-    let mut changes = member.auth_changes.clone();
+    let mut changes = member.access.auth_changes.clone();
     changes.mark_changed();
 
     let mut stored = None;
     while changes.changed().await.is_ok() {
-        let is_enabled = member.auth.is_enabled();
+        let is_enabled = member.access.auth.is_enabled();
         if stored == Some(is_enabled) {
             continue;
         }

@@ -1,12 +1,12 @@
 //! The identification of callers, and the enforcement of their permissions
 //! (`docs/operating/users.md`).
 //!
-//! The router authenticates each call: it applies the rule in the call's row, and sets
-//! the current [`Caller`]. The shared paths of writes, reads and watches then check the keys.
+//! The router authenticates each [`Call`]: it applies the rule in the call's row to its [`Caller`].
+//! The shared paths of writes, reads and watches then check the keys.
 //!
 //! Invariants:
 //! - [`quorate_auth::View::check`] makes every decision.
-//! - Code that runs without a current caller is anonymous.
+//! - The member's own calls are anonymous.
 //! - Data is checked after it is read, so the permissions are at least as new as the data.
 //! - Without users, credentials and an audit log, a check neither allocates nor locks.
 
@@ -19,41 +19,88 @@ pub(crate) mod marker;
 pub(crate) mod passwords;
 pub(crate) mod tokens;
 
-use quorate_auth::{Access, Identity};
+use std::sync::Arc;
 
+use quorate_auth::{Access, Error as Denial, Identity};
+use tokio::sync::watch;
+
+use self::audit::AuditLog;
 pub(crate) use self::caller::{Caller, Source};
+use self::passwords::Passwords;
+use self::tokens::Tokens;
 use crate::common::Error;
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
+
+/// The state with which a member identifies, checks and audits its callers.
+#[derive(Debug)]
+pub(crate) struct AccessControl {
+    /// The users and roles.
+    pub(crate) auth: quorate_auth::Reader,
+    /// The signal that a caller may have lost a permission.
+    pub(crate) auth_changes: watch::Receiver<()>,
+    pub(crate) tokens: Tokens,
+    pub(crate) passwords: Arc<Passwords>,
+    pub(crate) audit_log: Option<AuditLog>,
+    /// True if users were enabled before this start, or if this start enables them.
+    pub(crate) expects_users: bool,
+}
+
+impl AccessControl {
+    /// Returns the revision of the permissions, if users are enabled.
+    pub(crate) fn auth_revision(&self) -> Option<u64> {
+        if self.auth.is_enabled() { Some(self.auth.view().revision()) } else { None }
+    }
+}
 
 impl LocalMember {
-    /// Checks the current caller, and returns its identity if users are enabled. This member may
-    /// be behind, so it catches up before it denies the access.
+    /// Returns true if the log probably enables users, and the member has not applied all of it.
+    pub(crate) fn is_awaiting_users(&self) -> bool {
+        self.access.expects_users && !self.lifecycle.has_caught_up()
+    }
+}
+
+impl Call {
+    /// Checks the caller, and returns its identity if users are enabled. This member may be behind,
+    /// so it catches up before it denies the access.
     pub(crate) async fn authorize(&self, access: Access<'_>) -> Result<Option<Identity>, Error> {
-        let caller = Caller::current();
-        caller.audit(|audit| audit.on_access(access));
+        self.caller.audit(|audit| audit.on_access(access));
 
-        if self.auth.is_enabled() {
+        if self.member.access.auth.is_enabled() {
             // The box keeps the future small for a member without users.
-            Box::pin(caller.prepare(self, access)).await?;
+            Box::pin(self.prepare_check(access)).await?;
         }
-        caller.check(self, access)
+        self.caller.check(&self.member, access)
     }
 
-    /// Checks the current caller against the local state, which the read has already waited for.
+    /// Checks the caller against the local state, which the read has already waited for.
     pub(crate) async fn authorize_read(&self, access: Access<'_>) -> Result<(), Error> {
-        let caller = Caller::current();
-        caller.audit(|audit| audit.on_access(access));
+        self.caller.audit(|audit| audit.on_access(access));
 
-        if self.auth.is_enabled() && caller.is_unidentified() {
+        if self.member.access.auth.is_enabled() && self.caller.is_unidentified() {
             // The box keeps the future of every other read small.
-            Box::pin(caller.identify(self)).await?;
+            Box::pin(self.identify()).await?;
         }
-        caller.check(self, access).map(drop)
+        self.caller.check(&self.member, access).map(drop)
     }
 
-    /// Waits until the current caller lacks an access.
+    /// Identifies the caller. If the local state denies the access, waits for the current state.
+    pub(crate) async fn prepare_check(&self, access: Access<'_>) -> Result<(), Error> {
+        self.identify().await?;
+
+        match self.caller.evaluate(&self.member, access) {
+            Err(Denial::PermissionDenied | Denial::UserNotFound) => self.linearize().await?,
+            // Users may have been disabled. This is rare, so the denial needs no quorum.
+            Err(Denial::UserEmpty) if self.member.node.status().leader.is_some() => {
+                self.linearize().await.ok();
+            }
+            Ok(_) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Waits until the caller lacks an access.
     pub(crate) async fn revocation(&self, access: Access<'_>) -> Error {
-        let mut changes = self.auth_changes.clone();
+        let mut changes = self.member.access.auth_changes.clone();
         loop {
             if let Err(error) = self.authorize_read(access).await {
                 return error;
@@ -64,13 +111,8 @@ impl LocalMember {
         }
     }
 
-    /// Returns whether the current caller has an access. Use it to filter a response.
+    /// Returns whether the caller has an access. Use it to filter a response.
     pub(crate) fn is_allowed(&self, access: Access<'_>) -> bool {
-        Caller::current().evaluate(self, access).is_ok()
-    }
-
-    /// Returns the revision of the permissions, if users are enabled.
-    pub(crate) fn auth_revision(&self) -> Option<u64> {
-        if self.auth.is_enabled() { Some(self.auth.view().revision()) } else { None }
+        self.caller.evaluate(&self.member, access).is_ok()
     }
 }

@@ -129,7 +129,7 @@ impl SharedClock {
 impl LocalMember {
     /// Compares the clocks until the member stops, and logs a difference when it begins.
     pub(crate) async fn follow_clocks(&self) {
-        self.caught_up.wait().await;
+        self.lifecycle.caught_up.wait().await;
 
         let mut was_wrong = false;
         loop {
@@ -175,7 +175,7 @@ impl LocalMember {
 
     /// Returns the clocks of the peers that answer in time.
     async fn read_peer_clocks(&self, members: &[MemberInfo], is_first: bool) -> Vec<Reading> {
-        let peers = members.iter().filter(|member| member.id != self.id);
+        let peers = members.iter().filter(|member| member.id != self.identity.id);
         let mut calls: FuturesUnordered<_> = peers.map(|peer| self.read_clock(peer.id)).collect();
 
         let mut readings = Vec::new();
@@ -193,7 +193,7 @@ impl LocalMember {
     /// Updates the cluster's time from the readings of `peers`. Returns a jump to record, if any.
     fn compare(&self, peers: &[Reading], members: usize) -> Option<ClockJump> {
         let own = self.clock.read();
-        let is_leader = self.node.status().leader == Some(self.id);
+        let is_leader = self.node.status().leader == Some(self.identity.id);
 
         let mut jump = None;
         self.clock.clock.send_modify(|clock| jump = clock.compare(own, peers, members, is_leader));

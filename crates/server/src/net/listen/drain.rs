@@ -78,7 +78,7 @@ pub(super) async fn admit(
         stream = rewind(stream, received);
     }
 
-    let is_stopping = member.is_stopping.subscribe();
+    let is_stopping = member.lifecycle.is_stopping.subscribe();
     let dismissal = Dismissal { is_stopping, was_draining: is_draining };
     Ok(Admitted { stream, dismissal })
 }

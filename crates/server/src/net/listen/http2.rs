@@ -198,7 +198,7 @@ impl Served {
         let state_bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES };
         let bytes = state_bytes + head_bytes(&request);
         let Some(account) = accounts.open(router.presumed_owner(client), bytes) else {
-            router.member.metrics.refused_calls.increment();
+            router.member.telemetry.metrics.refused_calls.increment();
             self.unread_refusals += 1;
             sender.send_response(refusal(&request), true).ok();
             return;
@@ -332,7 +332,7 @@ impl Exchange {
     async fn respond(&mut self, response: ResponseFuture) -> Option<()> {
         let Ok(response) = tokio::select! {
             biased;
-            response = self.account.clone().scope(response) => response,
+            response = self.account.clone().run_handler(response) => response,
             _ = poll_fn(|context| self.sender.poll_reset(context)) => return None,
         };
 

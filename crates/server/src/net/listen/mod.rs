@@ -120,10 +120,10 @@ pub(crate) fn serve(
     http1.header_read_timeout(FIRST_CALL_MAX);
     http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
 
-    let http2 = http2::builder(&router.member.budgets, streams_max);
-    let tables = StreamTable::budget(&router.member.budgets);
+    let http2 = http2::builder(&router.member.resources.budgets, streams_max);
+    let tables = StreamTable::budget(&router.member.resources.budgets);
 
-    let mut is_stopping = router.member.is_stopping.subscribe();
+    let mut is_stopping = router.member.lifecycle.is_stopping.subscribe();
     let listener = Listener { router, scope, acceptor, accepts_clear_text, http1, http2, tables };
     let accepting = Arc::new(listener).accept_all(socket.incoming()?, connections.clone());
 
@@ -198,7 +198,7 @@ impl Listener {
         }
 
         if slot.connection().is_evicted() {
-            self.router.member.metrics.displaced_connections.increment();
+            self.router.member.telemetry.metrics.displaced_connections.increment();
         }
     }
 
@@ -240,7 +240,7 @@ impl Listener {
         let dismissed = pin!(dismissal.wait(member));
         let signals = EndSignals { slot, outdated, dismissed };
 
-        let accounts = Accounts::new(member.budgets.clone(), slot.connection().clone());
+        let accounts = Accounts::new(member.resources.budgets.clone(), slot.connection().clone());
         let service = Service { router: self.router.clone(), client, accounts };
         if is_http2 {
             self.serve_http2(socket, stream, service, signals).await;
@@ -260,7 +260,7 @@ impl Listener {
 
         let accepted = acceptor.accept(socket).await;
         let mut stream = accepted.inspect_err(|error| self.on_failed_handshake(client, error))?;
-        self.router.member.metrics.handshakes.increment();
+        self.router.member.telemetry.metrics.handshakes.increment();
 
         // The certificate's common name may act as a user only with `client_cert_auth`.
         if acceptor.tls.config().client_cert_auth {
@@ -282,7 +282,7 @@ impl Listener {
     /// Counts and logs a failed TLS handshake.
     fn on_failed_handshake(&self, client: &Client, error: &io::Error) {
         let member = &self.router.member;
-        let failures = &member.metrics.failed_handshakes;
+        let failures = &member.telemetry.metrics.failed_handshakes;
         failures.increment();
         member.security.on_failed_handshake(client.connection.address, error, failures.value());
     }
@@ -460,7 +460,7 @@ impl Service {
 
         let response = self.router.respond(request, &self.client, &account);
         Box::pin(async move {
-            let response = account.clone().scope(response).await;
+            let response = account.clone().run_handler(response).await;
 
             // The request of a stream never ends, so its acceptance establishes the connection.
             if response.as_ref().is_ok_and(|response| response.status().is_success()) {

@@ -17,14 +17,15 @@ use super::etag::with_etag;
 use super::fence::FencingToken;
 use super::watch;
 use crate::api::kv;
-use crate::common::{Error, prefix_range};
+use crate::common::{Error, KeyRange, prefix_range};
+use crate::member::Call;
 use crate::rest::error::ApiError;
 use crate::rest::json::{Form, Json, Value};
 use crate::rest::lease::LeaseId;
 use crate::rest::request::encoding::Encoding;
 use crate::rest::request::idempotency;
 use crate::rest::request::parameters::query;
-use crate::rest::{Reply, Web, response};
+use crate::rest::{Reply, response};
 
 /// The default number of pairs on a page.
 const LIMIT_DEFAULT: usize = 1_000;
@@ -51,7 +52,7 @@ struct Params {
 }
 
 /// Handles `GET /kv`.
-pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
+pub(crate) async fn list(call: Call, uri: Uri) -> Reply {
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
     let cursor = match &params.page {
@@ -60,9 +61,9 @@ pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
     };
 
     let request = range(&params, cursor.as_ref())?;
-    let page = match kv::page(&web.member, request, PAGE_BYTES).await {
+    let page = match kv::page(&call, request, PAGE_BYTES).await {
         Ok(page) => page,
-        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(watch::compacted(&web)),
+        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(watch::compacted(&call)),
         Err(error) => return Err(error.into()),
     };
 
@@ -75,7 +76,7 @@ pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
     let body = response::fields(StatusCode::OK, |json| {
         write_page(json, page, revision, &params, encoding);
     });
-    Ok(with_etag(body.line(&web.member), revision))
+    Ok(with_etag(body.line(&call), revision))
 }
 
 /// Writes the fields of a page that was read at `revision`.
@@ -130,7 +131,7 @@ struct Removed {
 }
 
 /// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
-pub(crate) async fn remove(web: Web, request: Request) -> Reply {
+pub(crate) async fn remove(call: Call, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
     let fence = FencingToken::of(request.uri())?;
 
@@ -139,9 +140,9 @@ pub(crate) async fn remove(web: Web, request: Request) -> Reply {
         return Err(ApiError::bad_request(hint));
     };
 
-    let (key, range_end) = prefix_range(prefix.as_bytes());
-    let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-    let reply = super::delete_range(&web, session, fence, delete).await?;
+    let KeyRange { start, end } = prefix_range(prefix.as_bytes());
+    let delete = DeleteRangeRequest { key: start, range_end: end, prev_kv: false };
+    let reply = super::delete_range(&call, session, fence, delete).await?;
 
     let removed = Removed { deleted: reply.deleted };
     Ok(with_etag(response::ok(&removed), super::revision(&reply.header)))
@@ -164,7 +165,7 @@ fn range(params: &Params, cursor: Option<&Cursor>) -> Result<RangeRequest, ApiEr
         }
     };
 
-    let (mut key, range_end) = prefix_range(params.prefix.as_bytes());
+    let KeyRange { start: mut key, end: range_end } = prefix_range(params.prefix.as_bytes());
     if let Some(mut after) = after {
         // Appending a zero byte yields the smallest greater key. The page still may not begin
         // before the prefix.
@@ -253,8 +254,8 @@ mod tests {
     #[test]
     fn a_prefix_ends_before_the_next_one() {
         let of = |prefix: &'static [u8]| {
-            let (key, end) = prefix_range(prefix);
-            (key.to_vec(), end.to_vec())
+            let KeyRange { start, end } = prefix_range(prefix);
+            (start.to_vec(), end.to_vec())
         };
 
         assert_eq!(of(b"a/"), (b"a/".to_vec(), b"a0".to_vec()));

@@ -31,24 +31,25 @@ use super::json::{Form, Value};
 use super::lease::{LeaseId, Ttl};
 use super::request::encoding::Encoding;
 use super::request::{self, bad_json};
-use super::{Parsed, PathTail, Reply, Web, response};
+use super::{Parsed, PathTail, Reply, response};
 use crate::api::{kv, leases};
 use crate::common::Error;
+use crate::member::Call;
 use crate::rest::request::parameters::query;
 
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
 const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
 
 /// Handles `PUT /kv`, which sets all pairs of an object atomically.
-pub(super) async fn put_all(web: Web, request: Request) -> Reply {
+pub(super) async fn put_all(call: Call, request: Request) -> Reply {
     let expiry = Expiry::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
-    let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
+    let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
 
-    let puts = parse_puts(&body, encoding, web.member.limits.txn_ops_max)?;
+    let puts = parse_puts(&body, encoding, call.member.settings.limits.txn_ops_max)?;
     let txn = TxnRequest { success: puts, ..TxnRequest::default() };
 
-    let Transacted { lease, reply } = transact(&web, session, fence, expiry, txn).await?;
+    let Transacted { lease, reply } = transact(&call, session, fence, expiry, txn).await?;
     Ok(written(lease, revision(&reply.header)))
 }
 
@@ -111,11 +112,11 @@ pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiErro
 }
 
 /// Handles `PUT /kv/K`.
-pub(super) async fn write(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
+pub(super) async fn write(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let condition = Condition::of(request.headers())?;
     let expiry = Expiry::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
-    let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
+    let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
 
     let key = Bytes::from(key);
     let value = value_of(&body, encoding)?;
@@ -124,7 +125,7 @@ pub(super) async fn write(web: Web, PathTail(key): PathTail, request: Request) -
     // A put without any option needs no transaction.
     let is_plain = condition.is_none() && fence.is_none() && matches!(expiry, Expiry::Never);
     if is_plain {
-        let response = kv::put(&web.member, session, put).await?;
+        let response = kv::put(&call, session, put).await?;
         return Ok(written(None, revision(&response.header)));
     }
 
@@ -134,21 +135,21 @@ pub(super) async fn write(web: Web, PathTail(key): PathTail, request: Request) -
         None => txn_of(change),
     };
 
-    let Transacted { lease, reply } = transact(&web, session, fence, expiry, txn).await?;
+    let Transacted { lease, reply } = transact(&call, session, fence, expiry, txn).await?;
     if let Some(condition) = condition
         && !reply.succeeded
     {
-        return precondition_failed(&web, condition, key, &reply, encoding);
+        return precondition_failed(&call, condition, key, &reply, encoding);
     }
 
     Ok(written(lease, revision(&reply.header)))
 }
 
 /// Handles `GET /kv/K`.
-pub(super) async fn read(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
+pub(super) async fn read(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let encoding = Encoding::of(request.uri())?;
 
-    let Some(pair) = find(&web, &key).await? else { return Err(no_key(&key)) };
+    let Some(pair) = find(&call, &key).await? else { return Err(no_key(&key)) };
     let form = encoding.shown(&pair.value)?;
 
     let body = response::fields(StatusCode::OK, |json| {
@@ -156,11 +157,11 @@ pub(super) async fn read(web: Web, PathTail(key): PathTail, request: Request) ->
         json.name("value").value(Value::new(form, pair.value));
         json.optional("lease", LeaseId::of(pair.lease));
     });
-    Ok(with_etag(body.line(&web.member), pair.mod_revision))
+    Ok(with_etag(body.line(&call), pair.mod_revision))
 }
 
 /// Handles `DELETE /kv/K`.
-pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
+pub(super) async fn delete(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let session = request::idempotency::session(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;
@@ -169,15 +170,15 @@ pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) 
 
     let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
     let removed = match condition {
-        None => delete_range(&web, session, fence, delete).await?,
+        None => delete_range(&call, session, fence, delete).await?,
         Some(condition) => {
             let key = delete.key.clone();
             let change = request_op::Request::RequestDeleteRange(delete);
             let txn = change_if(condition, key.clone(), change);
 
-            let reply = transact(&web, session, fence, Expiry::Never, txn).await?.reply;
+            let reply = transact(&call, session, fence, Expiry::Never, txn).await?.reply;
             if !reply.succeeded {
-                return precondition_failed(&web, condition, key, &reply, encoding);
+                return precondition_failed(&call, condition, key, &reply, encoding);
             }
             removed_by(reply)?
         }
@@ -187,11 +188,11 @@ pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) 
         return Err(no_key(&key));
     }
 
-    Ok(deleted(&web, removed, encoding))
+    Ok(deleted(&call, removed, encoding))
 }
 
 /// Returns the response to the deletion of one key, with its last value if the client wants it.
-fn deleted(web: &Web, removed: DeleteRangeResponse, encoding: Encoding) -> Response {
+fn deleted(call: &Call, removed: DeleteRangeResponse, encoding: Encoding) -> Response {
     let previous = removed.prev_kvs.into_iter().next();
 
     let body = response::fields(StatusCode::OK, |json| {
@@ -200,7 +201,7 @@ fn deleted(web: &Web, removed: DeleteRangeResponse, encoding: Encoding) -> Respo
             write_pair(json, pair.key, Some(pair.value), encoding);
         }
     });
-    with_etag(body.line(&web.member), revision(&removed.header))
+    with_etag(body.line(call), revision(&removed.header))
 }
 
 /// The query parameters of `DELETE /kv/K`.
@@ -213,7 +214,7 @@ struct Params {
 
 /// Returns the response to a write whose precondition failed, with the current value.
 fn precondition_failed(
-    web: &Web,
+    call: &Call,
     condition: Condition,
     key: Bytes,
     reply: &TxnResponse,
@@ -230,7 +231,7 @@ fn precondition_failed(
         json.field("error", condition.precondition_failed());
         write_pair(json, key, current.map(|pair| pair.value.clone()), encoding);
     });
-    let response = body.line(&web.member);
+    let response = body.line(call);
 
     // The ETag lets the client retry without reading the key again.
     match current {
@@ -244,9 +245,9 @@ fn no_key(key: &str) -> ApiError {
 }
 
 /// Returns the pair with this key, if the key exists.
-pub(super) async fn find(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
+pub(super) async fn find(call: &Call, key: &str) -> Result<Option<KeyValue>, ApiError> {
     let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
-    let found = kv::range(&web.member, None, range).await?;
+    let found = kv::range(call, None, range).await?;
     Ok(found.kvs.into_iter().next())
 }
 
@@ -258,7 +259,7 @@ pub(super) fn delete_one(key: &str) -> DeleteRangeRequest {
 
 /// Deletes a range of keys. Fails if the fencing token is stale.
 async fn delete_range(
-    web: &Web,
+    call: &Call,
     session: Option<RequestHeader>,
     fence: Option<FencingToken>,
     delete: DeleteRangeRequest,
@@ -266,11 +267,11 @@ async fn delete_range(
     // Only a transaction can compare the token.
     if fence.is_some() {
         let txn = txn_of(request_op::Request::RequestDeleteRange(delete));
-        let reply = transact(web, session, fence, Expiry::Never, txn).await?.reply;
+        let reply = transact(call, session, fence, Expiry::Never, txn).await?.reply;
         return removed_by(reply);
     }
 
-    Ok(kv::delete_range(&web.member, session, delete).await?)
+    Ok(kv::delete_range(call, session, delete).await?)
 }
 
 fn op(request: request_op::Request) -> RequestOp {
@@ -302,7 +303,7 @@ struct Transacted {
 
 /// Executes a transaction with an expiry for its puts. Fails if the fencing token is stale.
 async fn transact(
-    web: &Web,
+    call: &Call,
     session: Option<RequestHeader>,
     fence: Option<FencingToken>,
     expiry: Expiry,
@@ -314,16 +315,16 @@ async fn transact(
 
     let transacted = match expiry {
         Expiry::Never => {
-            let reply = kv::write_txn(&web.member, session, txn).await?;
+            let reply = kv::write_txn(call, session, txn).await?;
             Transacted { lease: None, reply }
         }
         Expiry::After(Ttl(ttl)) => {
-            let leased = leases::grant_for_txn(&web.member, session, ttl, txn).await?;
+            let leased = leases::grant_for_txn(call, session, ttl, txn).await?;
             Transacted { lease: LeaseId::of(leased.lease), reply: leased.txn }
         }
         Expiry::With(LeaseId(id)) => {
             set_lease(&mut txn, id);
-            let reply = kv::write_txn(&web.member, session, txn).await?;
+            let reply = kv::write_txn(call, session, txn).await?;
             Transacted { lease: LeaseId::of(id), reply }
         }
     };

@@ -38,16 +38,16 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use super::listing::write_pair;
-use crate::api::watch;
-use crate::common::{Error, prefix_range};
+use crate::api::watch::{self, RangeWatch};
+use crate::common::{Error, KeyRange, prefix_range};
 use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
-use crate::member::LocalMember;
 use crate::member::watches::Watch;
+use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::json::Json;
 use crate::rest::request::encoding::Encoding;
 use crate::rest::request::parameters::query;
-use crate::rest::{Reply, Web, response};
+use crate::rest::{Reply, response};
 
 /// The default interval between `progress` lines on an idle stream.
 const HEARTBEAT_DEFAULT_MS: u64 = 5_000;
@@ -97,26 +97,27 @@ const COMPACTED: &str =
     "the requested revision is compacted; read the keys again and watch from their revision";
 
 /// Handles `GET /watch`.
-pub(crate) async fn stream(web: Web, uri: Uri) -> Reply {
+pub(crate) async fn stream(call: Call, uri: Uri) -> Reply {
     // A watch lasts as long as its client wants, so it is never a slow request.
-    crate::metrics::slow::exempt();
+    call.measurements.on_waiting();
 
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
     let heartbeat = params.heartbeat()?;
 
-    let (key, range_end) = prefix_range(params.prefix.as_bytes());
-    let request = WatchCreateRequest { key, range_end, ..Default::default() };
-    let (watch, start_revision) = match watch::range(&web.member, request, params.revision).await {
+    let KeyRange { start, end } = prefix_range(params.prefix.as_bytes());
+    let request = WatchCreateRequest { key: start, range_end: end, ..Default::default() };
+    let started = watch::range(&call, request, params.revision).await;
+    let RangeWatch { watch, start_revision } = match started {
         Ok(started) => started,
-        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(compacted(&web)),
+        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(compacted(&call)),
         Err(error) => return Err(error.into()),
     };
 
     let mut stream = Box::new(Stream {
         watch,
-        delivery: web.member.delivery(),
-        member: web.member,
+        delivery: call.delivery(),
+        member: call.member.clone(),
         encoding,
         heartbeat,
         base_revision: start_revision - 1,
@@ -130,14 +131,14 @@ pub(crate) async fn stream(web: Web, uri: Uri) -> Reply {
 }
 
 /// Returns the 410 response for a request that needs compacted history.
-pub(crate) fn compacted(web: &Web) -> Response {
+pub(crate) fn compacted(call: &Call) -> Response {
     #[derive(Serialize)]
     struct Gone {
         error: &'static str,
         compacted: i64,
     }
 
-    let compacted = web.member.reader.compacted();
+    let compacted = call.member.data.reader.compacted();
     response::with_status(StatusCode::GONE, &Gone { error: COMPACTED, compacted })
 }
 
@@ -207,7 +208,7 @@ impl Stream {
             Notification::Events { events, .. } => self.write_events(events).await,
             Notification::Progress { revision, .. } => self.write(&Line::Progress { revision }),
             Notification::Compacted { .. } => {
-                let compacted = self.member.reader.compacted();
+                let compacted = self.member.data.reader.compacted();
                 return Err(Line::Compacted { compacted, error: COMPACTED });
             }
         }
@@ -250,7 +251,7 @@ impl Stream {
 
             match self.watch.poll_next(context) {
                 Poll::Ready(Ok(notification)) => Poll::Ready(Some(Ok(notification))),
-                Poll::Ready(Err((_, denial))) => Poll::Ready(Some(Err(Error::from(denial)))),
+                Poll::Ready(Err(revoked)) => Poll::Ready(Some(Err(revoked.denial.into()))),
                 Poll::Pending => {
                     self.delivery.release();
                     Poll::Pending
@@ -285,7 +286,7 @@ impl Stream {
         }
 
         // The store reports no progress until the start revision exists.
-        if self.member.reader.revision() <= self.base_revision {
+        if self.member.data.reader.revision() <= self.base_revision {
             self.write(&Line::Progress { revision: self.base_revision });
         } else {
             self.watch.stream.request_progress();

@@ -5,6 +5,7 @@ pub(super) mod encoding;
 pub(crate) mod idempotency;
 pub(crate) mod parameters;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -18,6 +19,7 @@ use self::parameters::query;
 use super::error::ApiError;
 use crate::limits::account::Account;
 use crate::limits::upload::{UploadError, read_json};
+use crate::member::Call;
 
 /// The maximum `wait_ms`. It is short, so that clients notice a failed member.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -30,7 +32,7 @@ struct Wait {
 }
 
 /// Parses the maximum duration of a long poll from the query string.
-pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
+pub(super) fn wait(call: &Call, uri: &Uri) -> Result<Duration, ApiError> {
     let Wait { wait_ms } = query(uri)?;
     if wait_ms > WAIT_MS_MAX {
         let error =
@@ -40,7 +42,7 @@ pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
 
     // A long poll is slow on purpose, so it does not belong in the log of slow requests.
     if wait_ms > 0 {
-        crate::metrics::slow::exempt();
+        call.measurements.on_waiting();
     }
 
     Ok(Duration::from_millis(wait_ms))
@@ -56,8 +58,12 @@ pub(crate) fn is_long_poll(uri: &Uri) -> bool {
 }
 
 /// Reads the whole body, and fails if it exceeds `bytes_max`.
-pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
-    match read_json(request.into_body(), &Account::current(), bytes_max).await {
+pub(super) async fn read(
+    account: &Arc<Account>,
+    request: Request,
+    bytes_max: usize,
+) -> Result<Bytes, ApiError> {
+    match read_json(request.into_body(), account, bytes_max).await {
         Ok(body) => Ok(Bytes::from(body)),
         Err(error) => Err(read_error(error).and_close()),
     }
@@ -111,8 +117,8 @@ mod tests {
     use crate::limits::account::tests::{USER, accounts};
 
     async fn outcome(body: Body, bytes_max: usize) -> Result<Bytes, StatusCode> {
-        let reading = read(Request::new(body), bytes_max);
-        let result = accounts(0).open_only(USER).scope(reading).await;
+        let account = accounts(0).open_only(USER);
+        let result = read(&account, Request::new(body), bytes_max).await;
         result.map_err(|failure| failure.into_response().status())
     }
 

@@ -184,17 +184,17 @@ impl Drop for Audit {
     }
 }
 
-/// Records a key or a range of the current call.
-pub(crate) fn record_key(key: &[u8], range_end: &[u8]) {
-    Caller::current().audit(|audit| audit.record.lock().add_key(key, range_end));
+/// Records a key or a range of a call.
+pub(crate) fn record_key(caller: &Caller, key: &[u8], range_end: &[u8]) {
+    caller.audit(|audit| audit.record.lock().add_key(key, range_end));
 }
 
-/// Records the user, role or member that the current call refers to.
-pub(crate) fn record_target(field: &'static str, name: &str) {
-    Caller::current().audit(|audit| audit.record.lock().add_name(field, name));
+/// Records the user, role or member that a call refers to.
+pub(crate) fn record_target(caller: &Caller, field: &'static str, name: &str) {
+    caller.audit(|audit| audit.record.lock().add_name(field, name));
 }
 
 /// Records the name in a login. It has its own field, because the password may be wrong.
-pub(crate) fn record_user(name: &str) {
-    record_target("login", name);
+pub(crate) fn record_user(caller: &Caller, name: &str) {
+    record_target(caller, "login", name);
 }

@@ -19,7 +19,7 @@ use crate::common::Error;
 use crate::common::methods::{Row, Rule};
 use crate::limits::budget::Owner;
 use crate::limits::reads::LongReads;
-use crate::member::LocalMember;
+use crate::member::{Call, LocalMember};
 
 const INVALID: Error = Error::Auth(Denial::InvalidToken);
 
@@ -57,20 +57,16 @@ impl Tokens {
     }
 
     /// Returns a token for a verified identity. Fails if the password has changed since.
-    pub(super) async fn issue(
-        &self,
-        member: &LocalMember,
-        login: Identity,
-    ) -> Result<String, Error> {
+    pub(super) async fn issue(&self, call: &Call, login: Identity) -> Result<String, Error> {
         match &self.provider {
-            Provider::Simple => self.issue_simple(member, login).await,
-            Provider::Jwt(jwt) => self.issue_jwt(member, jwt.clone(), login).await,
+            Provider::Simple => self.issue_simple(call, login).await,
+            Provider::Jwt(jwt) => self.issue_jwt(&call.member, jwt.clone(), login).await,
             Provider::None => Err(Denial::AuthFailed.into()),
         }
     }
 
     /// Creates a simple token, and replicates its hash unless the member is stalled.
-    async fn issue_simple(&self, member: &LocalMember, login: Identity) -> Result<String, Error> {
+    async fn issue_simple(&self, call: &Call, login: Identity) -> Result<String, Error> {
         let user = login.user.to_string();
         let revision = login.revision;
         let issued_ms = unix_time(SystemTime::now()).as_secs().saturating_mul(1000);
@@ -79,17 +75,17 @@ impl Tokens {
         let token_hash = hash(&token);
 
         // A stalled member cannot rely on the log, so only its own table receives the token.
-        if member.is_stalled() {
+        if call.member.is_stalled() {
             // The check follows the insertion, so no change of the password is missed.
             self.table.on_token(&user, token_hash, issued_ms);
-            if !member.auth.view().is_current(&user, revision) {
+            if !call.member.access.auth.view().is_current(&user, revision) {
                 return Err(Denial::OldRevision.into());
             }
             return Ok(token);
         }
 
         let command = Command::Authenticate { user, revision, token_hash, issued_ms };
-        member.propose(None, command).await?;
+        call.propose(None, command).await?;
         Ok(token)
     }
 
@@ -101,7 +97,7 @@ impl Tokens {
         login: Identity,
     ) -> Result<String, Error> {
         let now = SystemTime::now();
-        let view = member.auth.view();
+        let view = member.access.auth.view();
         if !view.is_current(&login.user, login.revision) {
             return Err(Denial::OldRevision.into());
         }
@@ -113,16 +109,16 @@ impl Tokens {
     /// Returns the user of a token, for one call.
     pub(super) async fn identify(
         &self,
-        member: &LocalMember,
+        call: &Call,
         token: &str,
-        call: Row,
+        row: Row,
     ) -> Result<Identity, Error> {
         match &self.provider {
-            Provider::Simple => self.identify_simple(member, token, call).await,
+            Provider::Simple => self.identify_simple(call, token, row).await,
             Provider::Jwt(jwt) => {
-                let identity = self.identify_jwt(member, jwt, token).await?;
-                let is_outdated = identity.revision < member.auth.view().revision();
-                if is_outdated && is_for_data(call) {
+                let identity = self.identify_jwt(&call.member, jwt, token).await?;
+                let is_outdated = identity.revision < call.member.access.auth.view().revision();
+                if is_outdated && is_for_data(row) {
                     return Err(Denial::OldRevision.into());
                 }
                 Ok(identity)
@@ -132,33 +128,28 @@ impl Tokens {
     }
 
     /// Looks up a simple token. Before it rejects the token, waits for the current state.
-    async fn identify_simple(
-        &self,
-        member: &LocalMember,
-        token: &str,
-        (_, rule): Row,
-    ) -> Result<Identity, Error> {
+    async fn identify_simple(&self, call: &Call, token: &str, row: Row) -> Result<Identity, Error> {
         let hash = simple::parse(token).ok_or(INVALID)?;
-        if let Some(identity) = self.renew_simple(member, &hash)
-            && member.auth.view().is_current(&identity.user, identity.revision)
+        if let Some(identity) = self.renew_simple(&call.member, &hash)
+            && call.member.access.auth.view().is_current(&identity.user, identity.revision)
         {
             return Ok(identity);
         }
 
         // This member may not have applied the login yet.
-        if matches!(rule, Rule::Diagnostic | Rule::Admin) {
+        if matches!(row.rule, Rule::Diagnostic | Rule::Admin) {
             // These calls may need this member, so a new login is better than a failover.
-            member.linearize_unless_stalled().await?;
+            call.linearize_unless_stalled().await?;
         } else {
-            member.linearize().await?;
+            call.linearize().await?;
         }
-        self.renew_simple(member, &hash).ok_or(INVALID)
+        self.renew_simple(&call.member, &hash).ok_or(INVALID)
     }
 
     /// Returns the identity of a simple token in the local table, and restarts its time to live.
     fn renew_simple(&self, member: &LocalMember, hash: &TokenHash) -> Option<Identity> {
         // The revision is read first, so it precedes any change that invalidates the token.
-        let revision = member.auth.view().revision();
+        let revision = member.access.auth.view().revision();
         let user = self.table.renew(hash, Instant::now())?;
         Some(Identity { user, revision })
     }
@@ -200,9 +191,9 @@ impl Tokens {
 
 /// Returns true if every change to users and roles outdates a JWT for this call. As in etcd, an
 /// administrator can make several changes with one token.
-fn is_for_data((call, rule): Row) -> bool {
-    matches!(rule, Rule::User | Rule::Watchers)
-        && !ADMINISTRATIVE_SERVICES.iter().any(|service| call.starts_with(service))
+fn is_for_data(row: Row) -> bool {
+    matches!(row.rule, Rule::User | Rule::Watchers)
+        && !ADMINISTRATIVE_SERVICES.iter().any(|service| row.name.starts_with(service))
 }
 
 fn hash(token: &str) -> TokenHash {

@@ -1,0 +1,138 @@
+//! The parts of the local member. Each one owns the state for one concern.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::{Availability, Names};
+use quorate_state::Attributes;
+use quorate_store::Reader;
+use quorate_store::check::Limits;
+use tokio::sync::{SetOnce, watch};
+
+use super::admission::Admission;
+use super::hashes::RecentHashes;
+use super::quota::Quota;
+use super::waiters::Waiters;
+use crate::limits::budget::Budgets;
+use crate::limits::delivery::Deliveries;
+use crate::limits::memory::Memory;
+use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
+use crate::metrics::ServerMetrics;
+use crate::metrics::calls::Calls;
+use crate::metrics::load::LoadMeter;
+use crate::metrics::probes::Probes;
+use crate::metrics::slow::SlowLog;
+
+/// The ids and the name of this member.
+#[derive(Debug)]
+pub(crate) struct MemberIdentity {
+    /// The cluster's id.
+    pub(crate) cluster: u64,
+    pub(crate) id: u64,
+    pub(crate) name: String,
+}
+
+/// The settings of [`crate::ServerConfig`] that apply to requests.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) request_timeout: Duration,
+    pub(crate) election_timeout: Duration,
+    pub(crate) watch_progress_interval: Duration,
+    pub(crate) strict_reconfig_check: bool,
+    /// The maximum size of a request.
+    pub(crate) request_bytes_max: usize,
+    pub(crate) limits: Limits,
+    pub(crate) controls_url: Option<String>,
+}
+
+/// The views of the replicated state, and the signals of its changes.
+#[derive(Debug)]
+pub(crate) struct LocalData {
+    pub(crate) reader: Reader,
+    pub(crate) topics: quorate_queue::Reader,
+    /// The requests that are blocked on empty topics.
+    pub(crate) waiters: Arc<Waiters>,
+    /// The attributes that the members have published.
+    pub(crate) attributes: Attributes,
+    /// The names of all members.
+    pub(crate) names: Names,
+    pub(crate) quota: Arc<Quota>,
+    /// True while compacted versions are being freed.
+    pub(crate) is_freeing: watch::Receiver<bool>,
+    pub(crate) hashes: RecentHashes,
+}
+
+/// The memory and the threads that the calls share.
+#[derive(Debug)]
+pub(crate) struct Resources {
+    pub(crate) admission: Admission,
+    pub(crate) budgets: Budgets,
+    /// The calls that use `budgets.responses`.
+    pub(crate) deliveries: Arc<Deliveries>,
+    pub(crate) long_reads: LongReads,
+    pub(crate) scans: Scans,
+    /// The maximum number of pairs in a response.
+    pub(crate) pairs_max: usize,
+    /// The memory beside the quota for compacted values that responses hold, in bytes.
+    pub(crate) retained_share: usize,
+}
+
+impl Resources {
+    /// Divides the member's memory.
+    pub(crate) fn new(memory: Memory) -> Self {
+        let budgets = memory.budgets();
+        Self {
+            admission: Admission::new(memory),
+            deliveries: Deliveries::new(budgets.responses.clone()),
+            budgets,
+            long_reads: LongReads::new(LONG_READS_MAX),
+            scans: Scans::default(),
+            pairs_max: memory.pairs_max(),
+            retained_share: memory.retained_values(),
+        }
+    }
+}
+
+/// The measurements of the member, for its operators.
+#[derive(Debug)]
+pub(crate) struct Telemetry {
+    pub(crate) metrics: Arc<ServerMetrics>,
+    /// The gRPC metrics.
+    pub(crate) calls: Calls,
+    pub(crate) probes: Probes,
+    pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) load: LoadMeter,
+}
+
+impl Telemetry {
+    /// Creates the measurements around `metrics`, which the state machine also updates.
+    pub(crate) fn new(metrics: Arc<ServerMetrics>, slow_request_threshold: Duration) -> Self {
+        Self {
+            metrics,
+            calls: Calls::new(),
+            probes: Probes::default(),
+            slow_log: SlowLog::new(slow_request_threshold),
+            load: LoadMeter::new(),
+        }
+    }
+}
+
+/// The signals of the member's progress from its start to its shutdown.
+#[derive(Debug, Default)]
+pub(crate) struct Lifecycle {
+    /// The signal that a write would get the right time and revision. It precedes `caught_up`.
+    pub(crate) accepts_writes: SetOnce<()>,
+    /// The signal that the member has applied all entries committed before its latest start.
+    pub(crate) caught_up: SetOnce<()>,
+    /// The ability to serve clients, which all probes, tools and listeners use.
+    pub(crate) availability: watch::Sender<Availability>,
+    /// True once a shutdown has begun. Each listener and connection holds a receiver.
+    pub(crate) is_stopping: watch::Sender<bool>,
+}
+
+impl Lifecycle {
+    /// Returns true once [`Self::caught_up`] is set.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.caught_up.initialized()
+    }
+}

@@ -1,0 +1,208 @@
+//! The construction of the local member from a server's settings.
+
+use std::sync::{Arc, PoisonError};
+
+use quorate_auth::Auth;
+use quorate_node::Names;
+use quorate_queue::Topics;
+use quorate_state::{Attributes, ServerState};
+use quorate_store::Store;
+use quorate_store::check::Limits;
+use quorate_tls::{Listener, Tls};
+use tokio::task::JoinSet;
+
+use super::host::Host;
+use super::node::node_config;
+use super::{ServerConfig, ServerError};
+use crate::backup::load_store;
+use crate::common::data_dir::files;
+use crate::common::initial_cluster::Cluster;
+use crate::common::security::Security;
+use crate::limits::memory::Memory;
+use crate::member::auth::audit::AuditLog;
+use crate::member::auth::passwords::Passwords;
+use crate::member::auth::tokens::Tokens;
+use crate::member::auth::{AccessControl, marker};
+use crate::member::backup::BackupState;
+use crate::member::clock::SharedClock;
+use crate::member::hashes::RecentHashes;
+use crate::member::machine::MeasuredState;
+use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
+use crate::member::timers::LeaseTimers;
+use crate::member::waiters::Waiters;
+use crate::member::{LocalMember, watches};
+use crate::net::listen::Scope;
+
+/// Starts the node, and returns the member around it. Adds the tasks of its parts to `tasks`.
+pub(super) async fn start_member(
+    config: &mut ServerConfig,
+    host: &Host,
+    audit_log: Option<AuditLog>,
+    tasks: &mut JoinSet<()>,
+) -> Result<Arc<LocalMember>, ServerError> {
+    let memory = host.memory;
+
+    // This step reads the peer listeners, which the node then takes.
+    let security =
+        Security::new(config.client_tls.as_ref(), config.peer_tls.as_ref(), exposures(config));
+
+    let store = Store::new().with_watch_limits(memory.watch_limits());
+    let lessor = store.lessor(config.timing.election_timeout);
+    let lessor = lessor.with_checkpoints(config.enable_lease_checkpoints);
+
+    // The node owns the state machine, so all handles to it are created first.
+    let EmptyState { machine, data, access } = EmptyState::new(config, memory, store, audit_log);
+    let metrics = machine.compaction.metrics.clone();
+    let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
+    let applied = machine.applied.clone();
+
+    let node_config = node_config(config, data.names.clone(), memory).await?;
+    let id = node_config.member.value();
+    let node = host.start_node(node_config, machine).await?;
+
+    tasks.spawn(watches::dispatch(data.reader.clone(), applied));
+    let lease_timers = LeaseTimers::start(node.clone(), lessor, tasks);
+
+    let member = Arc::new(LocalMember {
+        identity: MemberIdentity { cluster: node.cluster(), id, name: config.name.clone() },
+        node,
+        settings: settings(config),
+        data,
+        access,
+        security,
+        resources: Resources::new(memory),
+        telemetry: Telemetry::new(metrics, config.slow_request_threshold),
+        lifecycle: Lifecycle::default(),
+        lease_timers,
+        backup,
+        clock: SharedClock::new(&files(&config.data_dir)),
+    });
+
+    tasks.spawn(member.clone().supervise_responses());
+    Ok(member)
+}
+
+/// A state machine that has applied nothing yet, and the parts of the member that observe it.
+struct EmptyState {
+    machine: MeasuredState,
+    data: LocalData,
+    access: AccessControl,
+}
+
+impl EmptyState {
+    fn new(
+        config: &ServerConfig,
+        memory: Memory,
+        store: Store,
+        audit_log: Option<AuditLog>,
+    ) -> Self {
+        let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
+        let reader = reader.with_read_pairs_max(memory.pairs_max());
+
+        let waiters = Arc::new(Waiters::default());
+        let topics = Topics::new().with_observer(waiters.clone());
+        let topics_reader = topics.reader();
+
+        let tokens = Tokens::new(&config.auth);
+        let auth = Auth::new().with_observer(tokens.observer());
+
+        let attributes = Attributes::default();
+        let state =
+            ServerState::new(store, topics, auth, attributes.clone()).with_loader(load_store);
+        let machine = MeasuredState::new(state, memory.quota(config.quota_bytes));
+
+        let data = LocalData {
+            reader,
+            topics: topics_reader,
+            waiters,
+            names: names(&attributes, &config.cluster),
+            attributes,
+            quota: machine.quota.clone(),
+            is_freeing: machine.is_freeing.subscribe(),
+            hashes: RecentHashes::default(),
+        };
+
+        let access = AccessControl {
+            auth: machine.state.auth().reader(),
+            auth_changes: machine.auth_changes.subscribe(),
+            tokens,
+            passwords: Passwords::new(config.auth.bcrypt_cost, config.client_timeout),
+            audit_log,
+            expects_users: expects_users(config),
+        };
+
+        Self { machine, data, access }
+    }
+}
+
+/// Returns true if this start enables users, or if they may have been enabled before it.
+fn expects_users(config: &ServerConfig) -> bool {
+    config.auth.root_password.is_some() || marker::may_exist(&files(&config.data_dir))
+}
+
+fn settings(config: &ServerConfig) -> Settings {
+    Settings {
+        request_timeout: config.client_timeout,
+        election_timeout: config.timing.election_timeout,
+        watch_progress_interval: config.watch_progress_interval,
+        strict_reconfig_check: config.strict_reconfig_check,
+        request_bytes_max: config.request_bytes_max,
+        limits: Limits { txn_ops_max: config.txn_ops_max },
+        controls_url: config.controls_url.clone(),
+    }
+}
+
+/// Describes the unprotected listeners that other hosts can reach.
+fn exposures(config: &ServerConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    // Metrics and probes reveal no keys, so their listeners need no protection.
+    for client in &config.client_listeners {
+        if client.accepts_clear_text && client.scope != Scope::Probes {
+            let risk = "serves clients in clear text; use an https URL";
+            warnings.extend(exposure(&client.socket, risk));
+        }
+    }
+
+    for peer in &config.peer_listeners {
+        let risk = "serves peers in clear text, so anyone can act as a member; use an https URL";
+        warnings.extend(exposure(peer, risk));
+    }
+
+    if !config.peer_tls.as_ref().is_some_and(Tls::requires_client_certificate) {
+        for peer in &config.peer_tls_listeners {
+            let risk = "does not authenticate peers, so anyone can act as a member; use --certs \
+                        or --peer-trusted-ca-file";
+            warnings.extend(exposure(peer, risk));
+        }
+    }
+
+    warnings
+}
+
+/// Returns the warning about a listener's `risk`, unless only this host can reach the listener.
+fn exposure(listener: &Listener, risk: &str) -> Option<String> {
+    let address = listener.tcp_address()?;
+    if address.ip().to_canonical().is_loopback() {
+        return None;
+    }
+
+    Some(format!("the listener at {address} {risk} (docs/operating/tls.md)"))
+}
+
+/// Returns the member names for log messages. Published names override those of the initial
+/// cluster.
+fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
+    let attributes = attributes.clone();
+    let initial_members = cluster.members.clone();
+
+    Names::new(move |id| {
+        let known = attributes.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(published) = known.get(&id.value()) {
+            return Some(published.name.clone());
+        }
+
+        let initial = initial_members.iter().find(|initial| initial.id == id.value())?;
+        Some(initial.name.clone())
+    })
+}

@@ -1,0 +1,80 @@
+//! The steps between the start of a member and its first client.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use quorate_node::Error as NodeError;
+use quorate_proto::entry::Publish;
+use quorate_state::Entry;
+use tokio::time::sleep;
+
+use super::first_start::{self, FirstStart};
+use crate::Password;
+use crate::member::auth::login;
+use crate::member::{Call, LocalMember};
+
+/// The pause before retrying to publish this member's attributes.
+const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until the member has caught up, and then publishes its attributes if they changed. The
+/// task ends early if the member stops.
+pub(super) async fn run(
+    member: Arc<LocalMember>,
+    attributes: Publish,
+    root_password: Option<Password>,
+    first_start: Option<FirstStart>,
+) {
+    if member.node.linearize().await.is_err() {
+        return;
+    }
+
+    // A write needs the cluster's time and, after a restore, a revision that no client has seen.
+    member.compare_clocks().await;
+    let revision_max = first_start.as_ref().and_then(FirstStart::revision_max);
+    if !first_start::bump_revision(&member, revision_max).await {
+        return;
+    }
+    member.lifecycle.accepts_writes.set(()).ok();
+
+    if member.node.status().awaits_vote {
+        tracing::info!("waiting to become a voter before serving clients");
+        member.until_vote_counts().await;
+    }
+    if let Some(first_start) = first_start {
+        first_start.finish(&member).await;
+    }
+
+    // Clients wait for `caught_up`, so none is served before users are enabled.
+    if let Some(password) = root_password
+        && !login::bootstrap(&Call::of_member(&member), password).await
+    {
+        return;
+    }
+    member.lifecycle.caught_up.set(()).ok();
+
+    if is_published(&member, &attributes) || publish(&member, attributes).await {
+        tracing::info!("{}", quorate_node::log_texts::PUBLISHED);
+    }
+}
+
+/// Returns true if the cluster already knows exactly these attributes of the member.
+fn is_published(member: &LocalMember, attributes: &Publish) -> bool {
+    let known = member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    known.get(&attributes.id) == Some(attributes)
+}
+
+/// Proposes the attributes until they are applied. Returns false if the member stops first.
+async fn publish(member: &LocalMember, attributes: Publish) -> bool {
+    loop {
+        let time = member.clock.now().map(|time| time.as_secs());
+        let entry = Entry { time, ..Entry::new(attributes.clone()) }.encode();
+
+        match member.node.propose(entry).await {
+            Ok(_) => return true,
+            Err(NodeError::Stopped) => return false,
+            Err(error) => tracing::warn!(%error, "failed to publish this member's client URLs"),
+        }
+
+        sleep(PUBLISH_RETRY_INTERVAL).await;
+    }
+}
