@@ -11,6 +11,7 @@ use quorate_client::message::{Load, Member, PrefixUsage, SlowWatcher, TopRespons
 use quorate_client::{Client, MemberListOptions};
 use serde::Serialize;
 
+use super::move_leader;
 use super::status::{cause, size, valid_endpoints};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
@@ -145,9 +146,10 @@ impl Top {
         }
 
         let mut sums = Sums::default();
-        for (Member { name, .. }, response) in members.iter().zip(responses) {
+        for (member, response) in members.iter().zip(responses) {
+            let name = move_leader::name(&members, member.id);
             match response {
-                Ok(response) => sums.add(name, response),
+                Ok(response) => sums.add(&name, response),
                 Err(cause) => note(&format!("The load on {name} is missing: {cause}.")),
             }
         }

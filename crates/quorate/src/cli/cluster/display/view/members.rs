@@ -110,11 +110,7 @@ fn row<'a>(
 
 /// Returns the cell with a member's role. `None` stands for an unresponsive member.
 fn role_cell(member: &Member, role: Option<Role>) -> Cell<'static> {
-    let Badge { sign, label, style } = Badge::of(role);
-
-    // A learner reports the role of a follower.
-    let is_learner = member.is_learner && role == Some(Role::Follower);
-    let label = if is_learner { "Learner" } else { label };
+    let Badge { sign, label, style } = Badge::of_member(member, role);
     Cell::from(format!("{sign} {label}")).style(style)
 }
 

@@ -13,7 +13,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph};
 
 use super::model::{Banner, Health, Model};
-use super::sample::Role;
+use super::sample::{Member, Role};
 
 /// The smallest terminal size at which the display is readable.
 const WIDTH_MIN: u16 = 60;
@@ -200,8 +200,8 @@ struct Badge {
 }
 
 impl Badge {
-    /// Returns the badge of a role. `None` stands for an unresponsive member.
-    fn of(role: Option<Role>) -> Self {
+    /// Returns the badge of a member in this role. `None` stands for an unresponsive member.
+    fn of_member(member: &Member, role: Option<Role>) -> Self {
         let plain = Style::new();
         let bold = Style::new().bold();
 
@@ -210,7 +210,9 @@ impl Badge {
                 Self { sign: "◆", label: "Leader", style: bold.fg(Color::Magenta) }
             }
             Some(Role::Follower) => {
-                Self { sign: "●", label: "Follower", style: plain.fg(Color::Green) }
+                // A learner reports the role of a follower.
+                let label = if member.is_learner { "Learner" } else { "Follower" };
+                Self { sign: "●", label, style: plain.fg(Color::Green) }
             }
             Some(Role::Candidate) => {
                 Self { sign: "▲", label: "Candidate", style: bold.fg(Color::Yellow) }

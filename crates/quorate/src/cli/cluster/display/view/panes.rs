@@ -60,7 +60,7 @@ pub(super) fn details(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Dur
     let Some(member) = model.selected() else { return };
 
     // The title would otherwise inherit the dim style of the border.
-    let Badge { sign, label, style } = Badge::of(model.role(&member.id));
+    let Badge { sign, label, style } = Badge::of_member(member, model.role(&member.id));
     let role = Span::styled(format!(" {sign} {label} "), style.not_dim());
 
     let block = pane(member.name()).title(Line::from(role).right_aligned());

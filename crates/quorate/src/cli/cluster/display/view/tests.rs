@@ -202,3 +202,12 @@ fn bars_are_full_at_the_end_and_never_longer() {
     assert_eq!(bar(900, 100, 4), "████");
     assert_eq!(bar(1, 0, 4), "░░░░");
 }
+
+#[test]
+fn a_learner_has_the_same_label_in_the_table_and_in_the_details() {
+    let mut sample = cluster(HEALTHY, 7, 100);
+    sample.members[0].is_learner = true;
+
+    let screen = screen(&model(&[sample]), 80, 24);
+    assert_eq!(screen.matches("● Learner").count(), 2, "{screen}");
+}
