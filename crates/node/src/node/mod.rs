@@ -701,13 +701,12 @@ where
     /// Returns the reason why the node stopped, or `None` while it runs.
     #[must_use]
     pub fn halted(&self) -> Option<Halted> {
-        let reason = self.inner.halted.borrow().clone();
-        if reason.is_some() {
-            return reason;
-        }
-
+        // The driver publishes its reason before it closes the channel. In the other order, a clean
+        // stop between the two reads would look like an exit without a reason.
         let is_driver_gone = self.inner.halted.has_changed().is_err();
-        if is_driver_gone { Some(unexpected_exit()) } else { None }
+        let reason = self.inner.halted.borrow().clone();
+
+        if is_driver_gone && reason.is_none() { Some(unexpected_exit()) } else { reason }
     }
 
     /// Shuts the node down cleanly: finishes the writes in flight and closes the log. Pending
