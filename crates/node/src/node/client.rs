@@ -5,58 +5,35 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_raft::Index;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
 use quorate_replica::typed::{Reply, StateMachine, Typed};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 use super::typed::Node;
-use crate::error::{Error, Halted};
+use crate::error::Error;
 use crate::random_id;
 
 /// The range of the pauses between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// The time after which the client of a test cluster tries the next member.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// The time after which a test cluster without a majority fails its test.
-pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// A handle that numbers commands, retries them, and returns their replies. See [`Node::client`].
 ///
 /// Its member forwards each command to the leader. Clones may be used concurrently, and keep the
 /// member running. All calls wait while there is no leader, so wrap them in a timeout.
 pub struct Client<M: StateMachine> {
-    shared: Arc<Shared<M>>,
-}
-
-struct Shared<M: StateMachine> {
-    /// The members to try. Only a test cluster has more than one.
-    nodes: Mutex<Vec<Node<M>>>,
-    /// The position of the member for the next attempt.
-    position: AtomicUsize,
-    idle_sessions: Mutex<Vec<IdleSession>>,
+    target: Target<M>,
+    idle_sessions: Arc<Mutex<Vec<IdleSession>>>,
 }
 
 impl<M: StateMachine> Client<M> {
-    pub(crate) fn new(nodes: Vec<Node<M>>) -> Self {
-        let shared = Shared {
-            nodes: Mutex::new(nodes),
-            position: AtomicUsize::new(0),
-            idle_sessions: Mutex::default(),
-        };
-        Self { shared: Arc::new(shared) }
-    }
-
-    pub(crate) fn nodes(&self) -> MutexGuard<'_, Vec<Node<M>>> {
-        self.shared.nodes.lock()
+    pub(crate) fn new(target: Target<M>) -> Self {
+        Self { target, idle_sessions: Arc::default() }
     }
 
     /// Applies a command exactly once, and returns its reply. If the future is dropped, the command
@@ -66,10 +43,10 @@ impl<M: StateMachine> Client<M> {
     /// Fails if the command is invalid, the disks are full, or the member stops. [`Error`] states
     /// whether the command may have been applied.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let session = Session::take(&self.shared.idle_sessions);
+        let session = Session::take(&self.idle_sessions);
 
         // With a committed index, the cluster can tell whether it has evicted the session since.
-        let applied_index = self.target().node.status().applied_index;
+        let applied_index = self.target.node().status().applied_index;
         let header = RequestHeader {
             client: session.client,
             sequence: session.sequence,
@@ -104,13 +81,13 @@ impl<M: StateMachine> Client<M> {
         &self,
         query: impl FnOnce(&M) -> T + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let mut failing_since = None;
+        let mut target = self.target.clone();
 
         loop {
             let query = query.clone();
             let read = |node: Node<M>| async move { node.read(query).await };
 
-            match self.attempt(&mut failing_since, read).await {
+            match target.attempt(read).await {
                 Err(Error::Unknown | Error::Rejected(_)) => sleep(BACKOFF_MIN).await,
                 result => return result,
             }
@@ -128,7 +105,7 @@ impl<M: StateMachine> Client<M> {
         let version = M::version_of(&command);
 
         let mut may_be_applied = false;
-        let mut failing_since = None;
+        let mut target = self.target.clone();
         let mut backoff = BACKOFF_MIN;
 
         loop {
@@ -139,7 +116,7 @@ impl<M: StateMachine> Client<M> {
             };
 
             // The outer result comes from the member, and the inner one from the session.
-            match self.attempt(&mut failing_since, propose).await {
+            match target.attempt(propose).await {
                 Ok(Ok(Reply(reply))) => return Ok(reply),
 
                 // No attempt was applied, so the request can safely begin again from that index.
@@ -159,71 +136,58 @@ impl<M: StateMachine> Client<M> {
             backoff = BACKOFF_MAX.min(2 * backoff);
         }
     }
-
-    /// Returns the member for the next attempt.
-    fn target(&self) -> Target<M> {
-        let nodes = self.nodes();
-        let position = self.shared.position.load(Ordering::Relaxed);
-
-        let next_position = if nodes.len() > 1 { Some((position + 1) % nodes.len()) } else { None };
-        Target { node: nodes[position].clone(), next_position }
-    }
-
-    /// Calls the current member. If another one should be tried, the result is [`Error::Unknown`].
-    /// `failing_since` is the time of the first such result.
-    async fn attempt<T, F>(
-        &self,
-        failing_since: &mut Option<Instant>,
-        call: impl FnOnce(Node<M>) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let Target { node, next_position } = self.target();
-
-        // Outside a test cluster, there is no other member to try, and so no timeout.
-        let Some(next_position) = next_position else { return call(node).await };
-
-        match timeout(ATTEMPT_TIMEOUT, call(node)).await {
-            // The member has stopped, or may be cut off.
-            Ok(Err(Error::Stopped)) | Err(_) => {
-                self.shared.position.store(next_position, Ordering::Relaxed);
-            }
-            Ok(result) => return result,
-        }
-
-        let first_failure = failing_since.get_or_insert_with(Instant::now);
-        assert!(
-            first_failure.elapsed() < TEST_TIMEOUT,
-            "no member has replied for {TEST_TIMEOUT:?}; restart or heal a majority"
-        );
-
-        // After a panic of the state machine, a test must fail instead of waiting.
-        if self.has_failed_member() { Err(Error::Stopped) } else { Err(Error::Unknown) }
-    }
-
-    fn has_failed_member(&self) -> bool {
-        self.nodes().iter().any(|node| matches!(node.halted(), Some(Halted::Failed(_))))
-    }
 }
 
 impl<M: StateMachine> Clone for Client<M> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone() }
+        Self { target: self.target.clone(), idle_sessions: self.idle_sessions.clone() }
     }
 }
 
 impl<M: StateMachine> fmt::Debug for Client<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Client").field(&self.shared.nodes).finish()
+        f.debug_tuple("Client").field(&self.target.node()).finish()
     }
 }
 
-/// The member for one attempt.
-struct Target<M: StateMachine> {
-    node: Node<M>,
-    /// The position of the member to try after it, or `None` if there is no other one.
-    next_position: Option<usize>,
+/// The receiver of a client's requests. Each request makes all its attempts at one clone.
+pub(crate) enum Target<M: StateMachine> {
+    Member(Node<M>),
+    #[cfg(feature = "testing")]
+    TestCluster(crate::testing::Failover<M>),
+}
+
+impl<M: StateMachine> Target<M> {
+    /// Returns the member for the next attempt.
+    fn node(&self) -> Node<M> {
+        match self {
+            Self::Member(node) => node.clone(),
+            #[cfg(feature = "testing")]
+            Self::TestCluster(failover) => failover.node(),
+        }
+    }
+
+    /// Makes one attempt of a request.
+    async fn attempt<T, F>(&mut self, call: impl FnOnce(Node<M>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        match self {
+            Self::Member(node) => call(node.clone()).await,
+            #[cfg(feature = "testing")]
+            Self::TestCluster(failover) => failover.attempt(call).await,
+        }
+    }
+}
+
+impl<M: StateMachine> Clone for Target<M> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Member(node) => Self::Member(node.clone()),
+            #[cfg(feature = "testing")]
+            Self::TestCluster(failover) => Self::TestCluster(failover.clone()),
+        }
+    }
 }
 
 /// A session in the pool.

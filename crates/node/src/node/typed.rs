@@ -8,7 +8,7 @@ use quorate_replica::sessions::{Sessions, plain};
 use quorate_replica::typed::{Reply, StateMachine, Typed};
 
 use super::RawNode;
-use super::client::Client;
+use super::client::{Client, Target};
 use crate::error::Error;
 
 /// A running member with the state machine `M`. Start it with [`crate::NodeBuilder`].
@@ -24,7 +24,7 @@ impl<M: StateMachine> Node<M> {
     /// and clone it for your tasks.
     #[must_use]
     pub fn client(&self) -> Client<M> {
-        Client::new(vec![self.clone()])
+        Client::new(Target::Member(self.clone()))
     }
 
     /// Replicates and applies a command at most once, and returns its reply. Unlike

@@ -5,6 +5,7 @@
 //!
 //! With `#[tokio::test(start_paused = true)]`, elections take no real time.
 
+mod failover;
 mod ledger;
 mod network;
 mod storage;
@@ -15,15 +16,19 @@ use std::time::Duration;
 use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::failover::Failover;
 use self::ledger::Ledger;
 pub use self::network::Network;
 pub(crate) use self::network::Port;
 pub use self::storage::Storage;
-use crate::node::client::TEST_TIMEOUT;
+use crate::node::client::Target;
 use crate::{Client, Halted, Node, Timing};
 
 /// The timers of a test cluster.
 const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_millis(200));
+
+/// The time after which a cluster without a majority fails its test.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster whose members a test can stop, restart and partition. Their ids start at 1.
 ///
@@ -35,7 +40,7 @@ const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_mil
 pub struct Cluster<M: StateMachine> {
     network: Network,
     ledger: Ledger,
-    /// The client, which also holds the members.
+    members: Failover<M>,
     client: Client<M>,
     new: Box<dyn Fn() -> M + Send + Sync>,
 }
@@ -58,7 +63,9 @@ impl<M: StateMachine> Cluster<M> {
             node.linearize().await.expect("a new cluster serves");
         }
 
-        Self { network, ledger, client: Client::new(nodes), new: Box::new(new) }
+        let members = Failover::new(nodes);
+        let client = Client::new(Target::TestCluster(members.clone()));
+        Self { network, ledger, members, client, new: Box::new(new) }
     }
 
     /// Returns a client that moves to another member if its member stops or does not reply. Its
@@ -71,7 +78,7 @@ impl<M: StateMachine> Cluster<M> {
     /// Returns a member. After its restart, call this method again.
     #[must_use]
     pub fn node(&self, id: u64) -> Node<M> {
-        self.client.nodes()[self.network.position(id)].clone()
+        self.members.nodes()[self.network.position(id)].clone()
     }
 
     /// Waits for a leader that a majority follows, and returns its id.
@@ -114,7 +121,7 @@ impl<M: StateMachine> Cluster<M> {
 
         let machine = Typed::audited((self.new)(), self.ledger.clone());
         let node = start(&self.network, id, machine).await;
-        self.client.nodes()[self.network.position(id)] = node;
+        self.members.nodes()[self.network.position(id)] = node;
     }
 
     /// Separates `group` from the other members, and ends any earlier partition.
@@ -142,7 +149,7 @@ impl<M: StateMachine> Drop for Cluster<M> {
 
 impl<M: StateMachine> fmt::Debug for Cluster<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Cluster").field(&self.client.nodes()).finish()
+        f.debug_tuple("Cluster").field(&self.members.nodes()).finish()
     }
 }
 
