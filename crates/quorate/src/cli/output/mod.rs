@@ -4,6 +4,7 @@
 //! Reports are rendered in memory, so that tests can inspect them.
 
 pub(super) mod json;
+mod table;
 
 use std::io::{self, IsTerminal, Write};
 
@@ -13,12 +14,10 @@ use serde::Serialize;
 
 use super::failure::Failure;
 use json::Object;
+pub(super) use table::Table;
 
 /// The width of a terminal that does not report its size.
-const COLUMNS_DEFAULT: usize = 100;
-
-/// The width below which a table does not wrap a cell.
-const CELL_COLUMNS_MIN: usize = 7;
+const COLUMNS_DEFAULT: u16 = 100;
 
 /// The values of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -132,12 +131,9 @@ impl Printer {
     }
 
     /// Renders a report for a terminal with this number of columns, or else for a pipe.
-    pub(super) fn render<R: Report>(self, report: &R, columns: Option<usize>) -> Vec<u8> {
+    pub(super) fn render<R: Report>(self, report: &R, columns: Option<u16>) -> Vec<u8> {
         let is_table = R::IS_TABLE_ON_TERMINAL && columns.is_some();
         let default_format = if is_table { Format::Table } else { Format::Simple };
-
-        // In a pipe no cell wraps, because scripts expect one line for each row.
-        let columns = columns.unwrap_or(usize::MAX);
 
         let mut out = Vec::new();
         match self.format.unwrap_or(default_format) {
@@ -158,13 +154,13 @@ impl Printer {
 }
 
 /// Returns the width of standard output, if it is a terminal.
-fn terminal_columns() -> Option<usize> {
+fn terminal_columns() -> Option<u16> {
     if !io::stdout().is_terminal() {
         return None;
     }
 
     match ratatui::crossterm::terminal::size() {
-        Ok((columns, _rows)) if columns > 0 => Some(columns.into()),
+        Ok((columns, _rows)) if columns > 0 => Some(columns),
         Ok(_) | Err(_) => Some(COLUMNS_DEFAULT),
     }
 }
@@ -265,86 +261,9 @@ pub(super) fn pairs_table(pairs: &[KeyValue], style: Style) -> Table {
     Table::new(["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"], rows)
 }
 
-/// Rows under a heading.
-#[derive(Clone, Debug)]
-pub(super) struct Table {
-    heading: Vec<String>,
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    pub(super) fn new<const N: usize>(
-        heading: [&str; N],
-        rows: impl IntoIterator<Item = [String; N]>,
-    ) -> Self {
-        let rows = rows.into_iter().map(Vec::from).collect();
-        Self { heading: heading.map(str::to_owned).into(), rows }
-    }
-
-    /// Returns a table with one cell.
-    pub(super) fn single(heading: &str, value: impl ToString) -> Self {
-        Self::new([heading], [[value.to_string()]])
-    }
-
-    /// Draws the table. If it exceeds `columns`, its widest cells wrap.
-    fn render(&self, columns: usize) -> String {
-        let lines = || std::iter::once(&self.heading).chain(&self.rows);
-        let width =
-            |column: usize| lines().map(|cells| cells[column].chars().count()).max().unwrap_or(0);
-        let mut widths: Vec<usize> = (0..self.heading.len()).map(width).collect();
-        widths.iter_mut().for_each(|width| *width = columns.min(*width));
-        while columns <= widths.iter().map(|width| width + 3).sum()
-            && let Some(widest) = widths.iter_mut().max().filter(|it| CELL_COLUMNS_MIN < **it)
-        {
-            *widest -= 1;
-        }
-        let rule: String =
-            widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect();
-        let rule = rule + "+\n";
-        let line = |cells: &Vec<String>| {
-            let (mut cells, mut text) =
-                (Vec::from_iter(cells.iter().map(|it| it.chars())), String::new());
-            while text.is_empty() || cells.iter().any(|rest| !rest.as_str().is_empty()) {
-                for (rest, &width) in cells.iter_mut().zip(&widths) {
-                    let part = String::from_iter(rest.take(width));
-                    // The width in a format string is limited to 16 bits.
-                    text += &format!("| {part}{} ", " ".repeat(width - part.chars().count()));
-                }
-                text += "|\n";
-            }
-            text
-        };
-        let rows: String = self.rows.iter().map(line).collect();
-        let end = if rows.is_empty() { "" } else { &rule };
-        format!("{rule}{}{rule}{rows}{end}", line(&self.heading))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_table_is_as_wide_as_its_widest_cells() {
-        let table = Table::new(["KEY", "V"], [["ä".to_owned(), "long".to_owned()]]);
-        let expected = "\
-            +-----+------+\n\
-            | KEY | V    |\n\
-            +-----+------+\n\
-            | ä   | long |\n\
-            +-----+------+\n";
-        assert_eq!(table.render(100), expected);
-        assert_eq!(Table::new(["A"], []).render(100), "+---+\n| A |\n+---+\n");
-    }
-
-    #[test]
-    fn the_widest_cells_wrap_to_fit_the_terminal() {
-        let table = Table::new(["KEY", "V"], [["k".to_owned(), "ä".repeat(70_001)]]);
-        let wrapped = table.render(30);
-        assert!(wrapped.lines().all(|line| line.chars().count() == 30));
-        assert_eq!(wrapped.matches('ä').count(), 70_001);
-        assert_eq!(table.render(usize::MAX).lines().count(), 5);
-    }
 
     #[test]
     fn bytes_are_shown_as_they_are_or_in_hex() {
