@@ -132,7 +132,9 @@ impl<M: Machine> Gate<M> {
             sleep(LIST_AGE_MAX).await;
             match self.confirm(caller, route.from, urls).await {
                 Ok(is_member) => is_confirmed.store(is_member, Ordering::Relaxed),
-                Err(reason) => return self.rejections.log(Some(caller.address), &reason),
+                Err(denial) => {
+                    return self.rejections.log(Some(caller.address), &denial.to_string());
+                }
             }
         }
 
@@ -165,7 +167,7 @@ impl<M: Machine> Gate<M> {
             self.local.dialer.invitations.receive(route.from, metadata);
         } else if !method.starts_with("Raft/") {
             // An unconfirmed caller may only lead and campaign.
-            return Err(Status::permission_denied(not_a_member(route.from)));
+            return Err(Status::permission_denied(Denial::NotAMember(route.from).to_string()));
         }
 
         caller.lift_limits();
@@ -237,8 +239,9 @@ impl<M: Machine> Gate<M> {
             self.inbox.push(Event::Unlisted(from, claim.urls.clone()));
         }
 
-        self.confirm(caller, from, &claim.urls).await.map_err(|mut reason| {
-            if is_unlisted && reason == not_a_member(from) {
+        self.confirm(caller, from, &claim.urls).await.map_err(|denial| {
+            let mut reason = denial.to_string();
+            if is_unlisted && matches!(denial, Denial::NotAMember(_)) {
                 reason += ". It already has this cluster's data, so check whether the receiver \
                            runs from an old copy of its data directory";
             }
@@ -274,26 +277,26 @@ impl<M: Machine> Gate<M> {
         caller: &Caller,
         from: NodeId,
         urls: &[String],
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Denial> {
         // One proof suffices for all calls on a connection.
         let from = member_number(from);
         if caller.member.get() == Some(&from) {
             return Ok(true);
         }
-        caller.check_invitation(from)?;
+        caller.check_invitation(from).map_err(Denial::Credentials)?;
 
         let known = self.states.members.lock().clone();
-        if let Err(reason) = self.check_member(caller, from, &known).await {
+        if let Err(denial) = self.check_member(caller, from, &known).await {
             // The local log may lack the entry that added the caller.
             match self.current_members(&known).await {
                 Listing::Members(current) => self.check_member(caller, from, &current).await?,
                 Listing::Unavailable { leaders } => {
                     if has_other_leader(&leaders, from, &known) {
-                        return Err(reason);
+                        return Err(denial);
                     }
 
                     // The caller may be the leader that this member needs, or may need its vote.
-                    self.authenticate(caller, from, urls).await?;
+                    self.authenticate(caller, from, urls).await.map_err(Denial::Credentials)?;
                     return Ok(false);
                 }
             }
@@ -330,17 +333,18 @@ impl<M: Machine> Gate<M> {
         caller: &Caller,
         from: NodeId,
         members: &PeerUrls,
-    ) -> Result<(), String> {
-        let urls = members.get(&from).ok_or_else(|| not_a_member(from))?;
+    ) -> Result<(), Denial> {
+        let urls = members.get(&from).ok_or(Denial::NotAMember(from))?;
 
         let Some(certificate) = &caller.certificate else { return Ok(()) };
-        let names_member = check_name(certificate, from, &self.states.names)?;
+        let names = &self.states.names;
+        let names_member = check_name(certificate, from, names).map_err(Denial::Credentials)?;
         if names_member {
             return Ok(());
         }
 
-        check_owner(certificate, from, members, &self.states.names)?;
-        self.check_peer(caller, urls).await
+        check_owner(certificate, from, members, names).map_err(Denial::Credentials)?;
+        self.check_peer(caller, urls).await.map_err(Denial::Credentials)
     }
 
     /// Checks that the caller's certificate, if TLS requires one, suits a peer with these URLs.
@@ -409,9 +413,14 @@ fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) 
     leaders.iter().any(|leader| *leader != from || known.contains_key(leader))
 }
 
-fn not_a_member(id: NodeId) -> String {
-    let id = id.value();
-    format!("{id:x} is not a member of the cluster; add it first ('quorate member add')")
+/// The reason why a caller is not accepted as the member that it claims to be.
+#[derive(Debug, thiserror::Error)]
+enum Denial {
+    #[error("{:x} is not a member of the cluster; add it first ('quorate member add')", .0.value())]
+    NotAMember(NodeId),
+    /// The caller's certificate or invitation does not fit the member.
+    #[error("{0}")]
+    Credentials(String),
 }
 
 /// The peer services behind the gate.

@@ -535,6 +535,7 @@ fn data_connector(timeouts: Timeouts) -> HttpConnector {
 
 /// Returns the reason why a connection ended, replacing the obscure HTTP/2 message for a dead peer.
 fn reason(status: &Status) -> &str {
+    // hyper has no predicate for this error, so only its text identifies it.
     let message = status.message();
     let is_closed = message.starts_with("h2 protocol error: error reading a body");
     if is_closed { "the connection was closed" } else { message }
@@ -559,4 +560,40 @@ pub(super) fn causes(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tonic::codegen::http::Response;
+
+    use super::*;
+
+    /// Accepts one call and begins its response, but never ends it.
+    async fn begin_response(listener: TcpListener) {
+        let (socket, _) = listener.accept().await.unwrap();
+        let mut connection = h2::server::handshake(socket).await.unwrap();
+
+        let (_request, mut responder) = connection.accept().await.unwrap().unwrap();
+        let _body = responder.send_response(Response::new(()), false).unwrap();
+
+        // The connection writes only while it is polled.
+        connection.accept().await;
+    }
+
+    #[tokio::test]
+    async fn the_text_of_the_libraries_for_a_dead_peer_is_recognised() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let peer = tokio::spawn(begin_response(listener));
+
+        let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
+        let mut client = RaftClient::new(channel);
+        let response = client.append_entries(stream::pending()).await;
+        let mut replies = response.unwrap().into_inner();
+
+        peer.abort();
+        let status = replies.message().await.unwrap_err();
+        assert_eq!(reason(&status), "the connection was closed");
+    }
 }

@@ -22,7 +22,7 @@ use serde::{Deserializer, Serialize};
 
 use super::audit::Audit;
 pub use super::audit::Witness;
-use super::validate::{DEPTH_MAX, NESTED_NIL, validate};
+use super::validate::{DEPTH_MAX, Invalid, validate};
 use super::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 use crate::membership::version::{Release, Version};
 use crate::sessions::SavedReply;
@@ -124,7 +124,7 @@ impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Snapshot for T {
 
 /// Encodes a state as MessagePack, or as RON if MessagePack would change it.
 fn encode_state<T: Serialize + DeserializeOwned>(state: T) -> Result<Vec<u8>, String> {
-    if !validate(&state).is_err_and(|reason| reason == NESTED_NIL) {
+    if !matches!(validate(&state), Err(Invalid::NestedNil)) {
         return encode_checked::<T>(state);
     }
 
@@ -315,7 +315,7 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
 }
 
 fn encoded_len(value: &impl Serialize) -> Result<usize, String> {
-    validate(value)?;
+    validate(value).map_err(|error| error.to_string())?;
     let mut length = Length(0);
     write_named(&mut length, value).map_err(|error| error.to_string())?;
     Ok(length.0)
@@ -366,6 +366,7 @@ fn exactly_if_possible<T>(
     decode: impl Fn(UnknownFields) -> Result<T, String>,
 ) -> Result<T, String> {
     match decode(UnknownFields::Rejected) {
+        // The library reports this only in a text. `the_keys_of_a_map_may_be_tuples` checks it.
         Err(reason) if reason.ends_with("non-string key") => decode(UnknownFields::Ignored),
         result => result,
     }

@@ -3,6 +3,8 @@
 //! `Some(None)` is written like `None`, so a restored member would silently differ. Deep nesting
 //! would overflow the stack of every member that decodes it, at every start.
 
+use std::cell::Cell;
+
 use serde::Serialize;
 use serde::ser::{self, Error as _, Serializer};
 
@@ -11,27 +13,44 @@ type Error = serde::de::value::Error;
 /// The maximum nesting of collections, structs, enums and options.
 pub(super) const DEPTH_MAX: u32 = 256;
 
-/// The error for an option whose value is written as nil.
-pub(super) const NESTED_NIL: &str =
-    "Some(None) and Some(()) are stored like None; use an enum or a bool";
+/// The reason why a value does not survive MessagePack.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Invalid {
+    /// The value of an option is written as nil.
+    #[error("Some(None) and Some(()) are stored like None; use an enum or a bool")]
+    NestedNil,
+    /// The value is nested too deeply, or its own serialization has failed.
+    #[error(transparent)]
+    Other(Error),
+}
 
-pub(super) fn validate(value: &impl Serialize) -> Result<(), String> {
-    Validator { depth: 0 }.child(value).map(drop).map_err(|error| error.to_string())
+pub(super) fn validate(value: &impl Serialize) -> Result<(), Invalid> {
+    let has_nested_nil = Cell::new(false);
+    let validator = Validator { depth: 0, has_nested_nil: &has_nested_nil };
+
+    match validator.child(value) {
+        Ok(_) => Ok(()),
+        Err(_) if has_nested_nil.get() => Err(Invalid::NestedNil),
+        Err(error) => Err(Invalid::Other(error)),
+    }
 }
 
 /// A serializer whose result is true if the value is written as nil.
 #[derive(Clone, Copy)]
-struct Validator {
+struct Validator<'a> {
     depth: u32,
+    /// True after a nested nil. The error cannot carry this fact, because a `Serialize`
+    /// implementation may replace an error by its text.
+    has_nested_nil: &'a Cell<bool>,
 }
 
-impl Validator {
+impl Validator<'_> {
     fn child<T: Serialize + ?Sized>(self, value: &T) -> Result<bool, Error> {
         if DEPTH_MAX < self.depth {
             let text = format!("it has over {DEPTH_MAX} levels of nesting; flatten it");
             return Err(Error::custom(text));
         }
-        value.serialize(Self { depth: self.depth + 1 })
+        value.serialize(Self { depth: self.depth + 1, ..self })
     }
 }
 
@@ -46,7 +65,7 @@ macro_rules! methods {
 
 type Name = &'static str;
 
-impl Serializer for Validator {
+impl Serializer for Validator<'_> {
     type Ok = bool;
     type Error = Error;
     type SerializeSeq = Self;
@@ -75,7 +94,8 @@ impl Serializer for Validator {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<bool, Error> {
         if self.child(value)? {
-            return Err(Error::custom(NESTED_NIL));
+            self.has_nested_nil.set(true);
+            return Err(Error::custom(Invalid::NestedNil));
         }
         Ok(false)
     }
@@ -102,7 +122,7 @@ impl Serializer for Validator {
 /// Implements the traits for compound values, whose methods each receive one child.
 macro_rules! compounds {
     ($($kind:ident: $($name:ident($($key:ty)?))*;)*) => {$(
-        impl ser::$kind for Validator {
+        impl ser::$kind for Validator<'_> {
             type Ok = bool;
             type Error = Error;
 

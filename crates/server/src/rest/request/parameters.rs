@@ -71,6 +71,7 @@ pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
 /// Converts the text with which axum has rejected a query.
 fn parse_error(rejection: &str) -> ApiError {
     // axum reports the name only in its text: "…: NAME: cause" or "…: missing field `NAME`".
+    // The tests of rejected REST requests check both forms.
     let subject = rejection.split(": ").nth(1).unwrap_or_default();
     let (name, problem) = match subject.strip_prefix("missing field ") {
         Some(quoted) => (quoted.trim_matches('`'), "missing"),
