@@ -25,6 +25,7 @@ use tonic::body::Body;
 use tonic::codegen::StdError;
 
 use super::batch::Batched;
+use super::grpc_message;
 use super::inbox::{self, Collector, Opened};
 use super::socket::Socket;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service};
@@ -200,7 +201,10 @@ impl Served {
         let Some(account) = accounts.open(router.presumed_owner(client), bytes) else {
             router.member.telemetry.metrics.refused_calls.increment();
             self.unread_refusals += 1;
-            sender.send_response(refusal(&request), true).ok();
+
+            let mut response = refusal(&request);
+            grpc_message::unescape(response.headers_mut());
+            sender.send_response(response, true).ok();
             return;
         };
 
@@ -357,6 +361,7 @@ impl Exchange {
             }
         }
 
+        grpc_message::unescape(&mut head.headers);
         let stream = self.sender.send_response(Response::from_parts(head, ()), is_empty).ok()?;
         self.is_complete = is_empty;
         Some(stream)
@@ -373,7 +378,8 @@ impl Exchange {
                     self.is_complete = is_last;
                     has_chunks = true;
                 }
-                BodyPart::Trailers(trailers) => {
+                BodyPart::Trailers(mut trailers) => {
+                    grpc_message::unescape(&mut trailers);
                     stream.send_trailers(trailers).ok()?;
                     self.is_complete = true;
                 }

@@ -6,6 +6,7 @@
 
 mod batch;
 mod drain;
+mod grpc_message;
 mod handshake;
 mod http2;
 mod inbox;

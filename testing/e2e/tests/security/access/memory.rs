@@ -293,7 +293,7 @@ impl Calls {
             let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |it| it.code());
             let is_expected = matches!(response.status().as_u16(), 200 | 429 | 503)
                 && matches!(code, Code::Ok | Code::ResourceExhausted | Code::Unavailable);
-            let is_lock_overload = format!("{response:?}").contains("too%20many%20requests");
+            let is_lock_overload = format!("{response:?}").contains("too many requests");
             (!is_expected && !is_lock_overload).then(|| format!("{response:?}"))
         })
     }
