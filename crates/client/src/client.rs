@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -24,7 +25,7 @@ use tonic::codegen::http::{Request, StatusCode};
 use tonic::metadata::MetadataValue;
 use tonic::{Response, Status, Streaming};
 
-use crate::auth::login::{Channel, Credentials, INVALID_TOKEN};
+use crate::auth::login::{Channel, Credentials};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::message::{
@@ -387,7 +388,7 @@ async fn fetch(mut channel: Channel, path: &str) -> Result<Response<Bytes>, Stat
             Some(status) => Err(status),
             None => Ok(Response::new(body)),
         },
-        StatusCode::UNAUTHORIZED => Err(Status::unauthenticated(INVALID_TOKEN)),
+        StatusCode::UNAUTHORIZED => Err(Status::unauthenticated(ErrorKind::InvalidToken.text())),
         StatusCode::FORBIDDEN => Err(Status::permission_denied(problem())),
         _ => Err(Status::unavailable(problem())),
     }

@@ -1,5 +1,6 @@
 //! Request errors, grouped by how the caller can react.
 
+use quorate_proto::ErrorKind;
 use tonic::Code;
 
 use crate::auth::login::is_denial;
@@ -24,7 +25,7 @@ pub enum Error {
         endpoint: Endpoint,
         /// The gRPC status code.
         code: Code,
-        /// The server's own text, such as `etcdserver: mvcc: required revision has been compacted`.
+        /// The server's own text. Use [`Error::kind`] to recognise it.
         message: String,
     },
     /// No endpoint answered a read before its deadline.
@@ -83,6 +84,29 @@ pub enum Loss {
 }
 
 impl Error {
+    /// Returns the cause that the server has reported, if it is a known one.
+    ///
+    /// The kind does not reveal whether a write was applied; see [`Self::is_outcome_unknown`].
+    ///
+    /// ```no_run
+    /// # use quorate_client::{Client, Error, ErrorKind};
+    /// # async fn example(client: Client, lease: i64) -> Result<(), Error> {
+    /// match client.lease_revoke(lease).await {
+    ///     Ok(_) => println!("revoked"),
+    ///     Err(error) if error.kind() == Some(ErrorKind::LeaseNotFound) => println!("expired"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn kind(&self) -> Option<ErrorKind> {
+        if matches!(self, Self::Compacted { .. }) {
+            return Some(ErrorKind::Compacted);
+        }
+
+        ErrorKind::of(self.message()?)
+    }
+
     /// Returns the gRPC status code, if any.
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -158,4 +182,29 @@ fn joined(attempts: &[Attempt]) -> String {
         format!("{}: {}", endpoints.join(" and "), same[0].cause)
     };
     Vec::from_iter(attempts.chunk_by(|a, b| a.cause == b.cause).map(describe)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rejected(code: Code, message: &str) -> Error {
+        Error::Rejected { endpoint: "n1:2379".parse().unwrap(), code, message: message.to_owned() }
+    }
+
+    #[test]
+    fn the_kind_depends_on_the_text_and_not_on_the_code() {
+        for code in [Code::NotFound, Code::Unknown] {
+            let error = rejected(code, "etcdserver: requested lease not found");
+            assert_eq!(error.kind(), Some(ErrorKind::LeaseNotFound));
+        }
+
+        assert_eq!(rejected(Code::NotFound, "something else").kind(), None);
+    }
+
+    #[test]
+    fn a_compacted_watch_has_the_kind_of_a_compacted_read() {
+        let error = Error::Compacted { revision: 1, compact_revision: 2 };
+        assert_eq!(error.kind(), Some(ErrorKind::Compacted));
+    }
 }

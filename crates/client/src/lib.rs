@@ -31,6 +31,8 @@
 //! - If the result of a write remains unknown, the client returns [`Error::OutcomeUnknown`]. The
 //!   caller can then read the key back, or retry if the write is idempotent.
 //!
+//! [`Error::kind`] identifies the cause of a rejection, such as a compacted revision.
+//!
 //! # Coordination
 //!
 //! [`Client::watch`] reports changes, and [`Client::keep_alive`] renews a lease. [`Lock`] and
@@ -69,6 +71,7 @@ pub use coordination::watch::{Changes, Watch, WatchOptions};
 pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observer};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
+pub use quorate_proto::ErrorKind;
 pub use quorate_proto::authpb::permission::Type as PermissionType;
 pub use quorate_tls::{Tls, TlsConfig};
 pub use request::txn::{Condition, Operand, Operation, Relation, Txn};

@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorate_proto::ErrorKind;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, ConnectError, Response, Status, Streaming};
 
-use crate::auth::login::{Channel, NO_USER, is_denial, is_token_error};
+use crate::auth::login::{Channel, has_kind, is_denial, is_token_error};
 use crate::endpoint::Endpoint;
 use crate::error::{Attempt, Error};
 use crate::pool::{Pool, SessionSupport, Slot, causes, text, unconnected};
@@ -53,13 +54,13 @@ enum FailureKind {
     Renew,
 }
 
-/// Error messages which prove that a write had no effect, even if their status code is ambiguous.
-const REJECTIONS: [&str; 5] = [
-    "etcdserver: no leader",
-    "etcdserver: not capable",
-    "etcdserver: rpc not supported for learner",
-    "etcdserver: too many requests",
-    "etcdserver: re-configuration failed due to not enough started members",
+/// The errors which prove that a write had no effect, even if their status code is ambiguous.
+const REJECTIONS: [ErrorKind; 5] = [
+    ErrorKind::NoLeader,
+    ErrorKind::NotCapable,
+    ErrorKind::NotSupportedForLearner,
+    ErrorKind::TooManyRequests,
+    ErrorKind::NotEnoughStarted,
 ];
 
 /// The codes with which a failed write may have been applied, or may be applied later.
@@ -90,7 +91,7 @@ fn classify(kind: Kind, status: &Status) -> FailureKind {
         (Kind::Read, false) if status.code() == Code::Unavailable => FailureKind::TryNext,
         (Kind::Read, false) => FailureKind::Rejected,
         (Kind::Write, false) if status.metadata().contains_key(DRAINING) => FailureKind::TryNext,
-        (Kind::Write, false) if REJECTIONS.contains(&status.message()) => FailureKind::Rejected,
+        (Kind::Write, false) if proves_rejection(status) => FailureKind::Rejected,
         (Kind::Write, false) if AMBIGUOUS.contains(&status.code()) => FailureKind::Unknown,
         (Kind::Write, false) => FailureKind::Rejected,
     }
@@ -120,9 +121,15 @@ fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
     }
 }
 
+/// Returns whether the error is one of the [`REJECTIONS`].
+fn proves_rejection(status: &Status) -> bool {
+    ErrorKind::of(status.message()).is_some_and(|kind| REJECTIONS.contains(&kind))
+}
+
 /// Returns whether the client failed to decode the reply, or the server failed to decode the
 /// request. These cases cannot be distinguished, because they have the same code and text.
 fn is_undecodable(status: &Status) -> bool {
+    // tonic keeps only the text of prost's error. `an_undecodable_reply_is_not_retried` checks it.
     status.code() == Code::Internal
         && status.message().starts_with("failed to decode Protobuf message")
 }
@@ -405,8 +412,8 @@ impl<'a> RetryState<'a> {
 
     /// Discards the token if the member rejected it. Returns whether a new login may help.
     fn discard_token(&mut self, slot: &Slot, channel: &Channel, status: &Status) -> bool {
-        // A request to add a user without a name always fails with this text.
-        let is_final = self.has_discarded_token && status.message() == NO_USER;
+        // A request to add a user without a name always fails with this error.
+        let is_final = self.has_discarded_token && has_kind(status, ErrorKind::UserEmpty);
         let login = self.pool.login.as_ref().filter(|_| is_token_error(status.message()));
         if is_final || !login.is_some_and(|login| login.discard(channel)) {
             return false;

@@ -1,6 +1,6 @@
 //! The status codes of gRPC, for crates that do not depend on a gRPC library.
 
-/// The gRPC status code of a state machine's error.
+/// The gRPC status code of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// etcd assigns no code to the error.

@@ -1,13 +1,16 @@
 //! quorate's protobuf messages. The feature `grpc` adds the services.
 //!
 //! The code is generated from the files in `proto/`. Byte fields are [`bytes::Bytes`], so a decoded
-//! message shares its input buffer.
+//! message shares its input buffer. [`ErrorKind`] is the table of errors.
 
+mod alarm;
 mod code;
+mod error;
 
 use std::fmt;
 
 pub use code::Code;
+pub use error::ErrorKind;
 
 /// Declares a module with the generated code of one protobuf package.
 macro_rules! package {

@@ -1,47 +1,43 @@
-//! Request errors.
+//! Request errors. Their texts and codes are in the table of [`ErrorKind`].
 
-use quorate_proto::Code;
+use quorate_proto::{Code, ErrorKind};
 
 use crate::check::{IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPICS_MAX};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.kind())]
 pub enum Error {
     /// A topic with this name already exists.
-    #[error("quorate: the topic already exists")]
     Exists,
     /// The topic does not exist.
-    #[error("quorate: topic not found; create it first")]
     NotFound,
     /// The topic name is empty.
-    #[error("quorate: the topic name is empty; use 1 to {NAME_BYTES_MAX} bytes")]
+    #[error("{}", self.kind().text_with(&[NAME_BYTES_MAX]))]
     EmptyName,
     /// The topic name exceeds [`NAME_BYTES_MAX`].
-    #[error("quorate: the topic name is too long; use 1 to {NAME_BYTES_MAX} bytes")]
+    #[error("{}", self.kind().text_with(&[NAME_BYTES_MAX]))]
     LongName,
     /// The append request contains no messages.
-    #[error("quorate: no messages to append; provide at least one, which may be empty")]
     NoMessages,
     /// The append request exceeds [`MESSAGES_MAX`].
-    #[error("quorate: too many messages in one request; append at most {MESSAGES_MAX}")]
+    #[error("{}", self.kind().text_with(&[MESSAGES_MAX]))]
     TooManyMessages,
     /// A message exceeds [`MESSAGE_BYTES_MAX`].
-    #[error("quorate: the message is too large; the limit is {MESSAGE_BYTES_MAX} bytes")]
+    #[error("{}", self.kind().text_with(&[MESSAGE_BYTES_MAX]))]
     MessageTooLarge,
     /// The number of topics has reached [`TOPICS_MAX`].
-    #[error("quorate: the limit of {TOPICS_MAX} topics has been reached; delete a topic first")]
+    #[error("{}", self.kind().text_with(&[TOPICS_MAX]))]
     TooManyTopics,
     /// The time for an acknowledgement is out of range.
-    #[error("quorate: the time for the acknowledgement is out of range; use 1 ms to 24 hours")]
     AckTime,
     /// An acknowledgement lists no deliveries, or more than [`MESSAGES_MAX`].
-    #[error("quorate: invalid number of deliveries; acknowledge 1 to {MESSAGES_MAX} per request")]
+    #[error("{}", self.kind().text_with(&[MESSAGES_MAX]))]
     AckCount,
     /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
-    #[error("quorate: {IN_FLIGHT_MAX} messages are already in flight; acknowledge some first")]
+    #[error("{}", self.kind().text_with(&[IN_FLIGHT_MAX]))]
     TooManyInFlight,
     /// A read arrived after [`Topics::discard`](crate::Topics::discard).
-    #[error("quorate: this member is loading a snapshot; retry, or use another member")]
     Discarded,
 }
 
@@ -61,20 +57,38 @@ impl Error {
         Self::TooManyInFlight,
     ];
 
-    /// Returns the gRPC status code for this error.
-    pub fn code(&self) -> Code {
+    /// Returns the kind, which determines the text and the code.
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Exists => Code::AlreadyExists,
-            Self::NotFound => Code::NotFound,
-            Self::EmptyName
-            | Self::LongName
-            | Self::NoMessages
-            | Self::TooManyMessages
-            | Self::MessageTooLarge
-            | Self::AckTime
-            | Self::AckCount => Code::InvalidArgument,
-            Self::TooManyTopics | Self::TooManyInFlight => Code::ResourceExhausted,
-            Self::Discarded => Code::Unavailable,
+            Self::Exists => ErrorKind::TopicExists,
+            Self::NotFound => ErrorKind::TopicNotFound,
+            Self::EmptyName => ErrorKind::EmptyTopicName,
+            Self::LongName => ErrorKind::LongTopicName,
+            Self::NoMessages => ErrorKind::NoMessages,
+            Self::TooManyMessages => ErrorKind::TooManyMessages,
+            Self::MessageTooLarge => ErrorKind::MessageTooLarge,
+            Self::TooManyTopics => ErrorKind::TooManyTopics,
+            Self::AckTime => ErrorKind::InvalidAckTime,
+            Self::AckCount => ErrorKind::InvalidAckCount,
+            Self::TooManyInFlight => ErrorKind::TooManyInFlight,
+            Self::Discarded => ErrorKind::LoadingSnapshot,
+        }
+    }
+
+    /// Returns the gRPC status code.
+    pub fn code(&self) -> Code {
+        self.kind().code()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_text_has_its_numbers_and_reveals_its_kind() {
+        for error in Error::ALL {
+            assert_eq!(ErrorKind::of(&error.to_string()), Some(error.kind()));
         }
     }
 }

@@ -1,91 +1,63 @@
-//! Request errors.
-//!
-//! etcd clients recognize errors by their text. Messages that start with `etcdserver:` must
-//! therefore match etcd's exactly.
+//! Request errors. Their texts and codes are in the table of [`ErrorKind`].
 
-use quorate_proto::Code;
+use quorate_proto::{Code, ErrorKind};
+
+use crate::check::TXN_DEPTH_MAX;
+use crate::ops::txn::REPEATED_PAIRS_MAX;
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.kind())]
 pub enum Error {
     /// The response to a read exceeds the reader's size limit.
-    #[error(
-        "quorate: the response has more than {bytes_max} bytes; read in pages with a limit, \
-         resuming after the last key"
-    )]
+    #[error("{}", self.kind().text_with(&[.bytes_max]))]
     ReadTooLarge {
         /// The limit, in bytes.
         bytes_max: usize,
     },
     /// The list of a read's pairs can never fit into the member's memory.
-    #[error(
-        "quorate: the response has more than {pairs_max} pairs, which exceeds this member's \
-         memory; read in pages with a limit, or use RangeStream"
-    )]
+    #[error("{}", self.kind().text_with(&[.pairs_max]))]
     TooManyPairs {
         /// The limit.
         pairs_max: usize,
     },
     /// The requested revision has already been compacted.
-    #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
     /// A read arrived after [`Store::discard`](crate::Store::discard).
-    #[error("quorate: this member is loading a snapshot; retry, or use another member")]
     Discarded,
     /// A transaction sets a key twice, or sets and deletes the same key.
-    #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
     /// The key is empty.
-    #[error("etcdserver: key is not provided")]
     EmptyKey,
     /// The requested revision is newer than the current revision.
-    #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
     /// The sort order or sort target is unknown.
-    #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
     /// A put uses `ignore_value` or `ignore_lease` on a missing key, or a transaction contains an
     /// empty operation.
-    #[error("etcdserver: key not found")]
     KeyNotFound,
     /// A lease with the requested id exists.
-    #[error("etcdserver: lease already exists")]
     LeaseExists,
     /// The time to live exceeds [`LEASE_TTL_MAX`](crate::LEASE_TTL_MAX).
-    #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
     /// The requested lease does not exist.
-    #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
     /// A put sets both `lease` and `ignore_lease`.
-    #[error("etcdserver: lease is provided")]
     LeaseProvided,
     /// The command has a value that no proposer chooses. etcd has no such error.
-    #[error("quorate: cannot decode the command")]
     Malformed,
     /// The reads of a transaction repeat too many pairs. etcd has no such limit.
-    #[error(
-        "quorate: the transaction's reads return over {} pairs more than the store has keys, so \
-         nothing was changed; set limits, or avoid overlapping ranges",
-        crate::ops::txn::REPEATED_PAIRS_MAX
-    )]
+    #[error("{}", self.kind().text_with(&[REPEATED_PAIRS_MAX]))]
     ReplyTooLarge,
     /// Transactions are nested too deeply. etcd has no such limit.
-    #[error(
-        "quorate: the transaction has more than {} levels of nested transactions; use \
-         fewer levels",
-        crate::check::TXN_DEPTH_MAX
-    )]
+    #[error("{}", self.kind().text_with(&[TXN_DEPTH_MAX]))]
     TooDeep,
     /// A transaction has more operations than allowed.
-    #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
     /// A put sets both `value` and `ignore_value`.
-    #[error("etcdserver: value is provided")]
     ValueProvided,
     /// A reader received a transaction that writes, which must be proposed instead. etcd has no
     /// such error.
-    #[error("quorate: a transaction that writes cannot run as a read")]
     WritesInRead,
 }
 
@@ -110,26 +82,34 @@ impl Error {
         Self::LeaseTtlTooLarge,
     ];
 
-    /// Returns the gRPC status code for this error.
-    pub fn code(&self) -> Code {
+    /// Returns the kind, which determines the text and the code.
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OutOfRange,
-            Self::Discarded => Code::Unavailable,
-            Self::LeaseExists => Code::FailedPrecondition,
-            Self::DuplicateKey
-            | Self::EmptyKey
-            | Self::InvalidSortOption
-            | Self::KeyNotFound
-            | Self::LeaseProvided
-            | Self::TooDeep
-            | Self::TooManyOps
-            | Self::ValueProvided => Code::InvalidArgument,
-            Self::LeaseNotFound => Code::NotFound,
-            Self::ReadTooLarge { .. } | Self::TooManyPairs { .. } | Self::ReplyTooLarge => {
-                Code::ResourceExhausted
-            }
-            Self::Malformed | Self::WritesInRead => Code::Internal,
+            Self::ReadTooLarge { .. } => ErrorKind::ReadTooLarge,
+            Self::TooManyPairs { .. } => ErrorKind::TooManyPairs,
+            Self::Compacted => ErrorKind::Compacted,
+            Self::Discarded => ErrorKind::LoadingSnapshot,
+            Self::DuplicateKey => ErrorKind::DuplicateKey,
+            Self::EmptyKey => ErrorKind::EmptyKey,
+            Self::FutureRevision => ErrorKind::FutureRevision,
+            Self::InvalidSortOption => ErrorKind::InvalidSortOption,
+            Self::KeyNotFound => ErrorKind::KeyNotFound,
+            Self::LeaseExists => ErrorKind::LeaseExists,
+            Self::LeaseTtlTooLarge => ErrorKind::LeaseTtlTooLarge,
+            Self::LeaseNotFound => ErrorKind::LeaseNotFound,
+            Self::LeaseProvided => ErrorKind::LeaseProvided,
+            Self::Malformed => ErrorKind::MalformedCommand,
+            Self::ReplyTooLarge => ErrorKind::TxnReplyTooLarge,
+            Self::TooDeep => ErrorKind::TxnTooDeep,
+            Self::TooManyOps => ErrorKind::TooManyOps,
+            Self::ValueProvided => ErrorKind::ValueProvided,
+            Self::WritesInRead => ErrorKind::WritesInRead,
         }
+    }
+
+    /// Returns the gRPC status code.
+    pub fn code(&self) -> Code {
+        self.kind().code()
     }
 }
 
@@ -154,6 +134,14 @@ mod tests {
         for (error, code, text) in expected {
             assert_eq!(error.to_string(), text);
             assert_eq!(error.code().number(), code, "{error:?}");
+        }
+    }
+
+    #[test]
+    fn each_text_has_its_numbers_and_reveals_its_kind() {
+        let of_reads = [Error::ReadTooLarge { bytes_max: 1 }, Error::TooManyPairs { pairs_max: 1 }];
+        for error in Error::ALL.into_iter().chain(of_reads) {
+            assert_eq!(ErrorKind::of(&error.to_string()), Some(error.kind()));
         }
     }
 }

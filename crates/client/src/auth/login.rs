@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -19,11 +20,12 @@ use tonic::{Code, Status, transport};
 
 use crate::session;
 
-pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-pub(crate) const NO_USER: &str = "etcdserver: user name is empty";
-const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
-const DENIED: &str = "etcdserver: permission denied";
-const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+/// The errors for a missing, invalid or outdated token.
+const TOKEN_ERRORS: [ErrorKind; 3] =
+    [ErrorKind::UserEmpty, ErrorKind::InvalidToken, ErrorKind::OldAuthRevision];
+
+/// The errors for a wrong user name or password.
+const LOGIN_ERRORS: [ErrorKind; 2] = [ErrorKind::AuthFailed, ErrorKind::NoPasswordUser];
 
 /// The token while users are disabled. Once they are enabled, its rejection triggers a login.
 /// Without it, the client would then act as the user that its certificate names.
@@ -107,7 +109,7 @@ impl Login {
                 let request = AuthenticateRequest { name, password };
                 match AuthClient::new(channel.clone()).authenticate(request).await {
                     Ok(response) => response.into_inner().token,
-                    Err(status) if status.message() == NOT_ENABLED => {
+                    Err(status) if has_kind(&status, ErrorKind::AuthNotEnabled) => {
                         if is_old_etcd(channel).await {
                             return Ok(Arc::new(None));
                         }
@@ -179,24 +181,36 @@ impl Service<Request<Body>> for Channel {
     }
 }
 
+/// Returns whether a status reports an error of this kind.
+pub(crate) fn has_kind(status: &Status, kind: ErrorKind) -> bool {
+    ErrorKind::of(status.message()) == Some(kind)
+}
+
 /// Returns whether an error reports a missing, invalid or outdated token.
 pub(crate) fn is_token_error(message: &str) -> bool {
-    [INVALID_TOKEN, NO_USER, OLD_REVISION].contains(&message)
+    ErrorKind::of(message).is_some_and(|kind| TOKEN_ERRORS.contains(&kind))
 }
 
 /// Returns whether an error rejects the credentials or reports a missing permission.
 pub(crate) fn is_denial(code: Code, message: &str) -> bool {
-    matches!(code, Code::PermissionDenied | Code::Unauthenticated)
-        || is_token_error(message)
-        || message.contains(": authentication failed")
+    if matches!(code, Code::PermissionDenied | Code::Unauthenticated) {
+        return true;
+    }
+
+    let Some(kind) = ErrorKind::of(message) else { return false };
+    TOKEN_ERRORS.contains(&kind) || LOGIN_ERRORS.contains(&kind)
 }
 
 /// Converts the reason for a rejected watch into the status that a unary call would return.
 pub(crate) fn cancel_status(reason: &str) -> Status {
-    match reason.split_once(" desc = ").map_or(reason, |(_, message)| message) {
-        DENIED => Status::permission_denied(DENIED),
-        INVALID_TOKEN => Status::unauthenticated(INVALID_TOKEN),
-        message => Status::invalid_argument(message),
+    // The protocol has only a text for the reason. For a denial, that text is a status as Go prints
+    // it: `rpc error: code = CODE desc = MESSAGE`.
+    let message = reason.split_once(" desc = ").map_or(reason, |(_, message)| message);
+
+    match ErrorKind::of(message) {
+        Some(ErrorKind::PermissionDenied) => Status::permission_denied(message),
+        Some(ErrorKind::InvalidToken) => Status::unauthenticated(message),
+        Some(_) | None => Status::invalid_argument(message),
     }
 }
 
@@ -207,8 +221,8 @@ mod tests {
     #[test]
     fn the_reason_for_a_rejected_watch_is_recognised() {
         let status = |text| cancel_status(&format!("rpc error: code = Any desc = {text}"));
-        assert_eq!(status(DENIED).code(), Code::PermissionDenied);
-        assert!(is_token_error(status(OLD_REVISION).message()));
+        assert_eq!(status(ErrorKind::PermissionDenied).code(), Code::PermissionDenied);
+        assert!(is_token_error(status(ErrorKind::OldAuthRevision).message()));
 
         let other = cancel_status("mvcc: watcher range is empty");
         assert!(!is_denial(other.code(), other.message()));

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use quorate_client::{Code, Error, Loss};
+use quorate_client::{Code, Error, ErrorKind, Loss};
 
 use crate::output::note;
 
@@ -17,38 +17,38 @@ pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space o
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
 
-/// The ends of the server's messages, each with its suggested fix.
-const HINTS: &[(&str, &str)] = &[
-    ("required revision has been compacted", "use a later revision"),
-    ("required revision is a future revision", "use an earlier revision"),
-    ("key is not provided", "specify a non-empty key, or use --prefix for all keys"),
-    ("too many operations in txn request", "send fewer pairs per request"),
-    ("request is too large", "split it into smaller requests"),
-    ("database space exceeded", NO_SPACE_HINT),
-    ("create it first", "run 'quorate topic create NAME'"),
-    ("the topic already exists", "use it, or choose another name"),
+/// The errors for which the command line suggests a fix.
+const HINTS: &[(ErrorKind, &str)] = &[
+    (ErrorKind::Compacted, "use a later revision"),
+    (ErrorKind::FutureRevision, "use an earlier revision"),
+    (ErrorKind::EmptyKey, "specify a non-empty key, or use --prefix for all keys"),
+    (ErrorKind::TooManyOps, "send fewer pairs per request"),
+    (ErrorKind::RequestTooLarge, "split it into smaller requests"),
+    (ErrorKind::NoSpace, NO_SPACE_HINT),
+    (ErrorKind::TopicNotFound, "run 'quorate topic create NAME'"),
+    (ErrorKind::TopicExists, "use it, or choose another name"),
     (
-        "requested lease not found",
+        ErrorKind::LeaseNotFound,
         "it may have expired; see 'quorate lease list' and 'quorate lease grant'",
     ),
-    ("too many requests", "the cluster is overloaded; retry later"),
+    (ErrorKind::TooManyRequests, "the cluster is overloaded; retry later"),
     (
-        "given member URLs are invalid",
+        ErrorKind::InvalidMemberUrls,
         "use https://HOST:PORT if the members use TLS, and http://HOST:PORT otherwise",
     ),
-    ("no leader", "is a majority of the members running? Check with 'quorate status --cluster'"),
-    ("user name is empty", "access control is enabled, so use --user or a client certificate"),
-    ("invalid user ID or password", "check --user and the password"),
-    ("invalid auth token", TOKEN_HINT),
-    ("revision of auth store is old", TOKEN_HINT),
-    ("root user does not exist", "run 'quorate user add root' first"),
-    ("user name not found", "see 'quorate user list'"),
-    ("role name not found", "see 'quorate role list'"),
     (
-        "permission is not granted to the role",
-        "specify the keys exactly as 'quorate role get' shows them",
+        ErrorKind::NoLeader,
+        "is a majority of the members running? Check with 'quorate status --cluster'",
     ),
-    ("permission denied", PERMISSION_HINT),
+    (ErrorKind::UserEmpty, "access control is enabled, so use --user or a client certificate"),
+    (ErrorKind::AuthFailed, "check --user and the password"),
+    (ErrorKind::InvalidToken, TOKEN_HINT),
+    (ErrorKind::OldAuthRevision, TOKEN_HINT),
+    (ErrorKind::RootUserNotFound, "run 'quorate user add root' first"),
+    (ErrorKind::UserNotFound, "see 'quorate user list'"),
+    (ErrorKind::RoleNotFound, "see 'quorate role list'"),
+    (ErrorKind::PermissionNotGranted, "specify the keys exactly as 'quorate role get' shows them"),
+    (ErrorKind::PermissionDenied, PERMISSION_HINT),
 ];
 
 /// A one-line error message with the cause and a suggested fix, and an exit code.
@@ -136,21 +136,17 @@ fn hint(error: &Error) -> Option<&'static str> {
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",
         ),
-        Error::Rejected { code, message, .. } => hint_for_rejection(*code, message),
+        Error::Rejected { code: Code::Unimplemented, .. } => {
+            Some("the server at this endpoint does not support this call")
+        }
+        Error::Rejected { .. } => hint_for_kind(error.kind()?),
     }
 }
 
 /// Returns a suggested fix for a request that the server has rejected.
-fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
-    let known = HINTS.iter().find(|(end, _)| message.ends_with(end));
-
-    match known {
-        Some((_, hint)) => Some(*hint),
-        None if code == Code::Unimplemented => {
-            Some("the server at this endpoint does not support this call")
-        }
-        None => None,
-    }
+fn hint_for_kind(kind: ErrorKind) -> Option<&'static str> {
+    let (_, hint) = HINTS.iter().find(|(known, _)| *known == kind)?;
+    Some(hint)
 }
 
 #[cfg(test)]

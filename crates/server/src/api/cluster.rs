@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_auth::Access;
 use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade};
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -26,10 +27,6 @@ use crate::common::initial_cluster::{check_url, hex_id};
 use crate::member::auth::audit;
 use crate::member::{Call, LocalMember};
 use crate::metrics::slow::Part;
-
-const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
-const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-const NOT_A_LEARNER: &str = "can only promote a learner member";
 
 /// The pause before a change is checked or tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -173,7 +170,7 @@ async fn check_change(member: &LocalMember, change: &Change) -> Result<(), Error
         Change::Promote { id } => {
             // Clients already see a member that awaits its automatic promotion as a voter.
             if member.awaits_promotion(id.value()).await {
-                return Err(conflict(NOT_A_LEARNER));
+                return Err(Error::Kind(ErrorKind::NotALearner));
             }
         }
         Change::Remove { .. }
@@ -230,7 +227,7 @@ async fn check_larger_quorum(member: &LocalMember) -> Result<(), Error> {
                 "refused to add a member: only {connected} of {voters} voters are connected; \
                  remove the failed member first, or set --strict-reconfig-check=false"
             );
-            return Err(Error::Unavailable(UNHEALTHY.into()));
+            return Err(Error::Kind(ErrorKind::Unhealthy));
         }
 
         sleep(RETRY_PAUSE).await;
@@ -246,29 +243,21 @@ fn count_connected(member: &LocalMember, ids: &BTreeSet<NodeId>) -> usize {
     ids.iter().filter(|id| id.value() == member.identity.id || is_connected(id.value())).count()
 }
 
-fn conflict(text: &str) -> Error {
-    Error::Conflict(format!("etcdserver: {text}"))
-}
-
 /// Returns etcd's error for a rejected change.
 fn of_change(error: &ChangeError, is_removal: bool) -> Error {
     match error.kind {
-        ChangeErrorKind::NotFound => Error::NotFound("etcdserver: member not found".into()),
+        ChangeErrorKind::NotFound => Error::Kind(ErrorKind::MemberNotFound),
         ChangeErrorKind::Exists | ChangeErrorKind::WasRemoved => {
-            conflict("member ID already exist")
+            Error::Kind(ErrorKind::MemberExists)
         }
-        ChangeErrorKind::AddressTaken => conflict("Peer URLs already exists"),
-        ChangeErrorKind::NotALearner => conflict(NOT_A_LEARNER),
-        ChangeErrorKind::NotReady => {
-            conflict("can only promote a learner member which is in sync with leader")
-        }
-        ChangeErrorKind::Unreachable => Error::Unavailable(UNHEALTHY.into()),
-        ChangeErrorKind::TooMany => conflict("too many learner members in cluster"),
+        ChangeErrorKind::AddressTaken => Error::Kind(ErrorKind::PeerUrlExists),
+        ChangeErrorKind::NotALearner => Error::Kind(ErrorKind::NotALearner),
+        ChangeErrorKind::NotReady => Error::Kind(ErrorKind::LearnerNotReady),
+        ChangeErrorKind::Unreachable => Error::Kind(ErrorKind::Unhealthy),
+        ChangeErrorKind::TooMany => Error::Kind(ErrorKind::TooManyLearners),
         // The request would remove the last member.
-        ChangeErrorKind::Invalid if is_removal => {
-            conflict("re-configuration failed due to not enough started members")
-        }
-        ChangeErrorKind::Invalid => Error::Invalid(BAD_URLS.into()),
+        ChangeErrorKind::Invalid if is_removal => Error::Kind(ErrorKind::NotEnoughStarted),
+        ChangeErrorKind::Invalid => Error::Kind(ErrorKind::InvalidMemberUrls),
         ChangeErrorKind::NotUpgraded => {
             Error::Conflict(format!("quorate: {error}. 'quorate status' names all such members"))
         }
@@ -287,7 +276,7 @@ fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Error> {
     urls.dedup();
 
     if urls.is_empty() || urls.iter().any(|url| check_url(url).is_err()) {
-        return Err(Error::Invalid(BAD_URLS.into()));
+        return Err(Error::Kind(ErrorKind::InvalidMemberUrls));
     }
     Ok(urls)
 }

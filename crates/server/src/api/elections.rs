@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{TryStreamExt, stream};
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest, TxnResponse};
 use quorate_proto::v3electionpb::{
@@ -34,7 +35,7 @@ pub(crate) async fn lock(
 
     let held = locks::acquire(call, name, lease, Bytes::new()).await?;
     let Some(Held { claim, revision }) = held else {
-        return Err(Error::Other("mutex: session is expired".into()));
+        return Err(Error::Kind(ErrorKind::LockLeaseEnded));
     };
 
     Ok(LockResponse { header: Some(call.member.header(revision)), key: claim.key })
@@ -141,7 +142,7 @@ pub(crate) async fn resign(call: &Call, request: ResignRequest) -> Result<Resign
 pub(crate) async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderResponse, Error> {
     let LockState { revision, holder } = locks::holder(call, &request.name).await?;
     if holder.is_none() {
-        return Err(Error::Other("election: no leader".into()));
+        return Err(Error::Kind(ErrorKind::ElectionNoLeader));
     }
 
     Ok(LeaderResponse { header: Some(call.member.header(revision)), kv: holder })
@@ -196,7 +197,7 @@ fn detached(name: Bytes) -> Bytes {
 }
 
 fn not_leader() -> Error {
-    Error::Other("election: not leader".into())
+    Error::Kind(ErrorKind::ElectionNotLeader)
 }
 
 fn no_leader_key() -> Error {

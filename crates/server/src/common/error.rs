@@ -1,13 +1,12 @@
 //! The error of a request, in every layer and for every protocol.
 //!
-//! Its text is the one that gRPC clients receive. Clients match on the texts that begin with
-//! `etcdserver:`, so those must be exactly etcd's.
+//! Its text is the one that gRPC clients receive. Each text that a program must recognise
+//! comes from the table of [`ErrorKind`].
 
 use quorate_node::{Error as NodeError, Impairment};
+use quorate_proto::ErrorKind;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{RequestHeader, SessionError};
-
-const STOPPED: &str = "etcdserver: server stopped";
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,24 +26,24 @@ pub(crate) enum Error {
     Saved(Box<Self>),
 
     /// A replicated alarm rejected the write.
-    #[error("etcdserver: mvcc: database space exceeded")]
+    #[error("{}", ErrorKind::NoSpace)]
     QuotaExceeded,
     /// A full disk rejected the write. It may affect only one member.
-    #[error("etcdserver: mvcc: database space exceeded")]
+    #[error("{}", ErrorKind::NoSpace)]
     DiskFull,
     /// The request was not proposed, because it is too large.
-    #[error("etcdserver: request is too large")]
+    #[error("{}", ErrorKind::RequestTooLarge)]
     TooLarge,
     /// The request exceeds a limit on concurrency or memory.
-    #[error("etcdserver: too many requests")]
+    #[error("{}", ErrorKind::TooManyRequests)]
     TooManyRequests,
     /// The outcome is unknown. A write may still be applied.
-    #[error("etcdserver: request timed out")]
+    #[error("{}", ErrorKind::TimedOut)]
     TimedOut,
-    #[error("{STOPPED}")]
+    #[error("{}", ErrorKind::Stopped)]
     Stopped,
     /// The request requires a known leader.
-    #[error("etcdserver: no leader")]
+    #[error("{}", ErrorKind::NoLeader)]
     NoLeader,
     /// A draining member ended the call. A write may have been applied.
     #[error("{}", cannot_serve(*.0))]
@@ -53,18 +52,18 @@ pub(crate) enum Error {
     #[error("{}", cannot_serve(*.0))]
     Draining(Impairment),
     /// This member has only the public key for tokens.
-    #[error("auth: token signing attempted with verify-only key")]
+    #[error("{}", ErrorKind::CannotSignToken)]
     CannotSign,
 
     /// The message is too large to be decoded.
-    #[error("grpc: received message larger than max ({bytes} vs. {limit})")]
+    #[error("{}", ErrorKind::TooLargeToReceive.text_with(&[.bytes, .limit]))]
     MessageTooLarge { bytes: usize, limit: usize },
     #[error(
         "the request stalled after {received} bytes, and others need its memory; send it again"
     )]
     TooSlow { received: usize },
     /// A request on a stream exceeds the memory budget.
-    #[error("etcdserver: too many requests")]
+    #[error("{}", ErrorKind::TooManyRequests)]
     StreamOverloaded,
     #[error(
         "quorate: snapshot download aborted: the client stopped reading, or the backup retained \
@@ -75,6 +74,9 @@ pub(crate) enum Error {
     Mismatch,
 
     // The remaining variants are for errors that only one operation returns.
+    /// An error with the text and the code of its kind. Each later variant has a text of its own.
+    #[error("{0}")]
+    Kind(ErrorKind),
     /// The request is invalid regardless of the state.
     #[error("{0}")]
     Invalid(String),
@@ -152,7 +154,7 @@ impl From<NodeError> for Error {
 /// after which etcd's clients do not resume a watch.
 fn cannot_serve(impairment: Impairment) -> String {
     if impairment == Impairment::Stopping {
-        return STOPPED.to_owned();
+        return ErrorKind::Stopped.to_string();
     }
     format!("quorate: this member cannot serve, because {impairment}; use another member")
 }

@@ -2,6 +2,7 @@
 //!
 //! The gRPC adapters, the gateway and the metered bodies all send statuses, so this is below them.
 
+use quorate_proto::ErrorKind;
 use quorate_replica::sessions::SessionError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -17,11 +18,12 @@ const DRAINING: &str = "quorate-draining";
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         let status = |code| Self::new(code, error.to_string());
+        let of_kind = |kind: ErrorKind| status(Code::from_i32(kind.code().number()));
 
         match &error {
-            Error::Store(error) => status(Code::from_i32(error.code().number())),
-            Error::Queue(error) => status(Code::from_i32(error.code().number())),
-            Error::Auth(error) => status(Code::from_i32(error.code().number())),
+            Error::Store(error) => of_kind(error.kind()),
+            Error::Queue(error) => of_kind(error.kind()),
+            Error::Auth(error) => of_kind(error.kind()),
             Error::Session(error) => of_session(*error),
 
             // These errors carry metadata for quorate's own clients.
@@ -29,32 +31,33 @@ impl From<Error> for Status {
                 let cause = Self::from(saved.as_ref().clone());
                 with_metadata(cause, session::OUTCOME, "decided")
             }
-            Error::QuotaExceeded => {
-                with_metadata(status(Code::ResourceExhausted), ALARM, "NOSPACE")
-            }
+            Error::QuotaExceeded => with_metadata(of_kind(ErrorKind::NoSpace), ALARM, "NOSPACE"),
             Error::Draining(_) => with_metadata(status(Code::Unavailable), DRAINING, "true"),
 
-            Error::DiskFull
-            | Error::TooManyRequests
-            | Error::MessageTooLarge { .. }
-            | Error::Exhausted(_) => status(Code::ResourceExhausted),
+            Error::Kind(kind) => of_kind(*kind),
+            Error::DiskFull => of_kind(ErrorKind::NoSpace),
+            Error::TooLarge => of_kind(ErrorKind::RequestTooLarge),
+            Error::MessageTooLarge { .. } => of_kind(ErrorKind::TooLargeToReceive),
+            Error::TooManyRequests => of_kind(ErrorKind::TooManyRequests),
+            Error::TimedOut => of_kind(ErrorKind::TimedOut),
+            Error::Stopped => of_kind(ErrorKind::Stopped),
+            Error::NoLeader => of_kind(ErrorKind::NoLeader),
+            Error::CannotSign => of_kind(ErrorKind::CannotSignToken),
 
             // Clients resume their watchers only after this code. It also leaves open whether a
             // write was applied.
-            Error::TimedOut
-            | Error::Stopped
-            | Error::NoLeader
-            | Error::CannotServe(_)
-            | Error::StreamOverloaded
-            | Error::Unavailable(_) => status(Code::Unavailable),
+            Error::CannotServe(_) | Error::StreamOverloaded | Error::Unavailable(_) => {
+                status(Code::Unavailable)
+            }
 
-            Error::TooLarge | Error::Invalid(_) => status(Code::InvalidArgument),
+            Error::Invalid(_) => status(Code::InvalidArgument),
+            Error::Exhausted(_) => status(Code::ResourceExhausted),
             Error::TooSlow { .. } => status(Code::DeadlineExceeded),
             Error::SnapshotAborted => status(Code::Aborted),
             Error::NotFound(_) => status(Code::NotFound),
             Error::Conflict(_) => status(Code::FailedPrecondition),
             Error::Unsupported(_) => status(Code::Unimplemented),
-            Error::CannotSign | Error::Other(_) => status(Code::Unknown),
+            Error::Other(_) => status(Code::Unknown),
             Error::Mismatch => status(Code::Internal),
         }
     }

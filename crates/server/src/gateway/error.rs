@@ -3,10 +3,15 @@
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
+use quorate_proto::ErrorKind;
 use serde_json::json;
 use tonic::{Code, Status};
 
 use super::responses::response;
+
+/// The header with the name of an error's [`ErrorKind`]. The console reacts to it, so that its
+/// scripts need no copy of the texts.
+const KIND: &str = "quorate-error-kind";
 
 /// Returns the response for a failed unary call, or for an invalid request.
 pub(super) fn unary(status: &Status) -> Response {
@@ -14,7 +19,13 @@ pub(super) fn unary(status: &Status) -> Response {
     let message = status.message();
     let body = json!({ "error": message, "code": code, "message": message });
 
-    response(http_status(status.code()), status.metadata().as_ref(), body.to_string().into())
+    let metadata = status.metadata().as_ref();
+    let mut response = response(http_status(status.code()), metadata, body.to_string().into());
+    if let Some(kind) = ErrorKind::of(message) {
+        response.headers_mut().insert(KIND, HeaderValue::from_static(kind.name()));
+    }
+
+    response
 }
 
 /// Returns the response for a stream that failed before its first message.
@@ -64,5 +75,34 @@ fn http_status(code: Code) -> StatusCode {
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_known_error_names_its_kind_for_the_console() {
+        let denied = unary(&Status::permission_denied("etcdserver: permission denied"));
+        assert_eq!(denied.headers()[KIND], "PermissionDenied");
+
+        assert!(!unary(&Status::unknown("something else")).headers().contains_key(KIND));
+    }
+
+    #[test]
+    fn the_console_uses_the_current_names() {
+        let script = include_str!("../status/assets/api.js");
+        assert!(script.contains(KIND));
+
+        for kind in [
+            ErrorKind::PermissionDenied,
+            ErrorKind::LeaseNotFound,
+            ErrorKind::UserEmpty,
+            ErrorKind::Stopped,
+            ErrorKind::OldAuthRevision,
+        ] {
+            assert!(script.contains(kind.name()), "{kind:?}");
+        }
     }
 }

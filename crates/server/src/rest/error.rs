@@ -149,6 +149,7 @@ impl From<Error> for ApiError {
             }
 
             // The remaining errors keep their own text.
+            Error::Kind(kind) => Self::new(http_status(kind.code()), kind.text()),
             Error::NoLeader
             | Error::CannotServe(_)
             | Error::Draining(_)
@@ -233,18 +234,21 @@ impl From<quorate_auth::Error> for ApiError {
 
 impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
-        let status = match error.code() {
-            Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
-            Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
-            Code::NotFound => StatusCode::NOT_FOUND,
-            Code::ResourceExhausted => StatusCode::PAYLOAD_TOO_LARGE,
-            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Code::Internal | Code::Unknown | Code::PermissionDenied | Code::Unauthenticated => {
-                StatusCode::INTERNAL_SERVER_ERROR
-            }
-        };
+        Self::new(http_status(error.code()), error.to_string())
+    }
+}
 
-        Self::new(status, error.to_string())
+/// Returns the HTTP status for an error that needs no special treatment.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::ResourceExhausted => StatusCode::PAYLOAD_TOO_LARGE,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Internal | Code::Unknown | Code::PermissionDenied | Code::Unauthenticated => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
     }
 }
 

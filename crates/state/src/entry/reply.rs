@@ -1,6 +1,7 @@
 //! The result of an entry, and its encoding in a session as the message `Reply` of `entry.proto`.
 
 use prost::Message;
+use quorate_proto::ErrorKind;
 use quorate_proto::entry::reply::Failure;
 use quorate_proto::entry::{self as proto, Empty};
 use quorate_replica::sessions::{SavedReply, SessionError};
@@ -14,7 +15,7 @@ pub type Reply = Result<Response, Error>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The entry cannot be decoded.
-    #[error("quorate: cannot decode the command")]
+    #[error("{}", ErrorKind::MalformedCommand)]
     Malformed,
     /// The entry has a field or an operation of a later release. Apply stops at such an entry.
     #[error("the entry has an operation or a field that this release does not know")]
@@ -27,7 +28,7 @@ pub enum Error {
     Session(#[from] SessionError),
     /// An alarm is active, and the operation adds data. A session saves this reply, or else a
     /// delayed attempt could be applied after the client has seen the rejection.
-    #[error("etcdserver: mvcc: database space exceeded")]
+    #[error("{}", ErrorKind::NoSpace)]
     NoSpace,
     /// The store rejected the operation.
     #[error(transparent)]

@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 
 use self::dispatch::Round;
@@ -73,13 +74,13 @@ impl Default for WatchLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The range ends before its first key.
-    #[error("mvcc: watcher range is empty")]
+    #[error("{}", ErrorKind::EmptyWatchRange)]
     EmptyRange,
     /// The stream already has a watcher with this id.
-    #[error("mvcc: duplicate watch ID provided on the WatchStream")]
+    #[error("{}", ErrorKind::DuplicateWatchId)]
     DuplicateId,
     /// The start revision is negative.
-    #[error("{}", crate::Error::Compacted)]
+    #[error("{}", ErrorKind::Compacted)]
     NegativeRevision,
 }
 

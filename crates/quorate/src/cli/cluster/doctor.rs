@@ -7,12 +7,12 @@ use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
-use quorate_client::message::{Member, StatusResponse};
+use quorate_client::message::{AlarmMember, Member, StatusResponse};
 use quorate_client::{Client, MemberListOptions};
 use quorate_server::{BackupProblem, CLOCK_TOLERANCE};
 use serde::Serialize;
 
-use super::status::{State, cause, describe, size, valid_endpoints};
+use super::status::{State, cause, describe, member_without_space, size, valid_endpoints};
 use crate::cli::Session;
 use crate::cli::failure::{Failure, NO_SPACE_HINT};
 use crate::cli::output::Outcome;
@@ -283,7 +283,7 @@ async fn fetch_state(client: &Client, member: &Member) -> Result<State, String> 
 /// Returns the reason why a responding member cannot serve, if there is one.
 async fn unready_reason(client: &Client, state: &State) -> Option<String> {
     // An alarm concerns the whole cluster, and has its own finding.
-    if let Some(error) = state.status.errors.iter().find(|error| !error.contains("alarm:")) {
+    if let Some(error) = state.status.errors.iter().find(|error| !is_alarm(error)) {
         return Some(error.clone());
     }
 
@@ -449,7 +449,7 @@ fn check_member(observation: &Observation, states: &[&State]) -> Vec<Finding> {
     findings.extend(check_quota(name, &state.status));
 
     for warning in &state.status.quorate_warnings {
-        let is_port = warning.starts_with("the listener");
+        let is_port = state.status.quorate_exposures.contains(warning);
         let check = if is_port { Check::Ports } else { Check::Certificates };
         findings.push(Finding::warning(check, format!("{name} reports that {warning}.")));
     }
@@ -502,10 +502,16 @@ fn check_quota(name: &str, status: &StatusResponse) -> Option<Finding> {
 /// Reports the first alarm. Alarms are replicated, so the members list the same ones.
 fn check_alarms(states: &[&State]) -> Option<Finding> {
     let mut errors = states.iter().flat_map(|state| &state.status.errors);
-    let alarm = errors.find(|error| error.contains("alarm:"))?;
+    let alarm = errors.find(|error| is_alarm(error))?;
 
-    let hint = if alarm.contains("NOSPACE") { NO_SPACE_HINT } else { "read that member's log" };
+    let lacks_space = member_without_space(alarm).is_some();
+    let hint = if lacks_space { NO_SPACE_HINT } else { "read that member's log" };
     Some(Finding::new(Check::Quota, Level::Failure, format!("{}; {hint}.", describe(alarm))))
+}
+
+/// Returns whether an error of a status reports an alarm.
+fn is_alarm(error: &str) -> bool {
+    AlarmMember::from_status_error(error).is_some()
 }
 
 /// Warns about a pending upgrade, or else about members with different releases.
@@ -630,6 +636,12 @@ mod tests {
         let expires = vec!["a.crt expires".to_owned()];
         let found = problems(|status, _| status.quorate_warnings = expires);
         assert_eq!(found, warning(Check::Certificates));
+
+        let found = problems(|status, _| {
+            status.quorate_warnings = vec!["a port is open".to_owned()];
+            status.quorate_exposures = status.quorate_warnings.clone();
+        });
+        assert_eq!(found, warning(Check::Ports));
 
         assert_eq!(problems(|status, _| status.is_learner = true), warning(Check::Quorum));
         assert_eq!(problems(|status, _| status.header = None)[0], (Check::Members, Level::Failure));

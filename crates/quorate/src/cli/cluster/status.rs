@@ -9,8 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use quorate::duration;
-use quorate_client::message::{Member, StatusResponse};
+use quorate_client::message::{AlarmMember, Member, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions};
+use quorate_proto::etcdserverpb::AlarmType;
 use serde::Serialize;
 
 use super::display;
@@ -299,10 +300,10 @@ fn name_at<'a>(members: &'a [Member], endpoint: &Endpoint) -> Option<&'a str> {
     Some(&member.name)
 }
 
-/// Returns the member id in etcd's text for the alarm `NOSPACE`.
-fn member_without_space(error: &str) -> Option<u64> {
-    let id = error.trim_end().strip_prefix("memberID:")?.strip_suffix("alarm:NOSPACE")?;
-    id.trim_end().parse().ok()
+/// Returns the member's id, if an error of a status is the alarm `NOSPACE`.
+pub(super) fn member_without_space(error: &str) -> Option<u64> {
+    let alarm = AlarmMember::from_status_error(error)?;
+    if alarm.alarm() == AlarmType::Nospace { Some(alarm.member_id) } else { None }
 }
 
 /// Formats an error of a status. An alarm gets a hexadecimal id, as in the other columns.

@@ -6,16 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
+use quorate_client::ErrorKind;
+use tokio::time::sleep;
 
-use super::Stop;
 use super::renewals::Renewals;
-use super::side::{Side, has_text};
+use super::side::{RETRY_INTERVAL, Side};
+use super::{Failure, Stop};
 
 /// The time to live for a lease that has ended in the source, but whose keys are still replayed.
 const ENDED_TTL_SECONDS: i64 = 60;
 
 /// The number of leases that are read, granted or revoked at a time.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
+
+/// The number of attempts to learn the time to live of a lease that the source lists. With their
+/// pauses, they take at least a minute.
+const GRANT_ROUNDS_MAX: u32 = 600;
 
 /// The grants, renewals and revocations that give the target the source's leases.
 pub(super) struct Leases<'a> {
@@ -43,18 +49,31 @@ impl<'a> Leases<'a> {
     pub(super) async fn grant(&self, ids: &BTreeSet<i64>) -> Result<(), Stop> {
         let mut missing: Vec<_> =
             ids.iter().copied().filter(|&id| !self.renewals.contains(id)).collect();
-        while !missing.is_empty() {
-            let batch = missing.split_off(missing.len().saturating_sub(CONCURRENT_REQUESTS_MAX));
-            let postponed = self.grant_batch(batch).await?;
-            missing.extend(postponed);
+
+        for _ in 0..GRANT_ROUNDS_MAX {
+            let mut postponed = Vec::new();
+            for batch in missing.chunks(CONCURRENT_REQUESTS_MAX) {
+                postponed.extend(self.grant_batch(batch).await?);
+            }
+            if postponed.is_empty() {
+                return Ok(());
+            }
+
+            // The member of the source that has denied these leases needs time to catch up.
+            sleep(RETRY_INTERVAL).await;
+            missing = postponed;
         }
 
-        Ok(())
+        let id = missing[0];
+        Err(Stop::Failed(Failure::new(format!(
+            "the source lists the lease {id:x}, but does not report its time to live; check the \
+             source with 'quorate status --cluster', and start the mirror again"
+        ))))
     }
 
     /// Grants leases with the source's times to live. Returns the leases that need another attempt,
     /// because the source has not reported that time yet.
-    async fn grant_batch(&self, ids: Vec<i64>) -> Result<Vec<i64>, Stop> {
+    async fn grant_batch(&self, ids: &[i64]) -> Result<Vec<i64>, Stop> {
         let ttls = try_join_all(ids.iter().map(|&id| self.source_ttl(id))).await?;
 
         // A lagging member can deny a new lease, so the list must confirm the end.
@@ -63,7 +82,7 @@ impl<'a> Leases<'a> {
 
         let mut grants = Vec::new();
         let mut postponed = Vec::new();
-        for (id, ttl) in ids.into_iter().zip(ttls) {
+        for (&id, ttl) in ids.iter().zip(ttls) {
             match ttl {
                 Some(ttl) => grants.push(self.grant_one(id, ttl)),
                 None if listed.contains(&id) => postponed.push(id),
@@ -121,7 +140,7 @@ impl<'a> Leases<'a> {
 
         // An earlier attempt may have succeeded without an answer.
         if let Err(error) = grant.await
-            && !has_text(&error, "lease already exists")
+            && error.kind() != Some(ErrorKind::LeaseExists)
         {
             return Err(self.target.stop(error));
         }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use quorate_client::message::ResponseHeader;
-use quorate_client::{Client, Code, Error, RangeOptions, Watch, WatchOptions};
+use quorate_client::{Client, Code, Error, ErrorKind, RangeOptions, Watch, WatchOptions};
 use tokio::time::{Instant, sleep};
 
 use super::{Failure, OWNER_KEY, Stop};
 
 /// The pause before a request is repeated.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The minimum time between two warnings that a side is unavailable.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
@@ -80,14 +80,14 @@ impl Side {
 
     /// Converts an error that a retry cannot fix into the reason why the step ends.
     pub(super) fn stop(&self, error: Error) -> Stop {
-        if matches!(error, Error::Compacted { .. }) || has_text(&error, "has been compacted") {
+        if error.kind() == Some(ErrorKind::Compacted) {
             return Stop::Compacted;
         }
 
         // The usual hints name flags such as `--user`, which apply only to the source.
         let is_target_denied = self.name == "target" && error.is_access_denied();
         let note = if is_target_denied { " (the target's flags begin with --dest-)" } else { "" };
-        let is_future = has_text(&error, "is a future revision");
+        let is_future = error.kind() == Some(ErrorKind::FutureRevision);
 
         let cause = Failure::from(error);
         let failure = Failure::new(format!("a request to the {} failed: {cause}{note}", self.name));
@@ -164,13 +164,8 @@ pub(super) fn is_transient(error: &Error) -> bool {
     match error {
         Error::NotConnected { .. } | Error::NoAnswer { .. } | Error::OutcomeUnknown { .. } => true,
         Error::Rejected { code, .. } => {
-            TRANSIENT_CODES.contains(code) || has_text(error, "too many requests")
+            TRANSIENT_CODES.contains(code) || error.kind() == Some(ErrorKind::TooManyRequests)
         }
         Error::Endpoint(_) | Error::Compacted { .. } | Error::Lost(_) => false,
     }
-}
-
-/// Returns whether the cluster's message contains `text`.
-pub(super) fn has_text(error: &Error, text: &str) -> bool {
-    error.message().is_some_and(|message| message.contains(text))
 }

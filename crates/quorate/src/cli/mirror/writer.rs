@@ -8,10 +8,10 @@ use std::collections::{BTreeSet, VecDeque};
 use futures_util::future::join_all;
 use quorate_client::message::TxnResponse;
 use quorate_client::message::response_op::Response;
-use quorate_client::{Code, DeleteOptions, Error, Txn};
+use quorate_client::{Code, DeleteOptions, Error, ErrorKind, Txn};
 
 use super::leases::Leases;
-use super::side::{Side, has_text, is_transient};
+use super::side::{Side, is_transient};
 use super::write::{Bulk, OPERATIONS_MAX, guard};
 use super::{Failure, Stop};
 use crate::cli::kv::bulk::change::{Change, exceeds_limit};
@@ -198,7 +198,7 @@ impl<'a> Writer<'a> {
 
     /// Prepares another attempt of the first write, or fails if no attempt can succeed.
     async fn on_error(&mut self, error: Error) -> Result<(), Stop> {
-        if exceeds_limit(&error) || has_text(&error, "duplicate key") {
+        if exceeds_limit(&error) || error.kind() == Some(ErrorKind::DuplicateKey) {
             return self.split(&error);
         }
 

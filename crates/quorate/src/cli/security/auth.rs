@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use quorate_client::message::AuthEnableResponse;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, ErrorKind};
 
 use super::EXIT_CODES;
 use super::user::PasswordInput;
@@ -70,7 +70,7 @@ impl Auth {
 /// Enables access control. If the user root lacks the role root, it grants that role first.
 async fn enable(client: &Client) -> Result<AuthEnableResponse, Error> {
     match client.auth_enable().await {
-        Err(error) if error.message() == Some("etcdserver: root user does not have root role") => {}
+        Err(error) if error.kind() == Some(ErrorKind::RootRoleNotGranted) => {}
         result => return result,
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod snapshot;
 
 use quorate_auth::Access;
 use quorate_node::{Impairment, LeadershipTransferError};
+use quorate_proto::ErrorKind;
 use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -57,6 +58,7 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
         db_size_quota: member.data.quota.limit().try_into().unwrap_or(i64::MAX),
 
         quorate_warnings: member.security.warnings(),
+        quorate_exposures: member.security.exposures.clone(),
         quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         quorate_last_term: node.last_term,
         quorate_last_index: node.last_index,
@@ -79,8 +81,7 @@ fn status_errors(member: &LocalMember, has_leader: bool, is_stale: bool) -> Vec<
     }
 
     for alarm in member.alarms() {
-        // This is etcd's text.
-        errors.push(format!("memberID:{} alarm:NOSPACE", alarm.member_id));
+        errors.push(alarm.to_status_error());
     }
 
     if has_leader {
@@ -165,17 +166,13 @@ fn of_transfer(error: LeadershipTransferError) -> Error {
     use LeadershipTransferError::{NotElected, Rejected, Stopped};
 
     match error {
-        Rejected(TransferError::NotLeader { .. }) => {
-            Error::Conflict("etcdserver: not leader".into())
-        }
+        Rejected(TransferError::NotLeader { .. }) => Error::Kind(ErrorKind::NotLeader),
         Rejected(TransferError::NotAVoter | TransferError::NoSuccessor) => {
-            Error::Conflict("etcdserver: bad leader transferee".into())
+            Error::Kind(ErrorKind::InvalidTransferee)
         }
         Rejected(TransferError::Impaired) => Error::Conflict(format!("quorate: {error}")),
         Rejected(TransferError::InProgress { .. }) => Error::Unavailable(error.to_string()),
-        NotElected { .. } => Error::Unavailable(
-            "etcdserver: request timed out, leader transfer took too long".into(),
-        ),
+        NotElected { .. } => Error::Kind(ErrorKind::TransferTimedOut),
         Stopped => Error::Stopped,
     }
 }
@@ -194,19 +191,19 @@ pub(crate) async fn downgrade(
         Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
             Err(of_downgrade(&request.version))
         }
-        Err(_) => Err(Error::Other("etcdserver: unknown method".into())),
+        Err(_) => Err(Error::Kind(ErrorKind::UnknownMethod)),
     }
 }
 
 /// Returns the error for a downgrade to `target`. etcd accepts only the previous minor version.
 fn of_downgrade(target: &str) -> Error {
     let Some(target) = MinorVersion::parse(target) else {
-        return Error::Invalid("etcdserver: wrong downgrade target version format".into());
+        return Error::Kind(ErrorKind::MalformedDowngradeVersion);
     };
 
     let previous = MinorVersion::parse(API_VERSION).map(MinorVersion::previous);
     if previous != Some(target) {
-        return Error::Invalid("etcdserver: invalid downgrade target version".into());
+        return Error::Kind(ErrorKind::InvalidDowngradeVersion);
     }
 
     Error::Conflict(

@@ -15,6 +15,7 @@ use futures_util::{FutureExt, Stream, StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::Frame;
+use quorate_proto::ErrorKind;
 use tokio::task::coop::poll_proceed;
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -216,10 +217,8 @@ impl Encoder {
     fn push_message(&mut self, message: impl ResponseMessage) -> Result<(), Status> {
         let length = message.encoded_len();
         if i32::try_from(length).is_err() {
-            return Err(Status::resource_exhausted(format!(
-                "grpc: trying to send message larger than max ({length} vs. {})",
-                i32::MAX
-            )));
+            let text = ErrorKind::TooLargeToSend.text_with(&[length, i32::MAX as usize]);
+            return Err(Status::resource_exhausted(text));
         }
 
         self.push(length, Protobuf { message }, true);

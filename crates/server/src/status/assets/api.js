@@ -84,15 +84,15 @@ export function bytesOf(text) {
 
 /** The messages that replace the member's most common errors. */
 const ADVICE = {
-  "permission denied": "Your roles do not allow this. Ask an administrator for the permission.",
-  "requested lease not found": "The lease of this version has ended. Create the key again instead.",
-  "user name is empty": "The console cannot use a client certificate. Log in with a password.",
-  "server stopped": "This member has stopped. Start it, or open the page of another member.",
+  PermissionDenied: "Your roles do not allow this. Ask an administrator for the permission.",
+  LeaseNotFound: "The lease of this version has ended. Create the key again instead.",
+  UserEmpty: "The console cannot use a client certificate. Log in with a password.",
+  Stopped: "This member has stopped. Start it, or open the page of another member.",
 };
 
 /**
  * Calls the member that served the page, because other members reject requests from its origin.
- * Throws an error with a message for the visitor. Its `cause` is the member's own text, if any.
+ * Throws an error with a message for the visitor. Its `cause` is the error's kind, if it has one.
  */
 async function send(path, body) {
   const headers = page.login.headers();
@@ -108,19 +108,20 @@ async function send(path, body) {
   if (response.ok) return response;
 
   // The rejection of an earlier token must not end a newer login.
-  const cause = await causeOf(response);
-  const isTokenRejected = response.status === 401 || cause === "revision of auth store is old";
+  const cause = response.headers.get("quorate-error-kind");
+  const problem = await problemOf(response);
+  const isTokenRejected = response.status === 401 || cause === "OldAuthRevision";
   const isTokenCurrent = headers.authorization === page.login.headers().authorization;
   if (isTokenRejected && isTokenCurrent) page.login.require();
 
-  throw new Error(ADVICE[cause] ?? `The request failed: ${cause}.`, { cause });
+  throw new Error(ADVICE[cause] ?? `The request failed: ${problem}.`, { cause });
 }
 
 /** Returns the error text of a failed response, or its status if the body has no such text. */
-async function causeOf(response) {
+async function problemOf(response) {
   const body = await response.json().catch(() => ({}));
   const { error = `HTTP status ${response.status}` } = body;
-  return error.replace("etcdserver: ", "");
+  return error.replace(/^etcdserver: /, "");
 }
 
 /** Calls the JSON gateway, and returns its decoded response. */

@@ -56,7 +56,7 @@ async function readLease(id, knownKeys = []) {
   try {
     lease = await call("lease/timetolive", { ID: id, keys: true });
   } catch (error) {
-    if (error.cause !== "permission denied") throw error;
+    if (error.cause !== "PermissionDenied") throw error;
 
     lease = await call("lease/timetolive", { ID: id, keys: false });
     lease.keys = knownKeys.map((name) => btoa(name));

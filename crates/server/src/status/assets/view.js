@@ -182,7 +182,7 @@ export async function card(id, title, load) {
 
 function failureNotice({ message, cause }) {
   // The gateway ignores client certificates, so a visitor with one must also log in.
-  const needsPassword = cause === "user name is empty";
+  const needsPassword = cause === "UserEmpty";
   return [
     element("p.error", { role: "alert" }, message),
     needsPassword && button("Log in", () => page.login.require()),

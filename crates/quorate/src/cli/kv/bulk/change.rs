@@ -2,10 +2,16 @@
 
 use bytes::Bytes;
 use quorate_client::message::{Event, EventType};
-use quorate_client::{DeleteOptions, Error, Operation, PutOptions};
+use quorate_client::{DeleteOptions, Error, ErrorKind, Operation, PutOptions};
 
-/// The parts of the messages with which etcd and quorate reject a request for its size.
-const LIMIT_ERRORS: [&str; 3] = ["too many operations", "too large", "larger than"];
+/// The errors with which etcd and quorate reject a request for its size.
+const LIMIT_ERRORS: [ErrorKind; 5] = [
+    ErrorKind::TooManyOps,
+    ErrorKind::RequestTooLarge,
+    ErrorKind::TooLargeToReceive,
+    ErrorKind::TooLargeToSend,
+    ErrorKind::TooLargeToForward,
+];
 
 /// A put or a deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +69,5 @@ impl Change {
 
 /// Returns true if a smaller request could succeed.
 pub(in crate::cli) fn exceeds_limit(error: &Error) -> bool {
-    let Some(message) = error.message() else { return false };
-    LIMIT_ERRORS.iter().any(|part| message.contains(part))
+    error.kind().is_some_and(|kind| LIMIT_ERRORS.contains(&kind))
 }

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use quorate_client::message::RangeResponse;
-use quorate_client::{Error, RangeOptions, prefix_end};
+use quorate_client::{Error, ErrorKind, RangeOptions, prefix_end};
 
 /// The intended size of a page. The API limits only the number of keys, so that number adapts.
 const PAGE_BYTES: usize = 4 << 20;
@@ -59,7 +59,8 @@ impl Pager {
 
     /// Returns whether a member has rejected a page that can become smaller.
     pub(super) fn is_too_large(&self, error: &Error) -> bool {
-        self.limit > 1 && error.message().is_some_and(|text| text.contains("read in pages"))
+        self.limit > 1
+            && matches!(error.kind(), Some(ErrorKind::ReadTooLarge | ErrorKind::TooManyPairs))
     }
 
     /// Reduces the next page to one key. Later pages grow again.

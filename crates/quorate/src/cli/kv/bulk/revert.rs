@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::{KeyValue, StatusResponse};
-use quorate_client::{Client, RangeOptions, prefix_end};
+use quorate_client::{Client, ErrorKind, RangeOptions, prefix_end};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_server::backup::archive::Restored;
 use quorate_server::backup::{Backup, HashCheck};
@@ -531,7 +531,7 @@ fn listing_line(action: &str, key: &[u8]) -> String {
 
 /// Converts an error from a read of the history.
 fn explain(error: quorate_client::Error, revision: i64) -> Failure {
-    if error.message().is_some_and(|text| text.ends_with("has been compacted")) {
+    if error.kind() == Some(ErrorKind::Compacted) {
         return Failure::new(format!(
             "revision {revision} has been compacted, so nothing was changed; use a later one, or \
              a backup with --from"

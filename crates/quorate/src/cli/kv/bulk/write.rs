@@ -8,7 +8,8 @@ use bytes::Bytes;
 use quorate_client::message::response_op::Response;
 use quorate_client::message::{KeyValue, ResponseOp};
 use quorate_client::{
-    Client, Code, Condition, DeleteOptions, Error, Operation, PutOptions, RangeOptions, Txn,
+    Client, Code, Condition, DeleteOptions, Error, ErrorKind, Operation, PutOptions, RangeOptions,
+    Txn,
 };
 
 use super::change::{Change, exceeds_limit};
@@ -249,5 +250,5 @@ fn may_concern_one_key(error: &Error) -> bool {
 }
 
 fn has_lease_ended(error: &Error) -> bool {
-    error.message().is_some_and(|text| text.ends_with("requested lease not found"))
+    error.kind() == Some(ErrorKind::LeaseNotFound)
 }

@@ -16,6 +16,7 @@ use aws_lc_rs::hmac;
 use bcrypt::{HashParts, Version};
 use parking_lot::Mutex;
 use quorate_auth::PasswordHash;
+use quorate_proto::ErrorKind;
 use quorate_tls::RemoteAddress;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -88,7 +89,7 @@ impl Passwords {
     /// Hashes a new password. The caller must have authorized the request.
     pub(crate) async fn hash(&self, user: &str, password: String) -> Result<PasswordHash, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
-            return Err(Error::Other("bcrypt: password length exceeds 72 bytes".into()));
+            return Err(Error::Kind(ErrorKind::PasswordTooLong));
         }
 
         let _queued = self.new_passwords.acquire().await.expect("the semaphore is never closed");
