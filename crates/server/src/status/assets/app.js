@@ -123,11 +123,11 @@ function selectNextMember() {
   // A page that was loaded with TLS never sends its token in clear text.
   const knownUrls = [...clientUrls.values()].flat();
   const safeUrls = knownUrls.filter((url) => url.startsWith(location.protocol));
-  const candidates = ["", ...safeUrls];
+  const candidates = ["", ...new Set(safeUrls.map((url) => url.replace(/\/$/, "")))];
 
   const next = candidates.indexOf(polledUrl) + 1;
   if (next < candidates.length) {
-    polledUrl = candidates[next].replace(/\/$/, "");
+    polledUrl = candidates[next];
   } else {
     polledUrl = "";
     announce(model.recordFailure(performance.now()));
