@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 
-use super::budget::{Budgets, Charge, Owner};
-use super::connections::Connection;
-use crate::common::Error;
+use crate::Error;
+use crate::budget::{Budgets, Charge, Owner};
+use crate::connections::Connection;
 
 /// The size up to which a request or a buffer is part of [`CALL_BYTES`].
 pub(crate) const PREPAID_REQUEST_BYTES: usize = 1024;
@@ -33,7 +33,7 @@ const SPARE_BYTES_MAX: usize = 3 * CALL_BYTES;
 
 /// The expected duration of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lifetime {
+pub enum Lifetime {
     /// A call that depends only on the cluster.
     Short,
     /// A stream that must work under any load, such as keep-alives. It may be a spare call.
@@ -44,19 +44,27 @@ pub(crate) enum Lifetime {
 
 /// The source of the accounts of one connection.
 #[derive(Debug)]
-pub(crate) struct Accounts {
+pub struct Accounts {
     budgets: Budgets,
     connection: Arc<Connection>,
     spares: Arc<Semaphore>,
 }
 
 impl Accounts {
-    pub(crate) fn new(budgets: Budgets, connection: Arc<Connection>) -> Arc<Self> {
+    /// Creates the source for `connection`, whose calls are charged to `budgets`.
+    pub fn new(budgets: Budgets, connection: Arc<Connection>) -> Arc<Self> {
         Arc::new(Self { budgets, connection, spares: Arc::new(Semaphore::new(SPARE_CALLS)) })
     }
 
+    /// Returns the accounts of a connection without a socket, whose budgets each have `capacity`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn for_test(capacity: usize) -> Arc<Self> {
+        let [streams, requests, responses] = [capacity; 3].map(crate::budget::Budget::new);
+        Self::new(Budgets { streams, requests, responses }, Connection::unlisted())
+    }
+
     /// Opens the account of a call whose state needs `bytes`. Returns `None` if it does not fit.
-    pub(crate) fn open(self: &Arc<Self>, owner: Owner, bytes: usize) -> Option<Arc<Account>> {
+    pub fn open(self: &Arc<Self>, owner: Owner, bytes: usize) -> Option<Arc<Account>> {
         let payment = match self.budgets.streams.try_reserve(owner, bytes) {
             Some(charge) => Payment::charged(charge),
             None => self.spare(bytes)?,
@@ -65,7 +73,7 @@ impl Accounts {
     }
 
     /// Opens the account of an HTTP/1 call, whose state is part of the connection's memory.
-    pub(crate) fn open_only(self: &Arc<Self>, owner: Owner) -> Arc<Account> {
+    pub fn open_only(self: &Arc<Self>, owner: Owner) -> Arc<Account> {
         self.account(owner, 0, Payment::Connection)
     }
 
@@ -96,7 +104,7 @@ impl Accounts {
 }
 
 /// Returns the memory for the path and the headers of a request.
-pub(crate) fn head_bytes<B>(request: &Request<B>) -> usize {
+pub fn head_bytes<B>(request: &Request<B>) -> usize {
     let mut bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
     for (name, value) in request.headers() {
         bytes += FIELD_BYTES + name.as_str().len() + value.len();
@@ -106,7 +114,7 @@ pub(crate) fn head_bytes<B>(request: &Request<B>) -> usize {
 
 /// The charges of one call.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub struct Account {
     accounts: Arc<Accounts>,
     /// The memory for the call's state.
     bytes: usize,
@@ -114,7 +122,7 @@ pub(crate) struct Account {
     /// True if received data was dropped, because no memory was left to keep it.
     has_overflowed: AtomicBool,
     /// The task of an HTTP/2 call. Aborting it resets the stream.
-    pub(crate) task: OnceLock<AbortHandle>,
+    pub task: OnceLock<AbortHandle>,
 }
 
 #[derive(Debug)]
@@ -155,16 +163,18 @@ impl Account {
         handler.await
     }
 
-    pub(crate) fn connection(&self) -> &Connection {
+    /// Returns the call's connection.
+    pub fn connection(&self) -> &Connection {
         &self.accounts.connection
     }
 
-    pub(crate) fn owner(&self) -> Owner {
+    /// Returns the owner of the call's charges.
+    pub fn owner(&self) -> Owner {
         self.state.lock().owner
     }
 
     /// Charges the call to its checked caller, before its request is read.
-    pub(crate) fn settle(&self, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
+    pub fn settle(&self, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
         let mut state = self.state.lock();
         if state.owner == owner && state.lifetime == lifetime {
             return Ok(());
@@ -184,10 +194,10 @@ impl Account {
             (_, Payment::Connection) => return Ok(()),
             (Some(charge), _) => Payment::charged(charge),
             // A lasting call must not occupy a spare one, which an unlock may need to end it.
-            (None, _) if lifetime == Lifetime::Lasting => return Err(Error::TooManyRequests),
+            (None, _) if lifetime == Lifetime::Lasting => return Err(Error::Overloaded),
             (None, Payment::Spare { .. }) => return Ok(()),
             (None, Payment::Charged { .. }) => {
-                self.accounts.spare(self.bytes).ok_or(Error::TooManyRequests)?
+                self.accounts.spare(self.bytes).ok_or(Error::Overloaded)?
             }
         };
         Ok(())
@@ -195,7 +205,7 @@ impl Account {
 
     /// Reserves the memory of a request. A short call waits its turn. Any other call would keep
     /// others waiting indefinitely, so its request is charged to its stream.
-    pub(super) async fn reserve_request(
+    pub(crate) async fn reserve_request(
         self: &Arc<Self>,
         bytes: usize,
         received: usize,
@@ -203,7 +213,7 @@ impl Account {
         let budgets = &self.accounts.budgets;
         let Terms { owner, lifetime } = self.terms();
         if lifetime != Lifetime::Short {
-            return budgets.streams.try_reserve_lasting(owner, bytes).ok_or(Error::TooManyRequests);
+            return budgets.streams.try_reserve_lasting(owner, bytes).ok_or(Error::Overloaded);
         }
         if let Some(charge) = budgets.requests.try_reserve(owner, bytes) {
             return Ok(charge);
@@ -212,7 +222,7 @@ impl Account {
         // The bytes that have already arrived stay in memory while the call waits.
         let mut waiting = self.cover();
         if !waiting.try_resize(received) {
-            return Err(Error::TooManyRequests);
+            return Err(Error::Overloaded);
         }
 
         // This future needs no waker. The task that records an overflow is this one, and wakes
@@ -227,21 +237,21 @@ impl Account {
         tokio::select! {
             biased;
             charge = budgets.requests.reserve(owner, bytes) => Ok(charge),
-            () = overflow => Err(Error::TooManyRequests),
+            () = overflow => Err(Error::Overloaded),
         }
     }
 
     /// Completes once another call waits for the memory of a request.
-    pub(super) async fn contended(&self, request: &Charge) {
+    pub(crate) async fn contended(&self, request: &Charge) {
         self.accounts.budgets.requests.contended(request).await;
     }
 
     /// Keeps the charge of a received request.
-    pub(super) fn hold_request(&self, request: Charge) {
+    pub(crate) fn hold_request(&self, request: Charge) {
         self.state.lock().request = Some(request);
     }
 
-    pub(super) fn has_request(&self) -> bool {
+    pub(crate) fn has_request(&self) -> bool {
         self.state.lock().request.is_some()
     }
 
@@ -249,13 +259,13 @@ impl Account {
     pub(crate) fn on_overflow(&self) -> Error {
         self.has_overflowed.store(true, Ordering::Relaxed);
         match self.terms().lifetime {
-            Lifetime::Short => Error::TooManyRequests,
+            Lifetime::Short => Error::Overloaded,
             Lifetime::Essential | Lifetime::Lasting => Error::StreamOverloaded,
         }
     }
 
     /// Returns an empty charge for a buffer of this call.
-    pub(crate) fn cover(self: &Arc<Self>) -> Cover {
+    pub fn cover(self: &Arc<Self>) -> Cover {
         Cover { account: self.clone(), charge: None }
     }
 
@@ -273,18 +283,19 @@ struct Terms {
 
 /// The charge for one buffer of a call. It never waits, and a small buffer is free.
 #[derive(Debug)]
-pub(crate) struct Cover {
+pub struct Cover {
     account: Arc<Account>,
     charge: Option<Charge>,
 }
 
 impl Cover {
-    pub(crate) fn account(&self) -> &Account {
+    /// Returns the account of the buffer's call.
+    pub fn account(&self) -> &Account {
         &self.account
     }
 
     /// Sets the size of the buffer. Returns false if it does not fit; shrinking always succeeds.
-    pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
         if bytes <= PREPAID_REQUEST_BYTES {
             self.charge = None;
             return true;
@@ -310,19 +321,12 @@ impl Cover {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use std::iter::from_fn;
 
     use super::*;
-    use crate::limits::budget::Budget;
 
-    pub(crate) const USER: Owner = Owner::User(1);
-
-    /// Returns the accounts of a connection whose budgets each have `capacity`.
-    pub(crate) fn accounts(capacity: usize) -> Arc<Accounts> {
-        let [streams, requests, responses] = [capacity; 3].map(Budget::new);
-        Accounts::new(Budgets { streams, requests, responses }, Connection::unlisted())
-    }
+    const USER: Owner = Owner::User(1);
 
     fn open_all(accounts: &Arc<Accounts>, lifetime: Lifetime) -> Vec<Arc<Account>> {
         let open = || accounts.open(Owner::Anonymous, CALL_BYTES);
@@ -331,7 +335,7 @@ pub(crate) mod tests {
 
     #[test]
     fn an_owner_with_all_watches_can_still_renew_and_unlock() {
-        let accounts = accounts(160 * CALL_BYTES);
+        let accounts = Accounts::for_test(160 * CALL_BYTES);
         let watches = open_all(&accounts, Lifetime::Lasting);
         let renewals = open_all(&accounts, Lifetime::Essential);
         let unlocks = open_all(&accounts, Lifetime::Short);
@@ -340,7 +344,7 @@ pub(crate) mod tests {
 
     #[test]
     fn anonymous_calls_leave_capacity_for_a_login_on_another_connection() {
-        let accounts = accounts(160 * CALL_BYTES);
+        let accounts = Accounts::for_test(160 * CALL_BYTES);
         let flood = Vec::from_iter(from_fn(|| accounts.open(Owner::Anonymous, CALL_BYTES)));
         assert_eq!(flood.len(), 80 + SPARE_CALLS);
         let other = Accounts::new(accounts.budgets.clone(), Connection::unlisted());

@@ -29,7 +29,7 @@ const HEADROOM_DIVISOR: usize = 8;
 
 /// The party that holds a charge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Owner {
+pub enum Owner {
     /// A user, on all connections. The number is a hash of the name.
     User(u64),
     /// A connection while users are disabled. The number is a hash of its address.
@@ -42,11 +42,13 @@ pub(crate) enum Owner {
 }
 
 impl Owner {
-    pub(crate) fn user(name: &str) -> Self {
+    /// Returns the owner that stands for the user with this name.
+    pub fn user(name: &str) -> Self {
         Self::User(hash(name))
     }
 
-    pub(crate) fn connection(address: RemoteAddress) -> Self {
+    /// Returns the owner that stands for the connection from this address.
+    pub fn connection(address: RemoteAddress) -> Self {
         Self::Connection(hash(address))
     }
 }
@@ -61,18 +63,18 @@ fn hash(value: impl Hash) -> u64 {
 ///
 /// A call acquires them in the order of the fields, and never waits for a budget that it holds.
 #[derive(Clone, Debug)]
-pub(crate) struct Budgets {
+pub struct Budgets {
     /// The state of open calls, watchers and waiters.
-    pub(crate) streams: Budget,
+    pub streams: Budget,
     /// The requests that are being received or executed.
-    pub(crate) requests: Budget,
+    pub requests: Budget,
     /// The responses that are being built or sent.
-    pub(crate) responses: Budget,
+    pub responses: Budget,
 }
 
 /// A fair, weighted semaphore. Clones refer to the same budget.
 #[derive(Clone, Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     shared: Arc<Shared>,
 }
 
@@ -95,7 +97,7 @@ struct State {
     /// The largest amount that the exemption may cover.
     exempt_max: usize,
     /// The owners that hold something or wait.
-    accounts: BTreeMap<Owner, Account>,
+    holdings: BTreeMap<Owner, Holding>,
     /// The waiting owners, beginning with the one that needs the least.
     by_need: BTreeSet<Need>,
     /// The waiting owners, in the order in which they receive the exemption.
@@ -114,7 +116,7 @@ struct Need {
 
 /// The holdings and the waiters of one owner.
 #[derive(Debug, Default)]
-struct Account {
+struct Holding {
     /// The part of the capacity that the owner holds. It excludes the exemption.
     held: usize,
     /// The waiters by their tickets.
@@ -145,7 +147,7 @@ fn free_needed(held: usize, amount: usize) -> usize {
     held.saturating_add(amount.saturating_mul(2))
 }
 
-impl Account {
+impl Holding {
     /// Returns the amount of the first waiter.
     fn first_amount(&self) -> Option<usize> {
         let (_, waiter) = self.queue.first_key_value()?;
@@ -159,34 +161,34 @@ impl Account {
 }
 
 impl State {
-    /// Changes an account, and updates the free amount and the indexes to match.
-    fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Account) -> T) -> T {
-        let account = self.accounts.entry(owner).or_default();
-        let held_before = account.held;
-        let needed_before = account.free_needed();
+    /// Changes a holding, and updates the free amount and the indexes to match.
+    fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Holding) -> T) -> T {
+        let holding = self.holdings.entry(owner).or_default();
+        let held_before = holding.held;
+        let needed_before = holding.free_needed();
 
-        let result = change(account);
-        self.free = self.free + held_before - account.held;
+        let result = change(holding);
+        self.free = self.free + held_before - holding.held;
 
         if let Some(free) = needed_before {
             self.by_need.remove(&Need { free, owner });
         }
 
-        if let Some(free) = account.free_needed() {
+        if let Some(free) = holding.free_needed() {
             // The owner waits. It keeps its turn, or else receives the last one.
             self.by_need.insert(Need { free, owner });
-            if account.turn.is_none() {
+            if holding.turn.is_none() {
                 self.counter += 1;
-                account.turn = Some(self.counter);
+                holding.turn = Some(self.counter);
                 self.by_turn.insert(self.counter, owner);
             }
         } else {
-            // The owner does not wait, so it needs an account only while it holds something.
-            if let Some(turn) = account.turn.take() {
+            // The owner does not wait, so it needs a holding only while it holds something.
+            if let Some(turn) = holding.turn.take() {
                 self.by_turn.remove(&turn);
             }
-            if account.held == 0 {
-                self.accounts.remove(&owner);
+            if holding.held == 0 {
+                self.holdings.remove(&owner);
             }
         }
 
@@ -194,7 +196,7 @@ impl State {
     }
 
     fn held(&self, owner: Owner) -> usize {
-        self.accounts.get(&owner).map_or(0, |account| account.held)
+        self.holdings.get(&owner).map_or(0, |holding| holding.held)
     }
 
     fn has_waiters(&self) -> bool {
@@ -209,10 +211,10 @@ impl State {
     /// Takes `amount` as if the capacity were smaller by `headroom`.
     fn try_take_leaving(&mut self, owner: Owner, amount: usize, headroom: usize) -> bool {
         let free = self.free.saturating_sub(headroom);
-        self.update(owner, |account| {
-            let fits = amount == 0 || free_needed(account.held, amount) <= free;
+        self.update(owner, |holding| {
+            let fits = amount == 0 || free_needed(holding.held, amount) <= free;
             if fits {
-                account.held += amount;
+                holding.held += amount;
             }
             fits
         })
@@ -220,7 +222,7 @@ impl State {
 
     /// Releases a grant, and serves the waiters that now fit.
     fn release(&mut self, owner: Owner, grant: Grant) {
-        self.update(owner, |account| account.held -= grant.counted);
+        self.update(owner, |holding| holding.held -= grant.counted);
         self.exempt -= grant.exempt;
         self.serve_waiters();
     }
@@ -246,10 +248,10 @@ impl State {
         }
 
         // An owner whose waiter is too large keeps its turn, but lets the others pass.
-        let accounts = &self.accounts;
+        let holdings = &self.holdings;
         let exempt_max = self.exempt_max;
         let fits = |_: &u64, owner: &mut Owner| {
-            accounts[owner].first_amount().is_some_and(|amount| amount <= exempt_max)
+            holdings[owner].first_amount().is_some_and(|amount| amount <= exempt_max)
         };
 
         let (_, owner) = self.by_turn.extract_if(.., fits).next()?;
@@ -258,15 +260,15 @@ impl State {
 
     /// Grants the amount of an owner's first waiter, from the exemption or from the capacity.
     fn serve_first_waiter(&mut self, owner: Owner, is_exempt: bool) {
-        let grant = self.update(owner, |account| {
-            let (_, waiter) = account.queue.pop_first().expect("a waiting owner has a waiter");
+        let grant = self.update(owner, |holding| {
+            let (_, waiter) = holding.queue.pop_first().expect("a waiting owner has a waiter");
 
             let grant = if is_exempt {
                 // The owner has used its turn. If it still waits, `update` gives it the last one.
-                account.turn = None;
+                holding.turn = None;
                 Grant { counted: 0, exempt: waiter.amount }
             } else {
-                account.held += waiter.amount;
+                holding.held += waiter.amount;
                 Grant { counted: waiter.amount, exempt: 0 }
             };
 
@@ -280,7 +282,8 @@ impl State {
 }
 
 impl Budget {
-    pub(crate) fn new(capacity: usize) -> Self {
+    /// Creates a budget in which all of `capacity` is free.
+    pub fn new(capacity: usize) -> Self {
         let state = State { free: capacity, exempt_max: usize::MAX, ..State::default() };
         let shared = Shared {
             state: Mutex::new(state),
@@ -291,25 +294,26 @@ impl Budget {
         Self { shared: Arc::new(shared) }
     }
 
-    pub(crate) fn capacity(&self) -> usize {
+    /// Returns the amount that the owners share, without the exemption.
+    pub fn capacity(&self) -> usize {
         self.shared.capacity
     }
 
     /// Returns the amount that is held beside the capacity.
-    pub(crate) fn exempt(&self) -> usize {
+    pub fn exempt(&self) -> usize {
         self.shared.state.lock().exempt
     }
 
     /// Sets the largest amount that the exemption may cover. A larger reservation waits, and a
     /// larger charge [must end](Charge::is_too_large).
-    pub(crate) fn limit_exemption(&self, amount: usize) {
+    pub fn limit_exemption(&self, amount: usize) {
         let mut state = self.shared.state.lock();
         state.exempt_max = amount;
         state.serve_waiters();
     }
 
     /// Returns true if the exemption could cover `amount` now.
-    pub(crate) fn can_exempt(&self, amount: usize) -> bool {
+    pub fn can_exempt(&self, amount: usize) -> bool {
         amount <= self.shared.state.lock().exempt_max
     }
 
@@ -319,7 +323,7 @@ impl Budget {
     }
 
     /// Reserves `amount` if it fits now. The exemption is not used.
-    pub(crate) fn try_reserve(&self, owner: Owner, amount: usize) -> Option<Charge> {
+    pub fn try_reserve(&self, owner: Owner, amount: usize) -> Option<Charge> {
         // An empty charge always fits, and needs no lock.
         if amount > 0 {
             let is_taken = self.shared.state.lock().try_take(owner, amount);
@@ -332,14 +336,14 @@ impl Budget {
 
     /// Reserves `amount` for something that may last indefinitely, such as a watcher. Such charges
     /// leave room for short calls, also for those of their own owner.
-    pub(crate) fn try_reserve_lasting(&self, owner: Owner, amount: usize) -> Option<Charge> {
+    pub fn try_reserve_lasting(&self, owner: Owner, amount: usize) -> Option<Charge> {
         let mut charge = self.charge(owner, Grant::default());
         let fits = charge.try_grow_lasting(amount);
         fits.then_some(charge)
     }
 
     /// Reserves `amount`, and waits for its turn if necessary. Cancelling it loses only the turn.
-    pub(crate) async fn reserve(&self, owner: Owner, amount: usize) -> Charge {
+    pub async fn reserve(&self, owner: Owner, amount: usize) -> Charge {
         if let Some(charge) = self.try_reserve(owner, amount) {
             return charge;
         }
@@ -350,7 +354,7 @@ impl Budget {
     }
 
     /// Completes once a waiting owner has a claim to `charge`.
-    pub(crate) async fn contended(&self, charge: &Charge) {
+    pub async fn contended(&self, charge: &Charge) {
         loop {
             // Subscribe before the checks, so that a shortage that begins after them is not lost.
             let shortage = self.shared.shortage.notified();
@@ -377,7 +381,7 @@ impl Budget {
         let had_waiters = state.has_waiters();
         state.counter += 1;
         let number = state.counter;
-        state.update(owner, |account| account.queue.insert(number, waiter));
+        state.update(owner, |holding| holding.queue.insert(number, waiter));
 
         // The exemption may serve the new waiter at once, and then there is no shortage.
         state.serve_waiters();
@@ -398,7 +402,7 @@ impl Budget {
 struct Ticket<'a> {
     budget: &'a Budget,
     owner: Owner,
-    /// The waiter's key in [`Account::queue`].
+    /// The waiter's key in [`Holding::queue`].
     number: u64,
     grant: oneshot::Receiver<Grant>,
 }
@@ -406,7 +410,7 @@ struct Ticket<'a> {
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut state = self.budget.shared.state.lock();
-        state.update(self.owner, |account| account.queue.remove(&self.number));
+        state.update(self.owner, |holding| holding.queue.remove(&self.number));
 
         // Even an empty release is needed, because the owner's next waiter may fit.
         let unreceived = self.grant.try_recv().unwrap_or_default();
@@ -416,14 +420,15 @@ impl Drop for Ticket<'_> {
 
 /// A reserved amount, which is released on drop.
 #[derive(Debug)]
-pub(crate) struct Charge {
+pub struct Charge {
     budget: Budget,
     owner: Owner,
     grant: Grant,
 }
 
 impl Charge {
-    pub(crate) fn amount(&self) -> usize {
+    /// Returns the reserved amount.
+    pub fn amount(&self) -> usize {
         self.grant.counted + self.grant.exempt
     }
 
@@ -433,7 +438,7 @@ impl Charge {
     }
 
     /// Reserves `amount` more, like [`Budget::try_reserve_lasting`].
-    pub(crate) fn try_grow_lasting(&mut self, amount: usize) -> bool {
+    pub fn try_grow_lasting(&mut self, amount: usize) -> bool {
         let headroom = self.budget.shared.headroom;
         self.try_grow_leaving(amount, headroom)
     }
@@ -447,7 +452,7 @@ impl Charge {
     }
 
     /// Releases all but `amount`. An exempt charge gives up the exemption if the rest fits.
-    pub(crate) fn shrink_to(&mut self, amount: usize) {
+    pub fn shrink_to(&mut self, amount: usize) {
         if self.amount() <= amount {
             return;
         }
@@ -540,7 +545,7 @@ mod tests {
         let state = budget.shared.state.lock();
         assert_eq!(state.free, capacity);
         assert_eq!(state.exempt, 0);
-        assert!(state.accounts.is_empty());
+        assert!(state.holdings.is_empty());
         assert!(state.by_need.is_empty());
         assert!(state.by_turn.is_empty());
     }

@@ -11,7 +11,7 @@
 //! thus never waits for silent ones.
 //!
 //! A user's connection with an active call is closed only if it has left a response unread, and
-//! other clients need its resources ([`super::delivery`]). The last few connections below the limit
+//! other clients need its resources ([`crate::delivery`]). The last few connections below the limit
 //! are reserved for health probes, so that a busy member is not mistaken for a dead one.
 //!
 //! The metrics URLs have their own, smaller table, in which all connections are anonymous.
@@ -32,9 +32,8 @@ use quorate_tls::RemoteAddress;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::budget::{Budget, Charge, Owner};
-use super::delivery::Outgoing;
-use super::memory::Memory;
+use crate::budget::{Budget, Charge, Owner};
+use crate::delivery::Outgoing;
 
 /// The bounds on the number of connections to metrics URLs.
 const METRICS_CONNECTIONS_MIN: usize = 16;
@@ -51,7 +50,7 @@ pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
 
 /// The connections of all members in a process, which share its file descriptors.
 #[derive(Clone, Debug)]
-pub(crate) struct ConnectionTables {
+pub struct ConnectionTables {
     /// The connections to the client URLs.
     pub(crate) clients: Arc<Connections>,
     /// The connections to the metrics URLs.
@@ -59,12 +58,13 @@ pub(crate) struct ConnectionTables {
 }
 
 impl ConnectionTables {
-    /// Divides the limits of a process between the two tables.
-    pub(crate) fn new(memory: Memory, descriptors: usize) -> Self {
+    /// Divides the limits of a process between the two tables. `clients_max` is the number of
+    /// connections for which it has memory, and `descriptors` its limit on open files.
+    pub fn new(clients_max: usize, descriptors: usize) -> Self {
         let available = descriptors.saturating_sub(DESCRIPTORS_RESERVED);
         let metrics =
             (available / METRICS_DIVISOR).clamp(METRICS_CONNECTIONS_MIN, METRICS_CONNECTIONS_MAX);
-        let clients = available.saturating_sub(metrics).min(memory.connections_max());
+        let clients = available.saturating_sub(metrics).min(clients_max);
 
         Self {
             clients: Connections::new(clients.max(1), FIRST_CALL_MAX),
@@ -105,10 +105,11 @@ struct Open {
 
 /// An open connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The reference point of `idle_since`.
     epoch: Instant,
-    pub(crate) address: RemoteAddress,
+    /// The client's address.
+    pub address: RemoteAddress,
     /// The number of active calls.
     calls: AtomicUsize,
     /// True once a call on the connection was allowed to use the member's data.
@@ -152,7 +153,7 @@ pub(crate) struct Slot {
 
 impl Connections {
     /// Creates a table for at most `slots` connections.
-    pub(super) fn new(slots: usize, first_call_max: Duration) -> Arc<Self> {
+    pub(crate) fn new(slots: usize, first_call_max: Duration) -> Arc<Self> {
         Arc::new(Self {
             slots: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             // An owner receives half of a budget, which gives three quarters of the slots.
@@ -334,6 +335,13 @@ impl Connection {
         }
     }
 
+    /// Returns a connection that belongs to no table.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn unlisted() -> Arc<Self> {
+        let table = Connections::new(100, FIRST_CALL_MAX);
+        Arc::new(Self::new(&table, RemoteAddress::Unix(1), false))
+    }
+
     /// Returns true if no call is active.
     fn is_idle(&self) -> bool {
         self.calls.load(Ordering::Relaxed) == 0
@@ -344,7 +352,7 @@ impl Connection {
     }
 
     /// Returns true until the connection is both identified and established.
-    pub(crate) fn is_anonymous(&self) -> bool {
+    pub fn is_anonymous(&self) -> bool {
         !(self.is_identified() && self.is_established())
     }
 
@@ -354,12 +362,12 @@ impl Connection {
     }
 
     /// Records that a caller on this connection may use the member's data.
-    pub(crate) fn on_identified(&self) {
+    pub fn on_identified(&self) {
         self.is_identified.store(true, Ordering::Relaxed);
     }
 
     /// Records that a user has called. Beyond that user's share, the connection stays anonymous.
-    pub(crate) fn on_user(&self, user: Owner) {
+    pub fn on_user(&self, user: Owner) {
         let Some(charge) = self.users.try_reserve(user, 1) else { return };
 
         // If the connection already has a user, this drops the new charge.
@@ -368,7 +376,7 @@ impl Connection {
     }
 
     /// Returns the first user on this connection.
-    pub(crate) fn user(&self) -> Option<Owner> {
+    pub fn user(&self) -> Option<Owner> {
         self.user.get().map(|user| user.owner)
     }
 
@@ -403,31 +411,33 @@ impl Connection {
     }
 
     /// Records the start of a call.
-    pub(crate) fn begin_call(self: &Arc<Self>, outgoing: Arc<Outgoing>) -> Call {
+    pub fn begin_call(self: &Arc<Self>, outgoing: Arc<Outgoing>) -> ActiveCall {
         self.calls.fetch_add(1, Ordering::Relaxed);
         if self.is_for_probes {
             // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
-        Call { connection: self.clone(), outgoing }
+        ActiveCall { connection: self.clone(), outgoing }
     }
 }
 
 /// An active call. Its connection is not idle until this guard is dropped.
 #[derive(Debug)]
-pub(crate) struct Call {
-    pub(crate) connection: Arc<Connection>,
-    pub(crate) outgoing: Arc<Outgoing>,
+pub struct ActiveCall {
+    /// The call's connection.
+    pub connection: Arc<Connection>,
+    /// The state of the call's response.
+    pub outgoing: Arc<Outgoing>,
 }
 
-impl Call {
+impl ActiveCall {
     /// Returns true if the connection serves only probes.
-    pub(crate) fn is_for_probes(&self) -> bool {
+    pub fn is_for_probes(&self) -> bool {
         self.connection.is_for_probes
     }
 }
 
-impl Drop for Call {
+impl Drop for ActiveCall {
     fn drop(&mut self) {
         let connection = &self.connection;
         connection.idle_since.store(milliseconds_since(connection.epoch), Ordering::Relaxed);
@@ -449,21 +459,11 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::limits::delivery::CallBody;
+    use crate::delivery::CallBody;
 
     const HOST: RemoteAddress = RemoteAddress::Unix(1);
 
-    impl Connection {
-        /// Returns a connection that belongs to no table.
-        pub(crate) fn unlisted() -> Arc<Self> {
-            let connections = Connections::new(100, FIRST_CALL_MAX);
-            let permit = connections.slots.clone().try_acquire_owned().unwrap();
-            let slot = connections.open(permit, HOST);
-            slot.connection.clone()
-        }
-    }
-
-    fn user_call(slot: &Slot) -> Call {
+    fn user_call(slot: &Slot) -> ActiveCall {
         slot.connection.establish();
         slot.connection.on_identified();
         slot.connection.begin_call(Arc::default())
@@ -535,7 +535,7 @@ mod tests {
         let other_host = RemoteAddress::Tcp(([10, 0, 0, 1], 1).into());
         let probe = connections.open(connections.reserve().await, other_host);
 
-        let mut attackers: Vec<(Call, Slot)> = Vec::new();
+        let mut attackers: Vec<(ActiveCall, Slot)> = Vec::new();
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);
             attackers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());
@@ -578,7 +578,7 @@ mod tests {
             slots.retain(|slot| !slot.connection.is_evicted_anonymous());
         }
 
-        assert!(!calls.iter().any(Call::is_for_probes));
+        assert!(!calls.iter().any(ActiveCall::is_for_probes));
         assert_eq!(slots.iter().filter(|slot| !slot.connection.is_anonymous()).count(), 75);
     }
 
@@ -591,7 +591,7 @@ mod tests {
             busy.extend(open(&connections, 1).await);
             calls.push(user_call(&busy[position]));
         }
-        assert!(!calls.iter().any(Call::is_for_probes));
+        assert!(!calls.iter().any(ActiveCall::is_for_probes));
 
         let last = connections.open(connections.reserve().await, HOST);
         let call = last.connection.begin_call(Arc::default());

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 /// The kind of a call's resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Holder {
+pub enum Holder {
     /// A large request, which holds the memory for its whole length while it arrives.
     Request,
     /// A response that holds a part of the budget for responses.
@@ -82,11 +82,11 @@ const RESPONSE_TURNOVER_TIME: Duration = Duration::from_secs(30);
 
 /// The ways in which a holder is behind, at one moment. The default is no delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Delay {
+pub struct Delay {
     /// The time since its last progress.
-    pub(crate) pause: Duration,
+    pub pause: Duration,
     /// The time by which it is behind its minimum rate. That includes the pause.
-    pub(crate) lag: Duration,
+    pub lag: Duration,
     /// The time since the last progress of any holder on its connection.
     pub(crate) connection_pause: Duration,
 }
@@ -111,7 +111,7 @@ pub(crate) fn time_left(holder: Holder, pressure: Pressure, delay: Delay) -> Opt
 
 /// Completes when a holder must end, unless it makes progress first and drops this future.
 /// `contended` completes once another call waits for its resource.
-pub(crate) async fn overdue(holder: Holder, delay: Delay, contended: impl Future<Output = ()>) {
+pub async fn overdue(holder: Holder, delay: Delay, contended: impl Future<Output = ()>) {
     let wait = async |pressure| match time_left(holder, pressure, delay) {
         Some(time) => sleep(time).await,
         None => pending().await,

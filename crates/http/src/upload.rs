@@ -2,7 +2,7 @@
 //!
 //! A large request reserves all of its memory at once, so requests never wait for each other
 //! halfway. While it waits its turn, flow control pauses its sender. Afterwards, the
-//! [rule for slow clients](super::slow_clients) applies.
+//! [rule for slow clients](crate::slow_clients) applies.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::codegen::StdError;
 
-use super::account::{Account, PREPAID_REQUEST_BYTES};
-use super::slow_clients::{Holder, Meter, overdue};
-use crate::common::Error;
+use crate::Error;
+use crate::account::{Account, PREPAID_REQUEST_BYTES};
+use crate::slow_clients::{Holder, Meter, overdue};
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
-pub(crate) const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// The memory of a JSON request as a multiple of its text, which is decoded and encoded again.
 const JSON_COPIES: usize = 3;
@@ -28,59 +28,35 @@ const JSON_COPIES: usize = 3;
 /// The time limit for discarding the rest of a rejected body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The reason why a body was not read.
-#[derive(Debug)]
-pub(crate) enum UploadError {
-    /// The body has at least `bytes` bytes, which exceeds `limit`.
-    TooLarge {
-        bytes: usize,
-        limit: usize,
-    },
-    Failed(Status),
-}
-
-impl<E: Into<Status>> From<E> for UploadError {
-    fn from(error: E) -> Self {
-        Self::Failed(error.into())
-    }
-}
-
-impl UploadError {
-    pub(crate) fn into_status(self) -> Status {
-        match self {
-            Self::TooLarge { bytes, limit } => Error::MessageTooLarge { bytes, limit }.into(),
-            Self::Failed(status) => status,
-        }
-    }
-}
-
 /// The body of a request.
-pub(crate) trait Upload: Body<Data = Bytes, Error: Into<StdError>> + Unpin {}
+pub trait Upload: Body<Data = Bytes, Error: Into<StdError>> + Unpin {}
 
 impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Upload for B {}
 
 /// Returns the position of the first gRPC message in `received`, once its prefix is complete.
-pub(crate) fn find_message(received: &[u8], limit: usize) -> Result<Option<Range<usize>>, Status> {
+pub fn find_message(received: &[u8], limit: usize) -> Result<Option<Range<usize>>, Error> {
     let Some(&[flag, ref length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
 
     let bytes = u32::from_be_bytes(*length) as usize;
     if limit < bytes {
-        return Err(Error::MessageTooLarge { bytes, limit }.into());
+        return Err(Error::TooLarge { bytes, limit });
     }
     if flag != 0 {
-        return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
+        return Err(
+            Status::internal("grpc: compressed flag set with identity or empty encoding").into()
+        );
     }
     Ok(Some(PREFIX_BYTES..PREFIX_BYTES + bytes))
 }
 
 /// Reads the only gRPC message of a body, and returns it without its prefix.
-pub(crate) async fn read_message(
+pub async fn read_message(
     mut body: impl Upload,
     account: &Arc<Account>,
     bytes_max: usize,
-) -> Result<Bytes, Status> {
+) -> Result<Bytes, Error> {
     let check = |received: &[u8]| {
         let Some(message) = find_message(received, bytes_max)? else { return Ok(PREFIX_BYTES) };
         if message.end < received.len() {
@@ -91,25 +67,25 @@ pub(crate) async fn read_message(
 
     // The gateway passes a complete message, and has reserved its memory as a part of the JSON.
     let copies = if account.has_request() { 0 } else { 1 };
-    let whole = read(&mut body, account, copies, check).await.map_err(UploadError::into_status)?;
+    let whole = read(&mut body, account, copies, check).await?;
 
     match find_message(&whole, bytes_max)? {
         Some(message) if message.end == whole.len() => Ok(Bytes::from(whole).slice(message)),
-        Some(_) | None => Err(Status::internal("unexpected EOF")),
+        Some(_) | None => Err(Status::internal("unexpected EOF").into()),
     }
 }
 
 /// Reads a whole body of JSON, which may have `limit` bytes.
-pub(crate) async fn read_json(
+pub async fn read_json(
     mut body: impl Upload,
     account: &Arc<Account>,
     limit: usize,
-) -> Result<Vec<u8>, UploadError> {
+) -> Result<Vec<u8>, Error> {
     let announced = body.size_hint().exact().map(|bytes| bytes.try_into().unwrap_or(usize::MAX));
     let check = |received: &[u8]| {
         let bytes = announced.unwrap_or(received.len());
         if limit < bytes {
-            return Err(UploadError::TooLarge { bytes, limit });
+            return Err(Error::TooLarge { bytes, limit });
         }
 
         // A body without a length may grow up to the limit.
@@ -118,7 +94,7 @@ pub(crate) async fn read_json(
     let whole = read(&mut body, account, JSON_COPIES, check).await;
 
     // A client that is only a little above the limit should receive the error that explains it.
-    if let Err(UploadError::TooLarge { bytes, .. }) = whole
+    if let Err(Error::TooLarge { bytes, .. }) = whole
         && bytes / 2 <= limit
     {
         discard(&mut body, limit.saturating_mul(2)).await;
@@ -128,7 +104,7 @@ pub(crate) async fn read_json(
 
 /// Discards up to `bytes_max` of a rejected body. If the connection closed while the client was
 /// still sending, the client could miss the response.
-pub(crate) async fn discard(body: &mut impl Upload, bytes_max: usize) {
+pub async fn discard(body: &mut impl Upload, bytes_max: usize) {
     let end = Instant::now() + DISCARD_TIMEOUT;
     let mut left = bytes_max;
 
@@ -144,8 +120,8 @@ async fn read(
     body: &mut impl Upload,
     account: &Arc<Account>,
     copies: usize,
-    check: impl Fn(&[u8]) -> Result<usize, UploadError>,
-) -> Result<Vec<u8>, UploadError> {
+    check: impl Fn(&[u8]) -> Result<usize, Error>,
+) -> Result<Vec<u8>, Error> {
     let mut start = Vec::new();
     let mut length_max = check(&start)?;
 
@@ -180,8 +156,8 @@ impl LargeRequest {
         self,
         body: &mut impl Upload,
         account: &Arc<Account>,
-        check: impl Fn(&[u8]) -> Result<usize, UploadError>,
-    ) -> Result<Vec<u8>, UploadError> {
+        check: impl Fn(&[u8]) -> Result<usize, Error>,
+    ) -> Result<Vec<u8>, Error> {
         let Self { mut received, length_max, copies } = self;
 
         let bytes = length_max.saturating_mul(copies);
@@ -196,7 +172,7 @@ impl LargeRequest {
                 biased;
                 data = next(body) => data?,
                 () = overdue(Holder::Request, delay, account.contended(&charge)) => {
-                    return Err(Error::TooSlow { received: received.len() }.into());
+                    return Err(Error::TooSlow { received: received.len() });
                 }
             };
             let Some(data) = data else { break };
@@ -227,7 +203,10 @@ mod tests {
     use hyper::body::Frame;
 
     use super::*;
-    use crate::limits::account::tests::{USER, accounts};
+    use crate::account::Accounts;
+    use crate::budget::Owner;
+
+    const USER: Owner = Owner::User(1);
 
     /// Receives a message of `length` bytes, whose sender stops before the last `missing` ones.
     async fn receive(account: Arc<Account>, length: u32, missing: usize) -> usize {
@@ -241,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_request_waits_its_turn_and_a_small_one_does_not() {
         // Each large request needs the one exemption of the budget.
-        let accounts = accounts(50_000);
+        let accounts = Accounts::for_test(50_000);
         let begin = |length, missing| Box::pin(receive(accounts.open_only(USER), length, missing));
 
         let mut first = begin(100_000, 1);

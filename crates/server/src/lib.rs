@@ -34,10 +34,10 @@ pub use net::cors::WebAccess;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use net::fuzzing;
-pub use net::listen::{ClientListener, Scope};
 #[doc(hidden)]
 pub use net::listing::Route;
 pub use quorate_backup::Problem as BackupProblem;
+pub use quorate_http::listen::{ClientListener, Scope};
 pub use quorate_state::tasks::AutoCompaction;
 pub use quorate_state::time::CLOCK_TOLERANCE;
 pub use server::first_start::FirstStartError;

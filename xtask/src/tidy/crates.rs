@@ -20,13 +20,14 @@ const ARROWS: [(&str, &[&str]); 27] = [
     ("proto", &[]),
     ("wire", &["raft", "log", "replica"]),
     ("node", &["codec", "raft", "log", "replica", "wire", "tls"]),
+    ("http", &["tls"]),
     ("command", &[]),
     ("os", &[]),
     (
         "server",
         &[
             "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls",
-            "proto", "command", "os", "backup",
+            "proto", "command", "os", "backup", "http",
         ],
     ),
     ("client", &["proto", "tls"]),
@@ -45,7 +46,8 @@ const ARROWS: [(&str, &[&str]); 27] = [
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 12] = [
+const ASYNCHRONOUS: [&str; 13] = [
+    "http",
     "tls",
     "node",
     "server",

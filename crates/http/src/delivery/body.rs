@@ -11,15 +11,15 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{FLIGHT_BYTES, Outgoing, PIECE_BYTES, State};
-use crate::limits::budget::Charge;
-use crate::limits::connections::Call;
-use crate::limits::slow_clients::{Delay, Holder, Meter, overdue};
+use crate::budget::Charge;
+use crate::connections::ActiveCall;
+use crate::slow_clients::{Delay, Holder, Meter, overdue};
 
 /// A response body that keeps its call active, and ties the call's charge to its pieces.
 #[derive(Debug)]
-pub(crate) struct CallBody<B> {
+pub struct CallBody<B> {
     body: B,
-    call: Call,
+    call: ActiveCall,
     /// The unsent remainder of the current frame.
     rest: Bytes,
     chunk_bytes_max: usize,
@@ -38,7 +38,7 @@ enum Stage {
 
 impl<B> CallBody<B> {
     /// Wraps the body that a handler has returned. From now on, the client determines the progress.
-    pub(crate) fn new(body: B, call: Call) -> Self {
+    pub fn new(body: B, call: ActiveCall) -> Self {
         call.outgoing.update(|state| {
             state.has_begun = true;
             if let Some(meter) = &mut state.meter {
@@ -58,7 +58,7 @@ impl<B> CallBody<B> {
 
     /// Marks a response that is outside the budget. Its connection closes unless all of it is
     /// written in time, including the chunks that are still buffered after the end of the body.
-    pub(crate) fn uncharged(mut self) -> Self {
+    pub fn uncharged(mut self) -> Self {
         let connection = self.call.connection.clone();
         let (handle, dropped) = oneshot::channel();
 
@@ -77,7 +77,7 @@ impl<B> CallBody<B> {
     }
 
     /// Sends each frame as one chunk, for clients that parse each chunk separately.
-    pub(crate) fn with_whole_frames(mut self) -> Self {
+    pub fn with_whole_frames(mut self) -> Self {
         self.chunk_bytes_max = usize::MAX;
         self
     }
@@ -252,7 +252,8 @@ impl Drop for Piece {
 }
 
 /// Bytes that keep a value alive until their last slice is dropped.
-pub(crate) struct Guarded<G>(pub(crate) Bytes, pub(crate) G);
+#[derive(Debug)]
+pub struct Guarded<G>(pub Bytes, pub G);
 
 impl<G> AsRef<[u8]> for Guarded<G> {
     fn as_ref(&self) -> &[u8] {

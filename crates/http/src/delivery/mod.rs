@@ -17,45 +17,28 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub(crate) use self::body::{CallBody, Guarded};
+pub use self::body::{CallBody, Guarded};
 use self::supervisor::Registration;
-pub(crate) use self::supervisor::{Deliveries, Retained};
-use super::account::Account;
-use super::budget::{Charge, Owner};
-use super::slow_clients::Meter;
+pub use self::supervisor::{Deliveries, Retained};
+use crate::account::Account;
+use crate::budget::{Charge, Owner};
+use crate::slow_clients::Meter;
 
 /// The size of the largest response that needs no charge. The call's own charge covers it.
-pub(crate) const PREPAID_BYTES: usize = 4 * 1024;
+pub const PREPAID_BYTES: usize = 4 * 1024;
 
 /// The size of a piece of a large response, which is that of an HTTP/2 frame.
-pub(crate) const PIECE_BYTES: usize = 16 * 1024;
+pub const PIECE_BYTES: usize = 16 * 1024;
 
 /// The memory for the pieces of one response that are being encoded or written.
-pub(crate) const FLIGHT_BYTES: usize = 4 * PIECE_BYTES;
-
-/// The memory of a pair in a response, without its key and value.
-pub(crate) const PAIR_BYTES: usize = 160;
-
-/// The memory of an element in any other list, without its bytes.
-const ELEMENT_BYTES: usize = 96;
-
-/// Returns the charge for a response with a list of pairs. A short list is prepaid.
-pub(crate) fn bytes_of_pairs(pairs: usize) -> usize {
-    with_flight(pairs.saturating_mul(PAIR_BYTES))
-}
-
-/// Returns the charge for a response whose elements are copies, and are encoded at once.
-pub(crate) fn bytes_of_copies(response: &impl Message, elements: usize) -> usize {
-    with_flight(2 * response.encoded_len() + elements * ELEMENT_BYTES)
-}
+pub const FLIGHT_BYTES: usize = 4 * PIECE_BYTES;
 
 /// Adds the memory of the pieces to that of a response, unless the response is prepaid.
-pub(crate) fn with_flight(bytes: usize) -> usize {
+pub fn with_flight(bytes: usize) -> usize {
     if bytes <= PREPAID_BYTES { bytes } else { bytes.saturating_add(FLIGHT_BYTES) }
 }
 
@@ -64,7 +47,7 @@ const CONGESTED_CALLS: usize = 64;
 
 /// The handle through which a call reserves the memory of its response.
 #[derive(Clone, Debug)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     outgoing: Arc<Outgoing>,
     deliveries: Arc<Deliveries>,
     owner: Owner,
@@ -72,13 +55,13 @@ pub(crate) struct Delivery {
 
 impl Delivery {
     /// Creates a handle that charges the response `outgoing` to `owner`.
-    pub(crate) fn new(outgoing: Arc<Outgoing>, deliveries: Arc<Deliveries>, owner: Owner) -> Self {
+    pub fn new(outgoing: Arc<Outgoing>, deliveries: Arc<Deliveries>, owner: Owner) -> Self {
         Self { outgoing, deliveries, owner }
     }
 
     /// Returns a handle for a buffer that HTTP/1.1 writes as one chunk. It has a charge of its own,
     /// which ends with the handle.
-    pub(crate) fn for_buffer(&self) -> Self {
+    pub fn for_buffer(&self) -> Self {
         let outgoing = Outgoing {
             state: Mutex::new(State { has_begun: true, ..State::default() }),
             account: self.outgoing.account.clone(),
@@ -89,7 +72,7 @@ impl Delivery {
 
     /// Releases the call's charge, and reserves `bytes` instead. The future completes once the
     /// call holds them. The call joins the queue even if the future is not polled.
-    pub(crate) fn reserve(&self, bytes: usize) -> impl Future<Output = ()> + Send + use<> {
+    pub fn reserve(&self, bytes: usize) -> impl Future<Output = ()> + Send + use<> {
         self.release();
 
         // A stalled body is not polled, so it could not receive a granted charge. A task of its own
@@ -108,7 +91,7 @@ impl Delivery {
     }
 
     /// Returns true if the call holds at least `bytes`, or could reserve them without waiting.
-    pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
+    pub fn try_reserve(&self, bytes: usize) -> bool {
         if bytes <= PREPAID_BYTES {
             return true;
         }
@@ -140,7 +123,7 @@ impl Delivery {
 
     /// Builds a response whose size is unknown in advance. If it does not fit now, it is dropped,
     /// and built again in the call's turn.
-    pub(crate) async fn build<T, E, F: Future<Output = Result<T, E>>>(
+    pub async fn build<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         build: impl Fn() -> F,
         bytes_of: impl Fn(&T) -> usize,
@@ -162,25 +145,25 @@ impl Delivery {
     }
 
     /// Returns true if many calls wait. Further ones must then not hold a list while they wait.
-    pub(crate) fn is_congested(&self) -> bool {
+    pub fn is_congested(&self) -> bool {
         CONGESTED_CALLS <= self.deliveries.waiting.load(Ordering::Relaxed)
     }
 
     /// Makes `charge` the call's charge.
-    pub(crate) fn hold(&self, charge: Charge) {
+    pub fn hold(&self, charge: Charge) {
         if 0 < charge.amount() {
             self.install(&mut self.outgoing.state.lock(), charge);
         }
     }
 
     /// Returns the amount that the call holds and has not released.
-    pub(crate) fn held(&self) -> usize {
+    pub fn held(&self) -> usize {
         let state = self.outgoing.state.lock();
         state.charge.as_ref().filter(|_| !state.is_released).map_or(0, Charge::amount)
     }
 
     /// Gives back all but `bytes`, if the response turned out smaller than its estimate.
-    pub(crate) fn shrink_to(&self, bytes: usize) {
+    pub fn shrink_to(&self, bytes: usize) {
         if bytes <= PREPAID_BYTES {
             self.release();
         } else if let Some(charge) = &mut self.outgoing.state.lock().charge {
@@ -189,7 +172,7 @@ impl Delivery {
     }
 
     /// Ends the charge once all pieces up to now are written. A stream calls this between messages.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         self.outgoing.update(|state| state.is_released = true);
     }
 
@@ -242,7 +225,7 @@ impl Drop for Waiting {
 
 /// The state of one call's response, which its handler, its body and its pieces share.
 #[derive(Debug, Default)]
-pub(crate) struct Outgoing {
+pub struct Outgoing {
     state: Mutex<State>,
     /// The signal that a released charge has ended.
     uncharged: Notify,
@@ -283,7 +266,7 @@ impl State {
 
 impl Outgoing {
     /// Creates the state of the response to the call of `account`.
-    pub(crate) fn new(account: &Arc<Account>) -> Arc<Self> {
+    pub fn new(account: &Arc<Account>) -> Arc<Self> {
         Arc::new(Self { account: Some(account.clone()), ..Self::default() })
     }
 

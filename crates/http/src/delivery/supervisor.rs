@@ -1,4 +1,4 @@
-//! The task that applies the [rule for slow clients](crate::limits::slow_clients) to responses.
+//! The task that applies the [rule for slow clients](crate::slow_clients) to responses.
 //!
 //! A stalled response is not polled, so it cannot notice by itself that it is in the way.
 //!
@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Outgoing;
-use crate::limits::budget::{Budget, Charge};
-use crate::limits::slow_clients::{Delay, Holder, Pressure, time_left};
+use crate::budget::{Budget, Charge};
+use crate::slow_clients::{Delay, Holder, Pressure, time_left};
 
 /// The interval between two checks, while any response holds memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The budget for responses, and the calls that hold a part of it or wait for one.
 #[derive(Debug)]
-pub(crate) struct Deliveries {
+pub struct Deliveries {
     pub(super) budget: Budget,
     /// The number of calls that wait for the budget.
     pub(super) waiting: AtomicUsize,
@@ -48,16 +48,16 @@ struct Responses {
 
 /// The compacted values that are still in memory.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Retained {
+pub struct Retained {
     /// Their size.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// The spare memory for them.
-    pub(crate) bytes_max: u64,
+    pub bytes_max: u64,
 }
 
 impl Retained {
     /// Returns true if the values exceed the spare memory.
-    pub(crate) fn is_exceeded(self) -> bool {
+    pub fn is_exceeded(self) -> bool {
         self.bytes_max < self.bytes
     }
 }
@@ -80,7 +80,7 @@ struct Observed {
 
 impl Deliveries {
     /// Creates an empty set of responses, which share `budget`.
-    pub(crate) fn new(budget: Budget) -> Arc<Self> {
+    pub fn new(budget: Budget) -> Arc<Self> {
         Arc::new(Self {
             budget,
             waiting: AtomicUsize::new(0),
@@ -90,7 +90,7 @@ impl Deliveries {
     }
 
     /// Applies the rule, and never returns. `measure` also frees the values that nobody holds.
-    pub(crate) async fn supervise<F: Future<Output = Retained>>(&self, measure: impl Fn() -> F) {
+    pub async fn supervise<F: Future<Output = Retained>>(&self, measure: impl Fn() -> F) {
         let mut history = History::default();
         loop {
             if self.is_idle() {
@@ -104,12 +104,12 @@ impl Deliveries {
     }
 
     /// Returns whether no call holds a part of the budget, or waits for one.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.responses.lock().by_number.is_empty()
     }
 
     /// Ends all responses that may hold values, because the store has discarded them.
-    pub(crate) fn end_all(&self) {
+    pub fn end_all(&self) {
         for outgoing in self.upgrade_all().into_values() {
             outgoing.abort(Instant::now());
         }

@@ -13,9 +13,9 @@ use quorate_tls::RemoteAddress;
 
 use super::supervisor::History;
 use super::*;
-use crate::limits::account::Accounts;
-use crate::limits::budget::{Budget, Budgets};
-use crate::limits::connections::{Connections, FIRST_CALL_MAX};
+use crate::account::Accounts;
+use crate::budget::{Budget, Budgets};
+use crate::connections::{Connections, FIRST_CALL_MAX};
 
 /// The capacity in which one owner holds two responses.
 const CAPACITY: usize = 4 * FLIGHT_BYTES;

@@ -12,9 +12,8 @@ use std::io::{self, ErrorKind};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 
-use super::{Stream, rewind};
-use crate::member::LocalMember;
-use crate::net::authority::has_request;
+use super::authority::has_request;
+use super::{Handler, Stream, rewind};
 
 /// The maximum number of bytes that are read in search of a request.
 const BYTES_MAX: usize = 1024;
@@ -28,13 +27,13 @@ pub(super) struct Dismissal {
 
 impl Dismissal {
     /// Waits until the member begins to drain or to stop.
-    pub(super) async fn wait(&mut self, member: &LocalMember) {
+    pub(super) async fn wait(&mut self, handler: &dyn Handler) {
         let drained = async {
             // A client that connected during a drain may stay until the next one.
             if self.was_draining {
-                member.until(|availability| !availability.is_draining()).await;
+                handler.wait_for_draining(false).await;
             }
-            member.until(quorate_node::Availability::is_draining).await;
+            handler.wait_for_draining(true).await;
         };
 
         tokio::select! {
@@ -55,11 +54,11 @@ pub(super) struct Admitted {
 ///
 /// Only HTTP/2 connections to a draining member wait, until they send a request or it recovers.
 pub(super) async fn admit(
-    member: &LocalMember,
+    handler: &dyn Handler,
     mut stream: Box<dyn Stream>,
     is_http2: bool,
 ) -> io::Result<Admitted> {
-    let mut is_draining = member.availability().is_draining();
+    let mut is_draining = handler.is_draining();
 
     if is_draining && is_http2 {
         let mut received = Vec::with_capacity(BYTES_MAX);
@@ -70,7 +69,7 @@ pub(super) async fn admit(
                         return Err(ErrorKind::UnexpectedEof.into());
                     }
                 }
-                () = member.until(|availability| !availability.is_draining()) => {
+                () = handler.wait_for_draining(false) => {
                     is_draining = false;
                 }
             }
@@ -78,7 +77,7 @@ pub(super) async fn admit(
         stream = rewind(stream, received);
     }
 
-    let is_stopping = member.lifecycle.is_stopping.subscribe();
+    let is_stopping = handler.stopping();
     let dismissal = Dismissal { is_stopping, was_draining: is_draining };
     Ok(Admitted { stream, dismissal })
 }

@@ -24,16 +24,14 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
 use tonic::codegen::StdError;
 
+use super::authority::{AuthorityFilter, TURN_FRAMES_MAX, Turn};
 use super::batch::Batched;
 use super::grpc_message;
 use super::inbox::{self, Collector, Opened};
 use super::socket::Socket;
-use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service};
-use crate::common::ResponseFuture;
-use crate::limits::account::{Account, CALL_BYTES, head_bytes};
-use crate::limits::budget::{Budget, Budgets, Charge, Owner};
-use crate::net::authority::{AuthorityFilter, TURN_FRAMES_MAX, Turn};
-use crate::net::router::{is_grpc, refusal};
+use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, ResponseFuture, Service, is_grpc};
+use crate::account::{Account, CALL_BYTES, head_bytes};
+use crate::budget::{Budget, Budgets, Charge, Owner};
 
 /// The bounds on a stream's receive window. A larger one makes distant clients faster.
 const STREAM_WINDOW_MIN: u32 = 64 * 1024;
@@ -192,17 +190,16 @@ impl Served {
 
     /// Starts the task of a new call, or rejects the call if its state does not fit the budget.
     fn on_request(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {
-        let Service { router, client, accounts } = &self.service;
+        let Service { handler, client, accounts, status_of } = &self.service;
         let is_grpc = is_grpc(&request);
 
         // The gateway and REST have larger futures, and buffers for JSON.
         let state_bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES };
         let bytes = state_bytes + head_bytes(&request);
-        let Some(account) = accounts.open(router.presumed_owner(client), bytes) else {
-            router.member.telemetry.metrics.refused_calls.increment();
+        let Some(account) = accounts.open(handler.presumed_owner(client), bytes) else {
             self.unread_refusals += 1;
 
-            let mut response = refusal(&request);
+            let mut response = handler.refuse(&request.map(drop));
             grpc_message::unescape(response.headers_mut());
             sender.send_response(response, true).ok();
             return;
@@ -212,8 +209,8 @@ impl Served {
         let is_blocked = self.layers.socket.is_blocked();
         let unread = if is_blocked { Some(self.unread.clone()) } else { None };
 
-        let Opened { request, collector } = inbox::open(request, &account);
-        let response = router.respond(request, client, &account);
+        let Opened { request, collector } = inbox::open(request, &account, *status_of);
+        let response = handler.respond(request, client, &account);
         let exchange =
             Exchange { sender, account: account.clone(), unread, is_grpc, is_complete: false };
 
@@ -223,11 +220,11 @@ impl Served {
 
     /// Charges the table for the streams that `h2` now holds. Fails if they do not fit.
     fn charge_table(&mut self) -> Result<(), h2::Error> {
-        let Service { router, client, accounts } = &self.service;
+        let Service { handler, client, accounts, .. } = &self.service;
         let streams = accounts.open_calls() + self.unread_refusals;
 
         let capacity_before = self.table.capacity();
-        if !self.table.try_grow_to(streams, || router.presumed_owner(client)) {
+        if !self.table.try_grow_to(streams, || handler.presumed_owner(client)) {
             return Err(Reason::ENHANCE_YOUR_CALM.into());
         }
 

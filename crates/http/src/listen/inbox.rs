@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::limits::account::{Account, Cover};
+use crate::Error;
+use crate::account::{Account, Cover};
 
 /// The two ends of an inbox.
 pub(super) struct Opened {
@@ -30,7 +31,11 @@ pub(super) struct Opened {
 }
 
 /// Creates the inbox of a request, unless it has no body. Unread data is charged to `account`.
-pub(super) fn open(request: Request<RecvStream>, account: &Arc<Account>) -> Opened {
+pub(super) fn open(
+    request: Request<RecvStream>,
+    account: &Arc<Account>,
+    status_of: fn(Error) -> Status,
+) -> Opened {
     if request.body().is_end_stream() {
         let request = request.map(|_| Body::empty());
         return Opened { request, collector: Collector { inbox: Weak::new() } };
@@ -44,6 +49,7 @@ pub(super) fn open(request: Request<RecvStream>, account: &Arc<Account>) -> Open
         source: Source::Open(stream),
         unread: Vec::new(),
         cover: account.cover(),
+        status_of,
         reader: None,
         is_drained: false,
     }));
@@ -71,6 +77,7 @@ struct Inbox {
     unread: Vec<u8>,
     /// The charge for `unread`.
     cover: Cover,
+    status_of: fn(Error) -> Status,
     /// The task that waits for data.
     reader: Option<Waker>,
     /// True if the reader has emptied the stream since the last collection.
@@ -144,7 +151,7 @@ impl Inbox {
 
     /// Discards all data, and makes the body fail.
     fn on_overflow(&mut self) {
-        let status = Status::from(self.cover.account().on_overflow());
+        let status = (self.status_of)(self.cover.account().on_overflow());
         self.source = Source::Failed(Box::new(status));
         self.unread = Vec::new();
         self.cover.try_resize(0);

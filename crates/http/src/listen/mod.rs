@@ -4,9 +4,11 @@
 //! has completed the HTTP/2 handshake or a request. gRPC clients connect to all members, and
 //! reconnect at once if an unused channel is closed.
 
+mod authority;
 mod batch;
 mod drain;
 mod grpc_message;
+mod handler;
 mod handshake;
 mod http2;
 mod inbox;
@@ -31,21 +33,21 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_tls::{HANDSHAKE_RECORD, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 use tonic::body::Body;
 
+use self::authority::AuthorityFilter;
 use self::batch::Batched;
 use self::drain::Admitted;
+pub use self::handler::{Client, Event, Handler, ResponseFuture, Via, WebSocket, is_grpc};
 use self::handshake::Acceptor;
 use self::http2::{Layers, Served, StreamTable};
 use self::socket::Socket;
 use self::websocket::Upgrade;
-use super::authority::AuthorityFilter;
-use super::cors::Via;
-use super::router::{Client, Router};
-use crate::common::ResponseFuture;
-use crate::limits::account::Accounts;
-use crate::limits::budget::Budget;
-use crate::limits::connections::{ConnectionTables, Connections, FIRST_CALL_MAX, Slot};
+use crate::Error;
+use crate::account::Accounts;
+use crate::budget::{Budget, Budgets};
+use crate::connections::{ConnectionTables, Connections, FIRST_CALL_MAX, Slot};
 
 /// The maximum number of concurrent calls on a connection to a metrics URL.
 const METRICS_STREAMS_MAX: u32 = 16;
@@ -79,7 +81,7 @@ pub struct ClientListener {
     pub socket: quorate_tls::Listener,
     /// The requests that the listener serves.
     pub scope: Scope,
-    /// True if clients may use TLS, which needs [`crate::ServerConfig::client_tls`].
+    /// True if clients may use TLS, which needs [`Settings::tls`].
     pub accepts_tls: bool,
     /// True if clients may use clear text. They then need no certificate.
     pub accepts_clear_text: bool,
@@ -98,22 +100,37 @@ pub enum Scope {
     Probes,
 }
 
-/// Returns a future that accepts and serves connections until it is dropped, or the member stops.
+/// The settings that all listeners of a server share.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The TLS settings of the listeners that accept TLS.
+    pub tls: Option<Tls>,
+    /// The tables of the open connections.
+    pub connections: ConnectionTables,
+    /// The memory for calls.
+    pub budgets: Budgets,
+    /// The maximum number of concurrent calls on one HTTP/2 connection.
+    pub streams_max: u32,
+    /// The function that gives a request's body its error, if its unread data overflows.
+    pub status_of: fn(Error) -> Status,
+}
+
+/// Returns a future that accepts and serves connections until it is dropped, or the handler stops.
 ///
-/// Fails if the listener accepts TLS but `tls` is missing, or if the system denies a resource.
-pub(crate) fn serve(
+/// # Errors
+/// Fails if the listener accepts TLS but the settings have none, or the system denies a resource.
+pub fn serve(
     listener: ClientListener,
-    tls: Option<&Tls>,
-    router: Arc<Router>,
-    connections: &ConnectionTables,
-    streams_max: u32,
+    settings: &Settings,
+    handler: Arc<dyn Handler>,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
+    let Settings { tls, connections, budgets, streams_max, status_of } = settings;
     let ClientListener { socket, scope, accepts_tls, accepts_clear_text } = listener;
-    let acceptor = if accepts_tls { Some(Acceptor::new(tls)?) } else { None };
+    let acceptor = if accepts_tls { Some(Acceptor::new(tls.as_ref())?) } else { None };
 
     // The metrics URLs need no login, so they have their own, smaller limits.
     let is_for_metrics = scope == Scope::Probes;
-    let streams_max = if is_for_metrics { METRICS_STREAMS_MAX } else { streams_max };
+    let streams_max = if is_for_metrics { METRICS_STREAMS_MAX } else { *streams_max };
     let connections = if is_for_metrics { &connections.metrics } else { &connections.clients };
 
     let mut http1 = http1::Builder::new();
@@ -121,11 +138,18 @@ pub(crate) fn serve(
     http1.header_read_timeout(FIRST_CALL_MAX);
     http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
 
-    let http2 = http2::builder(&router.member.resources.budgets, streams_max);
-    let tables = StreamTable::budget(&router.member.resources.budgets);
-
-    let mut is_stopping = router.member.lifecycle.is_stopping.subscribe();
-    let listener = Listener { router, scope, acceptor, accepts_clear_text, http1, http2, tables };
+    let mut is_stopping = handler.stopping();
+    let listener = Listener {
+        handler,
+        scope,
+        acceptor,
+        accepts_clear_text,
+        budgets: budgets.clone(),
+        status_of: *status_of,
+        http1,
+        http2: http2::builder(budgets, streams_max),
+        tables: StreamTable::budget(budgets),
+    };
     let accepting = Arc::new(listener).accept_all(socket.incoming()?, connections.clone());
 
     Ok(async move {
@@ -136,13 +160,21 @@ pub(crate) fn serve(
     })
 }
 
+/// Wraps an HTTP/2 connection in the filter for `:authority`, for a fuzz target.
+#[cfg(feature = "testing")]
+pub fn filter_authority(stream: impl AsyncRead + Unpin) -> impl AsyncRead + Unpin {
+    AuthorityFilter::new(stream)
+}
+
 /// The state that the connections of one listener share.
 struct Listener {
-    router: Arc<Router>,
+    handler: Arc<dyn Handler>,
     scope: Scope,
     /// The TLS side, if clients may use TLS.
     acceptor: Option<Acceptor>,
     accepts_clear_text: bool,
+    budgets: Budgets,
+    status_of: fn(Error) -> Status,
     http1: http1::Builder,
     http2: h2::server::Builder,
     /// The budget of each connection's [`StreamTable`].
@@ -199,7 +231,7 @@ impl Listener {
         }
 
         if slot.connection().is_evicted() {
-            self.router.member.telemetry.metrics.displaced_connections.increment();
+            self.handler.on_event(Event::Evicted);
         }
     }
 
@@ -233,16 +265,17 @@ impl Listener {
         let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
         let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
 
-        let member = &*self.router.member;
-        let admitted = slot.unless_ended(drain::admit(member, stream, is_http2)).await;
+        let handler = &*self.handler;
+        let admitted = slot.unless_ended(drain::admit(handler, stream, is_http2)).await;
         let Some(Ok(Admitted { stream, mut dismissal })) = admitted else { return };
 
         // A shutdown waits until `dismissal` is dropped, so it must outlive the connection.
-        let dismissed = pin!(dismissal.wait(member));
+        let dismissed = pin!(dismissal.wait(handler));
         let signals = EndSignals { slot, outdated, dismissed };
 
-        let accounts = Accounts::new(member.resources.budgets.clone(), slot.connection().clone());
-        let service = Service { router: self.router.clone(), client, accounts };
+        let accounts = Accounts::new(self.budgets.clone(), slot.connection().clone());
+        let service =
+            Service { handler: self.handler.clone(), client, accounts, status_of: self.status_of };
         if is_http2 {
             self.serve_http2(socket, stream, service, signals).await;
         } else {
@@ -259,9 +292,11 @@ impl Listener {
             return Ok(Transport { stream: Box::new(socket), is_http2, outdated });
         };
 
-        let accepted = acceptor.accept(socket).await;
-        let mut stream = accepted.inspect_err(|error| self.on_failed_handshake(client, error))?;
-        self.router.member.telemetry.metrics.handshakes.increment();
+        let address = client.connection.address;
+        let on_failure =
+            |error: &_| self.handler.on_event(Event::FailedHandshake { address, error });
+        let mut stream = acceptor.accept(socket).await.inspect_err(on_failure)?;
+        self.handler.on_event(Event::Handshake);
 
         // The certificate's common name may act as a user only with `client_cert_auth`.
         if acceptor.tls.config().client_cert_auth {
@@ -278,14 +313,6 @@ impl Listener {
         stream.read_exact(&mut first).await?;
         let is_http2 = first == PREFACE;
         Ok(Transport { stream: rewind(stream, first.into()), is_http2, outdated })
-    }
-
-    /// Counts and logs a failed TLS handshake.
-    fn on_failed_handshake(&self, client: &Client, error: &io::Error) {
-        let member = &self.router.member;
-        let failures = &member.telemetry.metrics.failed_handshakes;
-        failures.increment();
-        member.security.on_failed_handshake(client.connection.address, error, failures.value());
     }
 
     /// Performs the HTTP/2 handshake, and serves the connection until it ends.
@@ -373,7 +400,7 @@ struct EndSignals<'a, D> {
     slot: &'a Slot,
     /// A future that completes once the client should reconnect with newer certificates.
     outdated: BoxFuture<'static, ()>,
-    /// A future that completes once the member begins to drain or to stop.
+    /// A future that completes once the handler begins to drain or to stop.
     dismissed: Pin<&'a mut D>,
 }
 
@@ -428,11 +455,12 @@ fn log_failure(result: Result<(), impl Display>) {
     }
 }
 
-/// The handler of one connection's requests.
+/// The state that the requests of one connection share.
 struct Service {
-    router: Arc<Router>,
+    handler: Arc<dyn Handler>,
     client: Client,
     accounts: Arc<Accounts>,
+    status_of: fn(Error) -> Status,
 }
 
 impl Service {
@@ -451,7 +479,7 @@ impl Service {
 
     /// Serves the only active call of a connection.
     fn respond(&self, request: Request<Body>) -> ResponseFuture {
-        let owner = self.router.presumed_owner(&self.client);
+        let owner = self.handler.presumed_owner(&self.client);
         let account = self.accounts.open_only(owner);
 
         // A request without a body is already complete.
@@ -459,7 +487,7 @@ impl Service {
             account.connection().establish();
         }
 
-        let response = self.router.respond(request, &self.client, &account);
+        let response = self.handler.respond(request, &self.client, &account);
         Box::pin(async move {
             let response = account.clone().run_handler(response).await;
 

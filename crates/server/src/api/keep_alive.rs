@@ -7,13 +7,13 @@ use std::{mem, vec};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use quorate_auth::Access;
+use quorate_http::account::Cover;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::time::sleep;
 
 use super::leases::{self, Renewals};
 use super::{Responses, interruptible};
 use crate::common::Error;
-use crate::limits::account::Cover;
 use crate::member::Call;
 use crate::member::timers::{BATCH_QUERIES, RETRY_PAUSE};
 

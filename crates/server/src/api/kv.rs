@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quorate_auth::Access;
+use quorate_http::budget::Owner;
+use quorate_http::delivery::{Delivery, FLIGHT_BYTES};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -16,8 +18,7 @@ use quorate_store::{RangeCursor, Reader, check};
 
 use super::Responses;
 use crate::common::Error;
-use crate::limits::budget::Owner;
-use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PAIR_BYTES, bytes_of_pairs};
+use crate::limits::responses::{PAIR_BYTES, bytes_of_pairs};
 use crate::member::{Call, LocalMember};
 
 /// The size at which a chunk of a streamed range ends.

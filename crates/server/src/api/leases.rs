@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_auth::Access;
+use quorate_http::budget::Owner;
+use quorate_http::delivery::with_flight;
 use quorate_proto::entry::{LeasedTxn, LeasedTxnResponse, NewLease};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -17,8 +19,6 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::limits::budget::Owner;
-use crate::limits::delivery::with_flight;
 use crate::member::auth::tokens;
 use crate::member::timers::RETRY_PAUSE;
 use crate::member::{Call, LocalMember};

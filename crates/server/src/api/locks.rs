@@ -6,6 +6,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use prost::Message;
 use quorate_auth::Access;
+use quorate_http::budget::Charge;
 use quorate_node::Leadership;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;
@@ -14,7 +15,6 @@ use quorate_store::Notification;
 use tokio::sync::oneshot;
 
 use crate::common::Error;
-use crate::limits::budget::Charge;
 use crate::member::Call;
 use crate::member::propose::Cancellation;
 use crate::member::watches::Watch;

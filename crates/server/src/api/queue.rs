@@ -33,7 +33,7 @@ use quorate_state::TakeWait;
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::Error;
-use crate::limits::delivery::bytes_of_copies;
+use crate::limits::responses::bytes_of_copies;
 use crate::member::Call;
 use crate::member::waiters::{WAITER_BYTES, Waiter};
 

@@ -12,7 +12,7 @@ use quorate_auth::{Access, Command, PasswordHash, View};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::common::Error;
-use crate::limits::delivery::bytes_of_copies;
+use crate::limits::responses::bytes_of_copies;
 use crate::member::Call;
 use crate::member::auth::tokens::simple;
 use crate::member::auth::{audit, login};

@@ -63,6 +63,19 @@ impl From<Error> for Status {
     }
 }
 
+/// Returns the status of a call that the HTTP server has rejected, or could not read.
+pub(crate) fn status_of(error: quorate_http::Error) -> Status {
+    use quorate_http::Error as Http;
+
+    match error {
+        Http::Overloaded => Error::TooManyRequests.into(),
+        Http::StreamOverloaded => Error::StreamOverloaded.into(),
+        Http::TooLarge { bytes, limit } => Error::MessageTooLarge { bytes, limit }.into(),
+        Http::TooSlow { received } => Error::TooSlow { received }.into(),
+        Http::Body(status) => status,
+    }
+}
+
 /// Returns the status of a session's rejection, whose metadata names the outcome.
 fn of_session(error: SessionError) -> Status {
     let code = match error {

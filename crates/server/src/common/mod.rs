@@ -12,16 +12,10 @@ pub(crate) mod routes;
 pub(crate) mod security;
 pub(crate) mod session;
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use tonic::body::Body;
 
 pub(crate) use self::error::Error;
-
-/// The pending response to a request. A failure is a response too.
-pub(crate) type ResponseFuture = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
+pub(crate) use self::grpc_status::status_of;
 
 /// A half-open range of keys.
 pub(crate) struct KeyRange {

@@ -30,8 +30,10 @@ use tonic::body::Body;
 
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
-use crate::common::{Error, ResponseFuture, methods};
-use crate::limits::upload::PREFIX_BYTES;
+use quorate_http::listen::ResponseFuture;
+use quorate_http::upload::PREFIX_BYTES;
+
+use crate::common::{Error, methods};
 use crate::member::Call;
 
 /// The size of the largest request that is converted on the runtime thread.

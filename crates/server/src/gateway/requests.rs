@@ -8,14 +8,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost_reflect::MessageDescriptor;
+use quorate_http::account::{Account, Cover};
+use quorate_http::upload::read_json;
 use tokio::task::coop::consume_budget;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{Gateway, from_json};
-use crate::common::Error;
-use crate::limits::account::{Account, Cover};
-use crate::limits::upload::{UploadError, read_json};
+use crate::common::{Error, status_of};
 
 /// The maximum length of a parser's error, which may quote its input.
 const REASON_CHARS_MAX: usize = 300;
@@ -71,8 +71,7 @@ pub(super) async fn read(
     account: &Arc<Account>,
     body: HttpBody,
 ) -> Result<Json, Status> {
-    let text =
-        read_json(body, account, gateway.json_bytes_max).await.map_err(UploadError::into_status)?;
+    let text = read_json(body, account, gateway.json_bytes_max).await.map_err(status_of)?;
 
     Ok(Json { text, cover: account.cover() })
 }
@@ -249,9 +248,11 @@ fn unreadable(error: axum::Error) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use quorate_http::account::Accounts;
+    use quorate_http::budget::Owner;
+
     use super::super::Route;
     use super::*;
-    use crate::limits::account::tests::{USER, accounts};
 
     /// Opens a keep-alive stream without any budget, whose client sends `text` and then pauses.
     async fn open(text: String) -> Result<Body, Status> {
@@ -259,7 +260,7 @@ mod tests {
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
         let gateway = Gateway::new(20_000);
 
-        let account = accounts(0).open_only(USER);
+        let account = Accounts::for_test(0).open_only(Owner::User(1));
         stream(gateway, account, HttpBody::from_stream(body), input).await
     }
 

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::BodyExt;
 use prost_reflect::MethodDescriptor;
+use quorate_http::delivery::{Delivery, FLIGHT_BYTES, Guarded, PIECE_BYTES, PREPAID_BYTES};
 use tokio::task::coop::consume_budget;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -15,7 +16,6 @@ use tonic::{Code, Status};
 use super::to_json::Converter;
 use super::{Deadline, METADATA_PREFIX, PREFIX_BYTES, before, error};
 use crate::common::Error;
-use crate::limits::delivery::{Delivery, FLIGHT_BYTES, Guarded, PIECE_BYTES, PREPAID_BYTES};
 
 /// The size up to which a line of a stream is one chunk in HTTP/1.1. etcd3gw parses each chunk.
 const CHUNK_BYTES_MAX: usize = 16 << 20;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use prost::Message;
+use quorate_http::account::Cover;
 use quorate_replica::sessions::RequestHeader;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
@@ -11,7 +12,6 @@ use super::encode::parts::ResponseMessage;
 use super::requests::decode;
 use super::{Responding, encode};
 use crate::common::{Error, session};
-use crate::limits::account::Cover;
 use crate::limits::lists::Lists;
 use crate::member::Call;
 

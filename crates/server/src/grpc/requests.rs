@@ -12,12 +12,12 @@ use bytes::Buf;
 use futures_util::Stream;
 use hyper::body::Body as _;
 use prost::Message;
+use quorate_http::account::{Account, Cover};
+use quorate_http::upload::find_message;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::common::Error;
-use crate::limits::account::{Account, Cover};
-use crate::limits::upload::find_message;
+use crate::common::{Error, status_of};
 use crate::metrics::ServerMetrics;
 
 /// The requests of one call.
@@ -81,7 +81,9 @@ impl<M: Message + Default> Requests<M> {
     /// Decodes the next request, if the buffer has all of it.
     fn decode_next(&mut self) -> Result<Option<M>, Status> {
         let rest = &self.buffer[self.decoded..];
-        let Some(message) = find_message(rest, self.bytes_max)? else { return Ok(None) };
+        let Some(message) = find_message(rest, self.bytes_max).map_err(status_of)? else {
+            return Ok(None);
+        };
         if message.end > rest.len() {
             return Ok(None);
         }

@@ -2,10 +2,10 @@
 
 use std::env;
 
+use quorate_http::budget::{Budget, Budgets};
 use quorate_store::WatchLimits;
 
-use super::budget::{Budget, Budgets};
-use super::delivery::PAIR_BYTES;
+use crate::limits::responses::PAIR_BYTES;
 
 /// The variable that replaces the detected limit of the process.
 const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";

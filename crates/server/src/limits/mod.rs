@@ -1,13 +1,8 @@
-//! The limits on memory, connections and concurrent work. Each one bounds a different resource.
+//! The limits on memory and concurrent work. `quorate_http` enforces those of connections and calls.
 
-pub(crate) mod account;
-pub(crate) mod budget;
-pub(crate) mod connections;
-pub(crate) mod delivery;
 pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod metered_body;
 pub(crate) mod reads;
+pub(crate) mod responses;
 pub(crate) mod sizes;
-pub(crate) mod slow_clients;
-pub(crate) mod upload;

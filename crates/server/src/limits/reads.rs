@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use quorate_http::budget::{Budget, Charge, Owner};
 use tokio::task::spawn_blocking;
 
-use super::budget::{Budget, Charge, Owner};
 use crate::common::Error;
 
 /// The maximum number of concurrent long reads of the store.

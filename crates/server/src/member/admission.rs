@@ -7,6 +7,8 @@
 //! **Invariant:** a charge lasts as long as its proposal, even if the request is cancelled.
 
 use parking_lot::Mutex;
+use quorate_http::budget::{Budget, Charge, Owner};
+use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::entry::NewLease;
 use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, is_too_slow};
 use quorate_store::{Cost, Grantee};
@@ -14,9 +16,8 @@ use tokio::sync::Notify;
 
 use super::{Call, LocalMember, quota};
 use crate::common::Error;
-use crate::limits::budget::{Budget, Charge, Owner};
-use crate::limits::delivery::{FLIGHT_BYTES, PAIR_BYTES, PREPAID_BYTES};
 use crate::limits::memory::Memory;
+use crate::limits::responses::PAIR_BYTES;
 
 /// The capacity of the budget, which stands for the whole of each resource.
 const CAPACITY: usize = 1 << 24;

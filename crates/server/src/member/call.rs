@@ -8,6 +8,9 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use quorate_http::account::Account;
+use quorate_http::budget::{Charge, Owner};
+use quorate_http::delivery::{Delivery, Outgoing};
 use quorate_proto::v1::Load;
 use tokio::time::Instant;
 
@@ -16,9 +19,6 @@ use super::auth::{Caller, Source};
 use super::measurements::Measurements;
 use crate::common::Error;
 use crate::common::methods::Row;
-use crate::limits::account::Account;
-use crate::limits::budget::{Charge, Owner};
-use crate::limits::delivery::{Delivery, Outgoing};
 use crate::metrics::load::prefix_of;
 
 /// The parts of a call that exist before its route and its credentials are read.

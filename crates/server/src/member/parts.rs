@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_http::budget::Budgets;
+use quorate_http::delivery::Deliveries;
 use quorate_node::{Availability, Names};
 use quorate_state::Attributes;
 use quorate_store::Reader;
@@ -13,8 +15,6 @@ use super::admission::Admission;
 use super::hashes::RecentHashes;
 use super::quota::Quota;
 use super::waiters::Waiters;
-use crate::limits::budget::Budgets;
-use crate::limits::delivery::Deliveries;
 use crate::limits::memory::Memory;
 use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
 use crate::metrics::ServerMetrics;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use prost::Message;
 use quorate_auth::Access;
+use quorate_http::delivery::{Delivery, PREPAID_BYTES, Retained};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_store::{Cost, Reader};
 use tokio::task::spawn_blocking;
@@ -20,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::measurements::Measurements;
 use super::{Call, LocalMember};
 use crate::common::Error;
-use crate::limits::delivery::{Delivery, PREPAID_BYTES, Retained, bytes_of_pairs};
+use crate::limits::responses::bytes_of_pairs;
 use crate::metrics::slow::Part;
 
 /// The pause between two checks whether a new voter counts.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_auth::{Access, Error as Denial};
+use quorate_http::budget::Charge;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Dispatched, Notification, Reader, WatchError, WatchStep, WatchStream};
 use tokio::sync::{Notify, watch};
@@ -15,7 +16,6 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::limits::budget::Charge;
 use crate::member::Call;
 
 /// The number of steps without a result after which a stream yields its thread.

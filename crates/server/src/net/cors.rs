@@ -21,6 +21,7 @@ use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
+use quorate_http::listen::Via;
 
 use crate::common::routes::is_probe;
 use crate::common::session;
@@ -43,15 +44,6 @@ impl WebAccess {
     pub fn add_url(&mut self, url: &str) {
         self.hosts.extend(host_of_url(url));
     }
-}
-
-/// The network path of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Via {
-    /// A connection from this host, possibly from a local browser.
-    Loopback,
-    /// Any other connection.
-    Network,
 }
 
 /// The extension of a request that has an `Origin` and arrived over TLS.

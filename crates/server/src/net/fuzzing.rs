@@ -4,11 +4,10 @@ use std::io;
 
 use http::HeaderMap;
 use prost_reflect::MessageDescriptor;
+pub use quorate_http::listen::filter_authority;
 use quorate_replica::sessions::RequestHeader;
 use quorate_store::check::Limits;
-use tokio::io::AsyncRead;
 
-use super::authority::AuthorityFilter;
 use crate::backup::etcd::{Export, STORAGE_VERSION};
 use crate::backup::{BackupInfo, Content};
 use crate::gateway::from_json;
@@ -50,9 +49,4 @@ pub fn to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Option<String>
 /// Reads the session of a request.
 pub fn session(headers: &HeaderMap) -> Option<RequestHeader> {
     crate::common::session::of(headers).ok()?
-}
-
-/// Wraps an HTTP/2 connection in the filter for `:authority`.
-pub fn filter_authority(stream: impl AsyncRead + Unpin) -> impl AsyncRead + Unpin {
-    AuthorityFilter::new(stream)
 }

@@ -4,17 +4,17 @@ use std::convert::Infallible;
 use std::pin::pin;
 
 use http::{HeaderMap, Request, Response};
+use quorate_http::account::Lifetime;
+use quorate_http::upload::{PREFIX_BYTES, read_message};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::authenticate;
-use crate::common::Error;
 use crate::common::methods::{Class, Method, Rule};
+use crate::common::{Error, status_of};
 use crate::grpc;
-use crate::limits::account::Lifetime;
 use crate::limits::metered_body::Metered;
 use crate::limits::sizes;
-use crate::limits::upload::{PREFIX_BYTES, read_message};
 use crate::member::Call;
 use crate::member::availability::Needs;
 
@@ -59,7 +59,7 @@ async fn run(
             grpc::serve_stream(call, request, bytes_max)
         } else {
             let (head, body) = request.into_parts();
-            let message = read_message(body, call.account(), bytes_max).await?;
+            let message = read_message(body, call.account(), bytes_max).await.map_err(status_of)?;
             member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + message.len()) as u64);
             grpc::serve(call, Request::from_parts(head, message))
         };

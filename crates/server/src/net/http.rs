@@ -7,14 +7,14 @@ use axum::http::{Uri, Version};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Body as _;
+use quorate_http::account::Lifetime;
+use quorate_http::upload::discard;
 
 use super::authenticate;
 use super::cors::Cors;
 use crate::common::methods::{Row, Rule};
 use crate::common::routes::{self, is_probe};
-use crate::limits::account::Lifetime;
 use crate::limits::sizes;
-use crate::limits::upload::discard;
 use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest;

@@ -8,7 +8,11 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use http::{Method as Verb, Request, Response, StatusCode, Version, header};
 use hyper::body::Body as _;
-use quorate_tls::Certificate;
+use quorate_http::account::{Account, Lifetime};
+use quorate_http::budget::Owner;
+use quorate_http::connections::ActiveCall;
+use quorate_http::delivery::{CallBody, Outgoing};
+use quorate_http::listen::{Client, ResponseFuture, Scope, is_grpc};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
@@ -16,19 +20,14 @@ use tonic_health::pb::health_server::{HealthServer, SERVICE_NAME as HEALTH};
 use tonic_health::server::{HealthReporter, HealthService};
 use tower::Service;
 
-use super::cors::{Cors, OverTls, Via, WebAccess, is_cross_origin};
+use super::cors::{Cors, OverTls, WebAccess, is_cross_origin};
 use super::http::{Unchecked, skip_body};
-use super::listen::Scope;
 use super::{authenticate, grpc};
 use crate::common::methods::{Method, Rule, UNKNOWN};
 use crate::common::routes::{self, is_probe};
-use crate::common::{Error, ResponseFuture};
+use crate::common::{Error, status_of};
 use crate::gateway::{self, Gateway, Route, is_gateway_path};
 use crate::grpc::{no_method, no_service};
-use crate::limits::account::{Account, Lifetime};
-use crate::limits::budget::Owner;
-use crate::limits::connections::{Call as ActiveCall, Connection};
-use crate::limits::delivery::{CallBody, Outgoing};
 use crate::limits::sizes;
 use crate::member::auth::Source;
 use crate::member::auth::caller::accepts_any_certificate;
@@ -47,29 +46,6 @@ pub(crate) struct Router {
     gateway: Option<Gateway>,
     /// The standard gRPC health service. It is a probe, and has no row in the table of methods.
     health: HealthServer<HealthService>,
-}
-
-/// The properties of a connection that apply to all of its requests.
-pub(super) struct Client {
-    pub(super) connection: Arc<Connection>,
-    pub(super) scope: Scope,
-    pub(super) via: Via,
-    pub(super) is_tls: bool,
-    /// The verified certificate, if its common name may act as a user.
-    pub(super) certificate: Option<Arc<Certificate>>,
-}
-
-impl Client {
-    /// Returns the properties of this connection that identify the caller of `request`.
-    fn source(&self, request: &Request<Body>) -> Source {
-        let connection = &self.connection;
-        let anonymous = if connection.is_anonymous() { Some(connection.clone()) } else { None };
-
-        // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
-        let certificate = self.certificate.clone().filter(|_| !is_cross_origin(request));
-
-        Source { address: connection.address, certificate, anonymous }
-    }
 }
 
 impl Router {
@@ -126,7 +102,7 @@ impl Router {
         }
 
         let arrival = Arrival {
-            source: client.source(&request),
+            source: source_of(client, &request),
             account: account.clone(),
             outgoing: active.outgoing.clone(),
         };
@@ -220,7 +196,7 @@ impl Router {
         let is_watch = request.uri().path().ends_with("/Watch");
         let lifetime = if is_watch { Lifetime::Essential } else { Lifetime::Short };
         if let Err(error) = account.settle(account.owner(), lifetime) {
-            return reject(Rejection::Grpc(error.into()), active);
+            return reject(Rejection::Grpc(status_of(error)), active);
         }
 
         // A health watch may never end, so its connection must stay eligible for eviction.
@@ -385,11 +361,15 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Response<()> {
     response
 }
 
-/// Returns true if a request speaks gRPC, which needs HTTP/2.
-pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    request.version() == Version::HTTP_2
-        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+/// Returns the properties of a connection that identify the caller of `request`.
+fn source_of(client: &Client, request: &Request<Body>) -> Source {
+    let connection = &client.connection;
+    let anonymous = if connection.is_anonymous() { Some(connection.clone()) } else { None };
+
+    // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
+    let certificate = client.certificate.clone().filter(|_| !is_cross_origin(request));
+
+    Source { address: connection.address, certificate, anonymous }
 }
 
 /// Keeps a call active until the body of its response is dropped.

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
+use quorate_http::delivery::with_flight;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::v1::TakeRequest;
 use quorate_replica::sessions::RequestHeader;
@@ -13,7 +14,6 @@ use super::error::ApiError;
 use super::json::{Form, Value};
 use super::{Parsed, Reply, kv, queue, request, response};
 use crate::api;
-use crate::limits::delivery::with_flight;
 use crate::member::Call;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;

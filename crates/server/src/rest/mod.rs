@@ -7,7 +7,7 @@
 //! Invariants:
 //! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
 //! - Request bodies have a size limit, and share the memory budget with gRPC
-//!   ([`crate::limits::upload`]).
+//!   ([`quorate_http::upload`]).
 //! - A request with an unknown or repeated query parameter is rejected, unless it is a probe.
 //! - Third-party pages cannot use a member through a browser (`net::cors`).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).

@@ -8,11 +8,11 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::OptionFuture;
 use futures_util::{FutureExt, stream};
+use quorate_http::delivery::{FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use serde::Serialize;
 
 use super::error::ApiError;
 use super::json::Json;
-use crate::limits::delivery::{FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use crate::member::Call;
 
 /// The result of a handler.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError};
 
 use quorate_auth::Auth;
+use quorate_http::listen::Scope;
 use quorate_node::Names;
 use quorate_queue::Topics;
 use quorate_state::{Attributes, ServerState};
@@ -31,7 +32,6 @@ use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Sett
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::{LocalMember, watches};
-use crate::net::listen::Scope;
 
 /// Starts the node, and returns the member around it. Adds the tasks of its parts to `tasks`.
 pub(super) async fn start_member(

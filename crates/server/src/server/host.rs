@@ -1,12 +1,12 @@
 //! The resources that a server gets from its host.
 
+use quorate_http::connections::ConnectionTables;
 #[cfg(feature = "testing")]
 use quorate_node::testing::Network;
 use quorate_node::{NodeConfig, RawNode, StartError};
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
-use crate::limits::connections::ConnectionTables;
 use crate::limits::memory::Memory;
 use crate::member::machine::MeasuredState;
 
@@ -44,7 +44,7 @@ impl Host {
         Ok(Self {
             memory: memory.divided_by(members),
             // All members share these tables, so they are sized for the whole process.
-            connections: ConnectionTables::new(memory, descriptors),
+            connections: ConnectionTables::new(memory.connections_max(), descriptors),
             platform: Platform::Process { members },
         })
     }
@@ -56,7 +56,7 @@ impl Host {
     pub fn in_memory(network: Network, memory: Memory, descriptors: usize) -> Self {
         Self {
             memory,
-            connections: ConnectionTables::new(memory, descriptors),
+            connections: ConnectionTables::new(memory.connections_max(), descriptors),
             platform: Platform::InMemory(network),
         }
     }

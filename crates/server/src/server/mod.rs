@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_http::listen::{self, ClientListener};
 use quorate_node::{
     Halted, Impairment, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
 };
@@ -32,11 +33,12 @@ use crate::backup::ImportError;
 use crate::backup::archive::BackupConfig;
 use crate::common::data_dir::files;
 use crate::common::initial_cluster::{Cluster, ClusterError};
+use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;
 use crate::member::{LocalMember, availability};
 use crate::net::cors::WebAccess;
-use crate::net::listen::{self, ClientListener};
+use crate::net::handler::ClientHandler;
 use crate::net::peer_calls;
 use crate::net::router::Router;
 use crate::{AuthConfig, tasks};
@@ -281,13 +283,17 @@ impl Server {
             access.add_url(url);
         }
         let router = Router::new(member, reporter, access, config.enable_gateway);
+        let handler = Arc::new(ClientHandler { router });
 
-        let tls = config.client_tls.as_ref();
-        let streams_max = config.streams_max;
+        let settings = listen::Settings {
+            tls: config.client_tls,
+            connections: host.connections.clone(),
+            budgets: member.resources.budgets.clone(),
+            streams_max: config.streams_max,
+            status_of,
+        };
         for listener in config.client_listeners {
-            let serving =
-                listen::serve(listener, tls, router.clone(), &host.connections, streams_max)?;
-            self.tasks.spawn(serving);
+            self.tasks.spawn(listen::serve(listener, &settings, handler.clone())?);
         }
         Ok(())
     }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_http::delivery::Guarded;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::common::diagnostics::contain;
-use crate::limits::delivery::Guarded;
 
 /// The number of pages in memory at which a recent page is reused.
 const PAGES_MAX: usize = 4;

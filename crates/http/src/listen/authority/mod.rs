@@ -23,7 +23,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::hpack::{INVALID, Malformed, Table};
-use crate::limits::connections::Connection;
+use crate::connections::Connection;
 
 /// The length of the HTTP/2 connection preface.
 const PREFACE_LEN: usize = 24;

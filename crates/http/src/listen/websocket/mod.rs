@@ -1,7 +1,7 @@
 //! WebSocket on the gateway (docs/using/gateway.md).
 //!
 //! A socket carries one gateway call. The client's messages form the body of a `POST`, and each
-//! line of the response becomes a message. The router serves that request like any other.
+//! line of the response becomes a message. The handler serves that request like any other.
 //!
 //! Invariant: the session runs in the task of its connection, which therefore stays in the table
 //! of connections. It ends with that connection.
@@ -37,9 +37,7 @@ use tungstenite::handshake::derive_accept_key;
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use self::frames::{Reader, Received, Writer};
-use super::Service;
-use crate::gateway::Route;
-use crate::net::cors::is_cross_origin;
+use super::{Service, WebSocket};
 
 /// The time in which a client must confirm the end. Closing earlier could discard unread data.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,16 +53,14 @@ pub(super) struct Upgrade {
 
 impl Upgrade {
     /// Accepts a handshake, and takes its `request`. Returns `None` for other requests, and for
-    /// those that the router must reject.
+    /// those that the handler must reject.
     pub(super) fn accept(
         &self,
         service: &Arc<Service>,
         request: &mut Request<Body>,
     ) -> Option<Response<Body>> {
         let key = handshake_key(request)?;
-        if !service.router.allows_websocket(request, &service.client) {
-            return None;
-        }
+        let socket = service.handler.accept_websocket(request, &service.client)?;
         let response = handshake_response(&key, request.headers())?;
 
         // hyper releases the stream only after it has sent the response, so the session runs later.
@@ -72,7 +68,7 @@ impl Upgrade {
         let mut request = mem::take(request);
         let session = async move {
             if let Ok(stream) = hyper::upgrade::on(&mut request).await {
-                serve(&service, as_post(request), TokioIo::new(stream)).await;
+                serve(&service, socket, as_post(request, socket), TokioIo::new(stream)).await;
             }
         };
         *self.session.lock() = Some(session.boxed());
@@ -158,9 +154,9 @@ fn items(headers: &HeaderMap, name: HeaderName, separator: char) -> impl Iterato
 }
 
 /// Converts a handshake to the head of a gateway request.
-fn as_post(mut request: Request<Body>) -> Request<Body> {
+fn as_post(mut request: Request<Body>, socket: WebSocket) -> Request<Body> {
     // A browser adds cookies and saved passwords for any page, even for one that `--cors` lists.
-    if is_cross_origin(&request) {
+    if socket.is_cross_origin {
         request.headers_mut().remove(COOKIE);
         request.headers_mut().remove(AUTHORIZATION);
     }
@@ -190,7 +186,12 @@ fn browser_token(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Serves the call of a socket, until either side ends it.
-async fn serve(service: &Service, head: Request<Body>, stream: impl AsyncRead + AsyncWrite) {
+async fn serve(
+    service: &Service,
+    socket: WebSocket,
+    head: Request<Body>,
+    stream: impl AsyncRead + AsyncWrite,
+) {
     let (reader, writer) = tokio::io::split(stream);
     let mut reader = Reader::new(reader);
     let writer = Writer::new(writer);
@@ -198,8 +199,7 @@ async fn serve(service: &Service, head: Request<Body>, stream: impl AsyncRead + 
     // The channel holds one piece, so the client can send only as fast as the call reads.
     let (sender, receiver) = mpsc::channel(1);
     let has_request = AtomicBool::new(false);
-    let is_stream =
-        Route::find(head.uri().path()).is_some_and(|route| route.method.has_request_stream());
+    let is_stream = socket.has_request_stream;
     let sink = BodySink { sender: Some(sender), is_stream, has_request: &has_request };
     let mut receiving = pin!(receive_messages(&mut reader, &writer, sink));
 
@@ -211,7 +211,7 @@ async fn serve(service: &Service, head: Request<Body>, stream: impl AsyncRead + 
 
     // If the member stops, a call ends by itself, but only once it has its request.
     let dismissed = async {
-        service.router.member.drained().await;
+        service.handler.wait_for_draining(true).await;
         if has_request.load(Ordering::Relaxed) { pending().await } else { CloseCode::Away }
     };
 

@@ -14,6 +14,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use quorate_auth::Access;
+use quorate_http::budget::Charge;
+use quorate_http::slow_clients::{self, Delay, Holder};
 use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
 use tokio::sync::mpsc;
@@ -23,8 +25,6 @@ use crate::api::Responses;
 use crate::backup::etcd::Export;
 use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
-use crate::limits::budget::Charge;
-use crate::limits::slow_clients::{self, Delay, Holder};
 use crate::member::quota::overdue;
 use crate::member::{Call, LocalMember};
 

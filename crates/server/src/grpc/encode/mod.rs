@@ -15,6 +15,8 @@ use futures_util::{FutureExt, Stream, StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::Frame;
+use quorate_http::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
+use quorate_http::upload::PREFIX_BYTES;
 use quorate_proto::ErrorKind;
 use tokio::task::coop::poll_proceed;
 use tokio::task::spawn_blocking;
@@ -23,8 +25,6 @@ use tonic::body::Body;
 
 use self::parts::{Division, Parts, ResponseMessage};
 use crate::common::Error;
-use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
-use crate::limits::upload::PREFIX_BYTES;
 
 /// The size of a response's lists above which another thread measures it.
 const LONG_BYTES: usize = 1 << 20;

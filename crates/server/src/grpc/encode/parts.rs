@@ -9,6 +9,7 @@ use std::mem::take;
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use quorate_http::delivery::PIECE_BYTES;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     DeleteRangeResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse, RangeStreamResponse,
@@ -18,8 +19,6 @@ use quorate_proto::mvccpb::{self, KeyValue};
 use quorate_proto::v3electionpb::{self, LeaderResponse};
 use quorate_proto::{etcdserverpb, v1, v3lockpb};
 use quorate_store::Event;
-
-use crate::limits::delivery::PIECE_BYTES;
 
 /// The size of the largest element that is copied into a batch.
 const BATCHED_BYTES_MAX: usize = PIECE_BYTES / 2;

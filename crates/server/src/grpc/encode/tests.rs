@@ -1,7 +1,10 @@
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use prost::Message;
+use quorate_http::budget::{Budget, Owner};
+use quorate_http::delivery::Deliveries;
 use quorate_proto::etcdserverpb::response_op::Response as Op;
 use quorate_proto::etcdserverpb::{
     AuthUserListResponse, DeleteRangeResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
@@ -9,11 +12,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::LeaderResponse;
-use std::sync::Arc;
 
 use super::*;
-use crate::limits::budget::{Budget, Owner};
-use crate::limits::delivery::Deliveries;
 
 const HEADER: Option<ResponseHeader> =
     Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 });

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::task::Context;
 
 use prost::Message;
+use quorate_http::delivery::Delivery;
 use quorate_proto::etcdserverpb::WatchResponse;
 use quorate_store::Events;
 
 use crate::api::watch::Outbox;
 use crate::grpc::encode::parts::{self, Division};
 use crate::grpc::encode::{Content, Encoder};
-use crate::limits::delivery::Delivery;
 
 /// The unsent responses.
 pub(super) struct Responses {

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
 use quorate_auth::{Access, Error as Denial, Identity};
+use quorate_http::budget::Owner;
+use quorate_http::connections::Connection;
 use quorate_tls::{Certificate, RemoteAddress};
 use tokio::sync::OnceCell;
 
@@ -16,8 +18,6 @@ use super::audit::Audit;
 use super::login;
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
-use crate::limits::budget::Owner;
-use crate::limits::connections::Connection;
 use crate::member::{Call, LocalMember};
 
 /// The headers that carry credentials.

@@ -1,5 +1,5 @@
 //! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
-//! parse headers and parameters. [`crate::limits::upload`] charges its memory.
+//! parse headers and parameters. [`quorate_http::upload`] charges its memory.
 
 pub(super) mod encoding;
 pub(crate) mod idempotency;
@@ -11,14 +11,15 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
+use quorate_http::account::Account;
+use quorate_http::upload::read_json;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tonic::Code;
 
 use self::parameters::query;
 use super::error::ApiError;
-use crate::limits::account::Account;
-use crate::limits::upload::{UploadError, read_json};
+use crate::common::status_of;
 use crate::member::Call;
 
 /// The maximum `wait_ms`. It is short, so that clients notice a failed member.
@@ -70,14 +71,13 @@ pub(super) async fn read(
 }
 
 /// Converts an error from reading a body.
-fn read_error(error: UploadError) -> ApiError {
-    let status = match error {
-        UploadError::TooLarge { limit, .. } => {
-            return ApiError::too_large(format!("the body exceeds the limit of {limit} bytes"));
-        }
-        UploadError::Failed(status) => status,
-    };
+fn read_error(error: quorate_http::Error) -> ApiError {
+    if let quorate_http::Error::TooLarge { limit, .. } = error {
+        return ApiError::too_large(format!("the body exceeds the limit of {limit} bytes"));
+    }
 
+    // A body that fails has a status too, so that one form covers all remaining causes.
+    let status = status_of(error);
     if status.code() == Code::DeadlineExceeded {
         ApiError::new(StatusCode::REQUEST_TIMEOUT, status.message())
     } else if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) {
@@ -111,13 +111,14 @@ mod tests {
     use axum::body::Body;
     use axum::response::IntoResponse;
     use hyper::body::Frame;
+    use quorate_http::account::Accounts;
+    use quorate_http::budget::Owner;
     use tonic::Status;
 
     use super::*;
-    use crate::limits::account::tests::{USER, accounts};
 
     async fn outcome(body: Body, bytes_max: usize) -> Result<Bytes, StatusCode> {
-        let account = accounts(0).open_only(USER);
+        let account = Accounts::for_test(0).open_only(Owner::User(1));
         let result = read(&account, Request::new(body), bytes_max).await;
         result.map_err(|failure| failure.into_response().status())
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorate_auth::{Command, Error as Denial, Identity, Observer, TokenHash};
+use quorate_http::budget::Owner;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
@@ -17,7 +18,6 @@ use self::jwt::Jwt;
 use super::config::{AuthConfig, Provider};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
-use crate::limits::budget::Owner;
 use crate::limits::reads::LongReads;
 use crate::member::{Call, LocalMember};
 

@@ -1,0 +1,20 @@
+//! An HTTP server that accounts for the memory of each connection and call.
+//!
+//! A [listener](listen) accepts [`connections`], and passes each request to a [`listen::Handler`].
+//! Each call has an [`account`], which takes its memory from a shared [`budget`]. [`upload`] reads
+//! the request, and [`delivery`] writes the response. Both follow the rule for [`slow_clients`].
+//!
+//! **Invariants**
+//! - No input makes a connection or a call hold memory that is not charged to it.
+//! - A client is ended for its slowness only if the table in [`slow_clients`] says so.
+
+pub mod account;
+pub mod budget;
+pub mod connections;
+pub mod delivery;
+mod error;
+pub mod listen;
+pub mod slow_clients;
+pub mod upload;
+
+pub use self::error::Error;
