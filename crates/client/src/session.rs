@@ -9,7 +9,6 @@
 //! sent again.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -161,13 +160,11 @@ pub(crate) fn outcome(status: &Status) -> Option<SessionOutcome> {
     })
 }
 
-/// Returns a random client id. The randomness comes from `RandomState`, which the operating system
-/// seeds.
+/// Returns a client id that no other process chooses or guesses.
 fn random() -> u128 {
-    let keys = RandomState::new();
-    let now = std::time::SystemTime::now();
-    let half = |part: u8| u128::from(keys.hash_one((part, now, std::process::id())));
-    half(0) << 64 | half(1)
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
+    u128::from_le_bytes(bytes)
 }
 
 #[cfg(test)]

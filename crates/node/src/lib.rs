@@ -77,9 +77,13 @@ pub use testing::Storage;
 pub use transport::SharedPort;
 pub use transport::calls::{CallError, PeerCall};
 
-/// Returns a number that no other process chooses or guesses.
-fn random_id() -> u128 {
-    let mut bytes = [0; 16];
+/// Returns bytes that no other process chooses or guesses, for ids and secrets.
+///
+/// The server uses it too, but it is no part of the API for embedders.
+#[doc(hidden)]
+#[must_use]
+pub fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
-    u128::from_be_bytes(bytes)
+    bytes
 }

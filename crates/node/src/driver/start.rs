@@ -3,11 +3,10 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use std::{fs, io, thread};
 
 use bytes::Bytes;
@@ -450,7 +449,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
         founders,
         bootstrap,
         force_new_cluster: config.force_new_cluster,
-        incarnation: random(),
+        incarnation: u64::from_le_bytes(crate::random_bytes()),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
         limits: Limits::default(),
@@ -470,7 +469,7 @@ fn raft_config(config: &NodeConfig, id: NodeId) -> Config {
         inflight_appends_max: INFLIGHT_APPENDS_MAX,
         inflight_bytes_max: INFLIGHT_BYTES_MAX,
         lease: config.lease,
-        seed: random(),
+        seed: u64::from_le_bytes(crate::random_bytes()),
     }
 }
 
@@ -495,12 +494,5 @@ fn configured_members(config: &NodeConfig) -> Members {
 #[must_use]
 pub fn new_directory_id() -> u64 {
     // An id with the directory 0 is a plain member number.
-    random().max(1)
-}
-
-/// Returns a random number that differs in each run of the member. It hashes the time and the
-/// process id with random keys from the operating system.
-fn random() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    RandomState::new().hash_one((since_epoch.as_nanos(), std::process::id()))
+    u64::from_le_bytes(crate::random_bytes()).max(1)
 }

@@ -17,7 +17,7 @@ use quorate_replica::{Members, Version, WriteSnapshot, bootstrap};
 
 use crate::config::ConfigError;
 use crate::membership::join::is_vacant;
-use crate::{Error, random_id};
+use crate::{Error, random_bytes};
 
 /// The first bytes of a backup, which identify its format.
 const MAGIC: &[u8; 16] = b"quorate state 2\n";
@@ -77,7 +77,8 @@ pub(super) fn write(
     state: WriteSnapshot,
 ) -> Result<(), BackupError> {
     // The random name keeps concurrent backups to the same path apart.
-    let partial = path.with_added_extension(format!("{:x}.partial", random_id()));
+    let id = u128::from_le_bytes(random_bytes());
+    let partial = path.with_added_extension(format!("{id:x}.partial"));
 
     let written =
         write_file(&partial, last, version, state).and_then(|()| rename_durably(&partial, path));

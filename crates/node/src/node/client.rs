@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::typed::Node;
 use crate::error::Error;
-use crate::random_id;
+use crate::random_bytes;
 
 /// The range of the pauses between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -210,7 +210,11 @@ impl<'a> Session<'a> {
         let idle = pool.lock().pop();
         match idle {
             Some(idle) => Self { pool, client: idle.client, sequence: idle.last_sequence + 1 },
-            None => Self { pool, client: ClientId::new(random_id()), sequence: 1 },
+            None => Self {
+                pool,
+                client: ClientId::new(u128::from_le_bytes(random_bytes())),
+                sequence: 1,
+            },
         }
     }
 }

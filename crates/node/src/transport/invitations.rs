@@ -52,7 +52,7 @@ impl Guest {
 impl Invitations {
     /// Invites a peer until the result is dropped.
     pub(super) fn issue(&self, peer: NodeId) -> Invitation {
-        let invitation = Arc::new(crate::random_id());
+        let invitation = Arc::new(u128::from_le_bytes(crate::random_bytes()));
 
         let mut issued = self.issued.lock();
         issued.retain(|_, token| 0 < token.strong_count());

@@ -50,7 +50,7 @@ pub(super) async fn listen() -> Result<Controls> {
         .await
         .context("cannot listen for the dashboard's controls")?;
 
-    let secret = getrandom::u64().map_err(std::io::Error::other)?;
+    let secret = u64::from_le_bytes(quorate_node::random_bytes());
     let path = format!("/{secret:016x}");
     let url = format!("http://{}{path}", listener.local_addr()?);
 

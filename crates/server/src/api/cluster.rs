@@ -6,12 +6,10 @@
 //! not started, and it serves only once it votes.
 
 use std::collections::BTreeSet;
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorate_auth::Access;
-use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade};
+use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade, random_bytes};
 use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -37,7 +35,8 @@ pub(crate) async fn add(
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Error> {
     let urls = peer_urls(request.peer_ur_ls)?;
-    let id = NodeId::new(random_id(&urls));
+    // The id 0 is reserved.
+    let id = NodeId::new(u64::from_le_bytes(random_bytes()).max(1));
     let promote = !request.is_learner;
 
     let members = change(call, id, Change::Add { id, urls, promote }).await?;
@@ -279,13 +278,6 @@ fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Error> {
         return Err(Error::Kind(ErrorKind::InvalidMemberUrls));
     }
     Ok(urls)
-}
-
-/// Returns a random non-zero id for a new member.
-fn random_id(urls: &[String]) -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    // The keys of the standard library's hasher come from the operating system.
-    RandomState::new().hash_one((now, std::process::id(), urls)).max(1)
 }
 
 #[cfg(test)]

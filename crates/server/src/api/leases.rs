@@ -19,7 +19,6 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::member::auth::tokens;
 use crate::member::timers::RETRY_PAUSE;
 use crate::member::{Call, LocalMember};
 use crate::metrics::slow::Part;
@@ -80,7 +79,7 @@ pub(crate) async fn grant_for_txn(
 ///
 /// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
 fn random(owner: Owner) -> u64 {
-    let random = u64::from_le_bytes(tokens::random());
+    let random = u64::from_le_bytes(quorate_node::random_bytes());
     let suffix_mask = (1 << Grantee::SUFFIX_BITS) - 1;
 
     match owner {

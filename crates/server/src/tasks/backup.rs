@@ -28,7 +28,6 @@ use tokio::time::{sleep, timeout};
 use crate::backup::archive::{ArchiveConfig, BackupConfig};
 use crate::common::diagnostics::{contain, contain_thread};
 use crate::member::LocalMember;
-use crate::member::auth::tokens::random;
 
 const THREAD_NAME: &str = "quorate-backup";
 
@@ -345,7 +344,7 @@ impl quorate_backup::Member for Leader<'_> {
     }
 
     fn random(&self) -> u64 {
-        u64::from_le_bytes(random())
+        u64::from_le_bytes(quorate_node::random_bytes())
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -24,7 +24,6 @@ use tokio::time::timeout;
 
 use self::attempts::{Attempt, Attempts};
 use super::config::AuthConfig;
-use super::tokens::random;
 use crate::common::Error;
 
 /// The number of bytes that bcrypt reads from a password.
@@ -82,7 +81,7 @@ impl Passwords {
             new_passwords: Semaphore::new(THREADS_MAX),
             attempts: Attempts::default(),
             verified: Mutex::default(),
-            key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
+            key: hmac::Key::new(hmac::HMAC_SHA256, &quorate_node::random_bytes::<32>()),
         })
     }
 
@@ -226,7 +225,8 @@ impl fmt::Debug for Passwords {
 
 /// Returns a hash in etcd's format. The cost must be within [`AuthConfig::BCRYPT_COSTS`].
 pub(crate) fn hash(password: &str, cost: u32) -> String {
-    let parts = bcrypt::hash_with_salt(password, cost, random()).expect("the cost is valid");
+    let parts = bcrypt::hash_with_salt(password, cost, quorate_node::random_bytes())
+        .expect("the cost is valid");
     parts.format_for_version(Version::TwoA)
 }
 

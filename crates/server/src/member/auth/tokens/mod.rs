@@ -203,10 +203,3 @@ fn hash(token: &str) -> TokenHash {
 fn unix_time(time: SystemTime) -> Duration {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
-
-/// Returns bytes that are random enough for a secret.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    aws_lc_rs::rand::fill(&mut bytes).expect("the operating system provides random bytes");
-    bytes
-}

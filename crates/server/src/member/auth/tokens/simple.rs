@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_auth::{Observer, TokenHash};
 use tokio::time::Instant;
 
-use super::{hash, random, unix_time};
+use super::{hash, unix_time};
 
 /// The number of random bytes in a token. Its text has two hexadecimal digits for each.
 const TOKEN_BYTES: usize = 24;
@@ -26,7 +26,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
 
 /// Returns a new token.
 pub(super) fn generate() -> String {
-    random::<TOKEN_BYTES>().map(|byte| format!("{byte:02x}")).concat()
+    quorate_node::random_bytes::<TOKEN_BYTES>().map(|byte| format!("{byte:02x}")).concat()
 }
 
 /// Returns the hash of a token, if it has the form of a simple token.
