@@ -9,6 +9,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         return None;
     }
 
+    // Go requires a unit for every number but this one.
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
+
     let mut total = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
@@ -31,7 +36,8 @@ fn duration_of(number: &str, unit: &str) -> Option<Duration> {
     let number: f64 = number.parse().ok()?;
     let seconds = match unit {
         "ns" => number / 1e9,
-        "us" | "µs" => number / 1e6,
+        // The micro sign and the Greek letter mu look alike.
+        "us" | "\u{b5}s" | "\u{3bc}s" => number / 1e6,
         "ms" => number / 1e3,
         "s" => number,
         "m" => number * 60.0,

@@ -2,6 +2,7 @@
 
 use std::env;
 
+use bytesize::ByteSize;
 use quorate_http::budget::{Budget, Budgets};
 use quorate_store::WatchLimits;
 
@@ -38,6 +39,12 @@ impl Memory {
         (bytes >= LIMIT_MIN).then_some(Self { bytes })
     }
 
+    /// Parses a limit of at least 128 MiB, in bytes or with a unit, such as `600MB` or `8GiB`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let size: ByteSize = text.parse().ok()?;
+        Self::new(size.as_u64())
+    }
+
     /// Returns the limit that the system sets for a process, if it is known.
     pub fn of_process(pid: i32) -> Option<Self> {
         let bytes = quorate_os::memory_limit(Some(pid))?;
@@ -54,8 +61,7 @@ impl Memory {
         if let Ok(text) = env::var(VARIABLE)
             && !text.is_empty()
         {
-            let memory = text.parse().ok().and_then(Self::new);
-            return memory.ok_or(text);
+            return Self::parse(&text).ok_or(text);
         }
 
         let Some(bytes) = quorate_os::memory_limit(None) else {
