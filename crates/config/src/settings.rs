@@ -7,8 +7,8 @@ use clap::{Args, ValueEnum};
 use quorate_server::Password;
 use serde::Deserialize;
 
-use super::history::{CompactionMode, Retention};
-use crate::duration;
+use crate::plan::{CompactionMode, Retention};
+use crate::{duration, units};
 
 /// The headings in the help.
 const TLS: &str = "TLS (docs/operating/tls.md)";
@@ -100,22 +100,26 @@ pub struct Settings {
     /// 100ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
           value_parser = duration::parse_millis)]
+    #[serde(default, deserialize_with = "units::millis")]
     pub heartbeat_interval: Option<u64>,
 
     /// Minimum time without a leader before a member starts an election. The actual timeout is
     /// random, up to --election-timeout-max [default: 1s]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
           value_parser = duration::parse_millis)]
+    #[serde(default, deserialize_with = "units::millis")]
     pub election_timeout: Option<u64>,
 
     /// Maximum election timeout [default: twice --election-timeout]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX",
           value_parser = duration::parse_millis)]
+    #[serde(default, deserialize_with = "units::millis")]
     pub election_timeout_max: Option<u64>,
 
     /// Timeout for client requests [default: 5s plus --election-timeout-max]
     #[arg(long, value_name = "DURATION", env = "QUORATE_CLIENT_TIMEOUT",
           value_parser = duration::parse_millis)]
+    #[serde(default, deserialize_with = "units::millis")]
     pub client_timeout: Option<u64>,
 
     /// Let the leader serve reads locally for this long after a heartbeat that a quorum
@@ -123,6 +127,7 @@ pub struct Settings {
     /// all members [default: off]
     #[arg(long, value_name = "DURATION", env = "QUORATE_LEASE_DURATION",
           value_parser = duration::parse_millis)]
+    #[serde(default, deserialize_with = "units::millis")]
     pub lease_duration: Option<u64>,
 
     /// Maximum difference between the members' clock rates, in thousandths; used with
@@ -146,12 +151,16 @@ pub struct Settings {
 
     /// Log growth that triggers a snapshot; half the size of the topics and sessions is used if
     /// that is larger [default: 67108864]
-    #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES")]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES",
+          value_parser = units::parse_size)]
+    #[serde(default, deserialize_with = "units::size")]
     pub snapshot_log_bytes: Option<u64>,
 
     /// Amount of log to retain after compaction, so that slow followers can catch up without a
     /// snapshot [default: 16777216]
-    #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES")]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES",
+          value_parser = units::parse_size)]
+    #[serde(default, deserialize_with = "units::size")]
     pub snapshot_trailing_bytes: Option<u64>,
 
     /// Unit of --auto-compaction-retention [default: periodic]
@@ -166,7 +175,7 @@ pub struct Settings {
 
     /// Time between progress notifications to idle watchers that request them [default: 10m]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
-          value_parser = duration::parse_millis)]
+          value_parser = duration::parse_go_millis)]
     #[serde(alias = "experimental-watch-progress-notify-interval")]
     pub watch_progress_notify_interval: Option<u64>,
 
@@ -187,7 +196,7 @@ pub struct Settings {
 
     /// Duration above which a request is logged as slow [default: 300ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WARNING_UNARY_REQUEST_DURATION",
-          value_parser = duration::parse_exact)]
+          value_parser = duration::parse_go)]
     #[serde(default, deserialize_with = "duration::deserialize_millis")]
     pub warning_unary_request_duration: Option<Duration>,
 

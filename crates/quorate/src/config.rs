@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Subcommand;
-use quorate::settings::{Plan, Settings};
+use quorate_config::{Configuration, Plan, Problems};
 use serde::Serialize;
 
 use crate::output;
@@ -36,12 +36,27 @@ impl Config {
     /// Runs the command.
     pub(crate) fn run(self) -> Result<()> {
         let Self::Check { file, json } = self;
-        let plans = Settings::all_in_file(&file)?.into_iter().map(Settings::plan);
-        let report = Report::new(&file, &plans.collect::<Result<Vec<_>>>()?);
+        let report = Report::new(&file, &plan_members(&file)?);
+
         let text = if json { serde_json::to_string(&report)? + "\n" } else { report.text() };
         output::print(text)?;
         Ok(())
     }
+}
+
+/// Returns the plan of each member in a file, or the problems of all of them.
+fn plan_members(file: &Path) -> Result<Vec<Plan>, Problems> {
+    let mut plans = Vec::new();
+    let mut problems = Problems::default();
+
+    for configuration in Configuration::all_in_file(file)? {
+        match configuration.plan() {
+            Ok(plan) => plans.push(plan),
+            Err(of_member) => problems.merge(of_member),
+        }
+    }
+
+    if problems.is_empty() { Ok(plans) } else { Err(problems) }
 }
 
 /// The result of `config check`.
@@ -68,23 +83,47 @@ struct Member {
     warnings: Vec<String>,
 }
 
+impl Member {
+    fn new(plan: &Plan) -> Self {
+        let config = &plan.config;
+
+        // A member that joins a cluster need not be listed, and then has no id yet.
+        let id = config.cluster.member(&config.name).map_or(0, |member| member.id);
+
+        Self {
+            name: config.name.clone(),
+            id: format!("{id:x}"),
+            client_urls: plan.client_urls.clone(),
+            peer_urls: plan.peer_urls.clone(),
+            data_dir: config.data_dir.display().to_string(),
+            warnings: plan.warnings().to_vec(),
+        }
+    }
+
+    /// Returns the member's row of the table, followed by its warnings.
+    fn text(&self) -> String {
+        let Self { name, id, data_dir, .. } = self;
+        let clients = self.client_urls.join(",");
+        let peers = self.peer_urls.join(",");
+
+        let mut text = row([name, id, &clients, &peers, data_dir]);
+        for warning in &self.warnings {
+            text += &format!("    warning: {warning}\n");
+        }
+        text
+    }
+}
+
 impl Report {
     /// Builds the report. `plans` must not be empty.
     fn new(file: &Path, plans: &[Plan]) -> Self {
         let first = &plans[0].config;
-        let member = |plan: &Plan| Member {
-            name: plan.config.name.clone(),
-            id: format!("{:x}", first.cluster.member(&plan.config.name).map_or(0, |it| it.id)),
-            client_urls: plan.client_urls.clone(),
-            peer_urls: plan.peer_urls.clone(),
-            data_dir: plan.config.data_dir.display().to_string(),
-            warnings: plan.warnings().to_vec(),
-        };
         let timing = first.timing;
+
         Self {
             file: file.display().to_string(),
             cluster_id: format!("{:x}", first.cluster.id),
-            members: plans.iter().map(member).collect(),
+            members: plans.iter().map(Member::new).collect(),
             heartbeat_interval_ms: timing.heartbeat_interval.as_millis(),
             election_timeout_ms: [
                 timing.election_timeout.as_millis(),
@@ -96,21 +135,25 @@ impl Report {
     }
 
     fn text(&self) -> String {
-        let mut text = format!(
-            "{}: OK\n\n  {:<10} {:<17} {:<28} {:<28} data\n",
-            self.file, "member", "id", "clients", "peers"
-        );
-        for Member { name, id, client_urls, peer_urls, data_dir, warnings } in &self.members {
-            let (clients, peers) = (client_urls.join(","), peer_urls.join(","));
-            text += &format!("  {name:<10} {id:<17} {clients:<28} {peers:<28} {data_dir}\n");
-            text.extend(warnings.iter().map(|warning| format!("    warning: {warning}\n")));
-        }
-        let [from, to] = self.election_timeout_ms;
-        let lease = self.lease_duration_ms.map_or("off".to_owned(), |ms| format!("{ms} ms"));
-        format!(
-            "{text}\n  heartbeat {} ms, election timeout {from} to {to} ms, lease {lease}, client \
-             timeout {} ms\n",
+        let heading = row(["member", "id", "clients", "peers", "data"]);
+        let members: String = self.members.iter().map(Member::text).collect();
+
+        let [election_min, election_max] = self.election_timeout_ms;
+        let lease = match self.lease_duration_ms {
+            Some(millis) => format!("{millis} ms"),
+            None => "off".to_owned(),
+        };
+        let timers = format!(
+            "heartbeat {} ms, election timeout {election_min} to {election_max} ms, lease {lease}, \
+             client timeout {} ms",
             self.heartbeat_interval_ms, self.client_timeout_ms
-        )
+        );
+
+        format!("{}: OK\n\n{heading}{members}\n  {timers}\n", self.file)
     }
+}
+
+/// Formats a line of the table of members.
+fn row([name, id, clients, peers, data_dir]: [&str; 5]) -> String {
+    format!("  {name:<10} {id:<17} {clients:<28} {peers:<28} {data_dir}\n")
 }

@@ -1,7 +1,7 @@
-//! The settings of the program `quorate`.
+//! The program `quorate`: a replicated store that speaks etcd's API.
 //!
-//! They are a library so that fuzz targets can run their parsers. To embed Raft in another program,
-//! use the crate `quorate-node`. To connect to a cluster, use `quorate-client`.
+//! This library is empty. To embed Raft in another program, use the crate `quorate-node`. To
+//! connect to a cluster, use `quorate-client`.
 
-pub mod duration;
-pub mod settings;
+// Cargo accepts only a package with a library as a dependency. `testing/features` depends on this
+// one, so that all builds enable the same features.

@@ -17,14 +17,18 @@ use std::thread::{self, available_parallelism};
 use std::{env, fs};
 
 use anyhow::{Context, Result};
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use quorate::settings::etcd::{self, Compatibility, Invocation};
-use quorate::settings::{Logging, json_log, log_output, serve_flags};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use quorate_config::log::{Logging, json as json_log, output as log_output};
+use quorate_config::{CommandLine, Configuration, Invocation, Problem, Problems};
 use quorate_server::{ServerError, diagnostics};
 use tokio::runtime::Builder;
 
 const LONG_VERSION: &str =
     concat!(env!("CARGO_PKG_VERSION"), " (", env!("COMMIT"), ")\netcd Version: 3.7.5");
+
+/// The exit status for a usage error, which clap also uses.
+const USAGE_ERROR: u8 = 2;
 
 /// A replicated store that speaks etcd's API.
 #[derive(Debug, Parser)]
@@ -111,19 +115,35 @@ fn main() -> ExitCode {
                 usage.exit();
             }
 
-            print_error(&error);
+            if let Some(problems) = error.downcast_ref::<Problems>() {
+                return print_problems(problems);
+            }
+
+            print_error(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
+/// Prints problems of the settings to standard error. The first one decides the exit status.
+fn print_problems(problems: &Problems) -> ExitCode {
+    for problem in problems.iter() {
+        match problem.usage() {
+            Some(usage) => drop(usage.print()),
+            None => print_error(&problem.to_string()),
+        }
+    }
+
+    let is_usage_error = problems.iter().next().and_then(Problem::usage).is_some();
+    if is_usage_error { ExitCode::from(USAGE_ERROR) } else { ExitCode::FAILURE }
+}
+
 /// Prints an error to standard error. Under the name `etcd`, it has the format of etcd's log.
-fn print_error(error: &anyhow::Error) {
-    let text = format!("{error:#}");
+fn print_error(text: &str) {
     let program = env::args_os().next().unwrap_or_default();
 
     if Path::new(&program).ends_with("etcd") {
-        output::note(&json_log::error_line(&text));
+        output::note(&json_log::error_line(text));
     } else {
         output::note(&format!("Error: {text}"));
     }
@@ -131,12 +151,11 @@ fn print_error(error: &anyhow::Error) {
 
 /// Parses the command line, and runs its command.
 fn run() -> Result<ExitCode> {
-    // The flags and variables of etcd become a command line of `quorate serve`.
-    let line = env::args_os().collect();
-    let environment = env::vars_os().collect();
-    let (line, compatibility) = match etcd::translate(line, environment, &serve_flags())? {
-        Invocation::Command(line, compatibility) => (line, compatibility),
+    // A member's command line follows etcd's syntax, which clap cannot parse.
+    let line = match Invocation::of(env::args_os().collect()).map_err(Problems::from)? {
+        Invocation::Member(line) => return run_member(line),
         Invocation::Version => return print_etcd_version(),
+        Invocation::Other(line) => line,
     };
 
     let program = help::lay_out(without_empty_variables(Arguments::command()));
@@ -150,9 +169,10 @@ fn run() -> Result<ExitCode> {
             logging.start("warn", &[])?;
             serve(dev.run())
         }
-        Command::Serve(member) => {
-            let flags = matches.subcommand_matches("serve").expect("the command is serve");
-            run_member(*member, flags, compatibility, &logging)
+        Command::Serve(_) => {
+            // Any other line with `serve` has started a member above, or has failed in clap.
+            let text = "the options before 'serve' apply only to client commands; remove them\n";
+            Err(clap::Error::raw(ErrorKind::ArgumentConflict, text).into())
         }
         Command::Client(command) => {
             logging.start_for_client()?;
@@ -198,22 +218,27 @@ fn write_man_pages(directory: &Path) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs `quorate serve`, whose matches are `flags`. Returns an error only if the log cannot start.
-/// Later failures go to the log, and result in a failing exit status.
-fn run_member(
-    member: serve::Serve,
-    flags: &ArgMatches,
-    compatibility: Compatibility,
-    logging: &Logging,
-) -> Result<ExitCode> {
-    let outputs = member.sources.log_outputs.clone();
+/// Runs a member. Returns an error only if the log cannot start. Later failures go to the log, and
+/// result in a failing exit status.
+fn run_member(line: CommandLine) -> Result<ExitCode> {
+    let environment = env::vars_os().collect();
+    let configuration = Configuration::read(line, &environment).map_err(Problems::from)?;
+
+    // The log's own settings may be among the faulty ones, so it does not start.
+    if configuration.has_early_problem {
+        let problems = configuration.plan().expect_err("the configuration has a problem");
+        return Err(problems.into());
+    }
+
+    let logging = configuration.logging.clone();
+    let outputs = configuration.flags.log_outputs.clone();
     logging.start("info", &outputs)?;
     help::warn_of_misspelled_variables(&Arguments::command());
 
-    let planned = match member.plan(flags, compatibility) {
+    let planned = match serve::Planned::new(configuration) {
         Ok(planned) => planned,
-        Err(error) => {
-            report_failure(&error, Severity::Error, logging, &outputs);
+        Err(problems) => {
+            report_failure(&problems.into(), Severity::Error, &logging, &outputs);
             return Ok(ExitCode::FAILURE);
         }
     };
@@ -221,21 +246,31 @@ fn run_member(
     match serve(planned.run()) {
         Ok(code) => Ok(code),
         Err(error) => {
-            report_failure(&error, Severity::of_failure(&error), logging, &outputs);
+            report_failure(&error, Severity::of_failure(&error), &logging, &outputs);
             Ok(ExitCode::FAILURE)
         }
     }
 }
 
-/// Reports why a member exits, so that the reason appears once on the console.
+/// Reports why a member exits, with a separate line for each problem of its settings.
 fn report_failure(
     error: &anyhow::Error,
     severity: Severity,
     logging: &Logging,
     outputs: &[String],
 ) {
-    let text = format!("{error:#}");
+    let reasons = match error.downcast_ref::<Problems>() {
+        Some(problems) => problems.iter().map(Problem::to_string).collect(),
+        None => vec![format!("{error:#}")],
+    };
 
+    for reason in reasons {
+        report_reason(&reason, severity, logging, outputs);
+    }
+}
+
+/// Reports one reason for an exit, so that it appears once on the console.
+fn report_reason(text: &str, severity: Severity, logging: &Logging, outputs: &[String]) {
     if logging.is_json() {
         match severity {
             Severity::Fatal => tracing::error!(target: json_log::FATAL, "{text}"),

@@ -7,9 +7,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use clap::{ArgMatches, Args};
-use quorate::settings::etcd::Compatibility;
-use quorate::settings::{Plan, Settings, Sources, address_of};
+use clap::Args;
+use quorate_config::{Configuration, Plan, Problems, ServeFlags, address_of};
 use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
 use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, data_dir};
@@ -56,25 +55,7 @@ Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if th
 was removed before it started, 2 for a usage error.")]
 pub(crate) struct Serve {
     #[command(flatten)]
-    pub(crate) sources: Sources,
-}
-
-impl Serve {
-    /// Validates the settings. `flags` are the matches of this command.
-    pub(crate) fn plan(self, flags: &ArgMatches, compatibility: Compatibility) -> Result<Planned> {
-        let Compatibility { has_etcd_defaults, wal_dir, warnings } = compatibility;
-        for warning in warnings {
-            tracing::warn!("{warning}");
-        }
-
-        let settings = self.sources.read(flags)?;
-        let plan = Settings { has_etcd_defaults, etcd_wal_dir: wal_dir, ..settings }.plan()?;
-        for warning in plan.warnings() {
-            tracing::warn!("{warning}");
-        }
-
-        Ok(Planned { plan, has_etcd_defaults })
-    }
+    flags: ServeFlags,
 }
 
 /// A member with valid settings.
@@ -84,6 +65,21 @@ pub(crate) struct Planned {
 }
 
 impl Planned {
+    /// Validates the settings, and logs the warnings about them.
+    pub(crate) fn new(configuration: Configuration) -> Result<Self, Problems> {
+        for warning in &configuration.warnings {
+            tracing::warn!("{warning}");
+        }
+
+        let has_etcd_defaults = configuration.flags.settings.has_etcd_defaults;
+        let plan = configuration.plan()?;
+        for warning in plan.warnings() {
+            tracing::warn!("{warning}");
+        }
+
+        Ok(Self { plan, has_etcd_defaults })
+    }
+
     /// Runs the member until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let Self { mut plan, has_etcd_defaults } = self;

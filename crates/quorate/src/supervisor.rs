@@ -39,7 +39,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
 /// Runs this program again with the same arguments. The process keeps its id, so a supervisor sees
 /// no exit. Returns only after a failure.
 pub(crate) fn restart() -> io::Error {
-    quorate::settings::log_output::flush();
+    quorate_config::log::output::flush();
 
     // The new program must get the same name, because the name selects etcd's defaults.
     let mut arguments = env::args_os();

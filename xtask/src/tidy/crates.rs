@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 28] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -31,6 +31,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
         ],
     ),
     ("client", &["proto", "tls"]),
+    ("config", &["node", "server", "tls"]),
     (
         "sim",
         &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "backup", "proto"],

@@ -17,7 +17,8 @@ pub const FATAL: &str = "quorate::fatal";
 /// Returns the line for an error that occurs before the log has started.
 #[track_caller]
 pub fn error_line(message: &str) -> String {
-    let (line, caller) = (Line { message: message.into(), ..Line::default() }, Location::caller());
+    let caller = Location::caller();
+    let line = Line { message: message.into(), ..Line::default() };
     line.finish("error", caller.file(), caller.line())
 }
 
@@ -35,8 +36,10 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (metadata, mut line) = (event.metadata(), Line::default());
+        let mut line = Line::default();
         event.record(&mut line);
+
+        let metadata = event.metadata();
         let level = match *metadata.level() {
             Level::ERROR if metadata.target() == FATAL => "fatal",
             Level::ERROR => "error",
@@ -44,11 +47,13 @@ where
             Level::INFO => "info",
             _ => "debug",
         };
+
         let file = metadata.file().unwrap_or(metadata.target());
         writeln!(writer, "{}", line.finish(level, file, metadata.line().unwrap_or(0)))
     }
 }
 
+/// The message and the fields of an event.
 #[derive(Default)]
 struct Line {
     message: Value,
@@ -58,20 +63,38 @@ struct Line {
 
 impl Line {
     fn add(&mut self, field: &Field, value: impl Into<Value>) {
-        match field.name() {
-            "message" => self.message = value.into(),
-            name => _ = write!(self.fields, ",{}:{}", Value::from(name), value.into()),
+        let value = value.into();
+        if field.name() == "message" {
+            self.message = value;
+            return;
         }
+
+        // Writing to a string does not fail.
+        write!(self.fields, ",{}:{value}", Value::from(field.name())).ok();
     }
 
+    /// Returns the JSON object of an event at this line of a source file.
     fn finish(self, level: &str, file: &str, line: u32) -> String {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time)).ok();
-        // The path of a dependency begins with directories of the machine that built it.
-        let start = file.rfind("/src/").and_then(|end| file[..end].rfind('/'));
-        let caller = Value::from(format!("{}:{line}", &file[start.map_or(0, |at| at + 1)..]));
-        let (message, fields) = (Value::from(self.message.as_str().unwrap_or("")), self.fields);
+
+        // A `Value` is displayed with quotes and escapes.
+        let caller = Value::from(format!("{}:{line}", path_from_crate(file)));
+        let message = Value::from(self.message.as_str().unwrap_or(""));
+        let fields = self.fields;
+
         format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}{fields}}}"#)
+    }
+}
+
+/// Returns the path of a source file from the folder of its crate on. The path of a dependency
+/// begins with directories of the machine that built it.
+fn path_from_crate(file: &str) -> &str {
+    let Some(crate_end) = file.rfind("/src/") else { return file };
+
+    match file[..crate_end].rfind('/') {
+        Some(slash) => &file[slash + 1..],
+        None => file,
     }
 }
 

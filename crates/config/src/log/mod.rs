@@ -1,16 +1,19 @@
-//! The options of the log, which all commands have.
+//! The log: its options, which all commands have, its JSON format, and its outputs.
+
+pub mod json;
+pub mod output;
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
 
-use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 
-use super::json_log::{FATAL, JsonLog};
-use super::log_output::Output;
+use self::json::{FATAL, JsonLog};
+use self::output::Output;
+use crate::Problem;
 
 /// The values of `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -24,7 +27,7 @@ enum Format {
 }
 
 /// The logging options.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Log options")]
 pub struct Logging {
     /// Log level: error, warn, info, debug or trace; can be set per module, as in
@@ -46,35 +49,29 @@ impl Logging {
     /// Starts the log of a member, which loses lines instead of waiting for an output. `level` is
     /// the default for `--log-level`. If `outputs` is empty, the log goes to standard error.
     ///
-    /// Call [`flush`](super::log_output::flush) before the process exits.
-    pub fn start(&self, level: &str, outputs: &[String]) -> Result<()> {
-        let mut writer = log_writer(outputs.first().map_or("stderr", String::as_str))?;
+    /// Call [`output::flush`] before the process exits.
+    ///
+    /// # Errors
+    /// Fails if the level is invalid, or an output cannot be opened.
+    pub fn start(&self, level: &str, outputs: &[String]) -> Result<(), Problem> {
+        let mut writer = open_output(outputs.first().map_or("stderr", String::as_str))?;
         for output in outputs.iter().skip(1) {
-            writer = BoxMakeWriter::new(writer.and(log_writer(output)?));
+            writer = BoxMakeWriter::new(writer.and(open_output(output)?));
         }
+
         self.install(level, writer, outputs.is_empty())
     }
 
     /// Starts the log of a client command, whose lines must stay in order with its other output.
-    pub fn start_for_client(&self) -> Result<()> {
+    ///
+    /// # Errors
+    /// Fails if the level is invalid.
+    pub fn start_for_client(&self) -> Result<(), Problem> {
         self.install("warn", BoxMakeWriter::new(io::stderr), true)
     }
 
-    fn install(&self, level: &str, writer: BoxMakeWriter, is_stderr: bool) -> Result<()> {
-        let level = match self.log_level.as_deref().unwrap_or(level) {
-            // The filter would read these levels of etcd as module names.
-            "dpanic" | "panic" | "fatal" => "error",
-            "warning" => "warn",
-            level => level,
-        };
-        // A misspelled level would be read as a module name, and disable the whole log.
-        let has_level = level.contains(['=', ',']) || level.parse::<LevelFilter>().is_ok();
-        let filter = EnvFilter::builder().parse(level).ok().filter(|_| has_level);
-        let filter = filter.with_context(|| {
-            format!("invalid --log-level '{level}'; use error, warn, info, debug or trace")
-        })?;
-        // No level hides the reason for an exit.
-        let filter = filter.add_directive(format!("{FATAL}=error").parse()?);
+    fn install(&self, level: &str, writer: BoxMakeWriter, is_stderr: bool) -> Result<(), Problem> {
+        let filter = parse_filter(self.log_level.as_deref().unwrap_or(level))?;
 
         let builder = tracing_subscriber::fmt()
             .with_env_filter(filter)
@@ -82,6 +79,7 @@ impl Logging {
             .with_ansi(is_stderr && io::stderr().is_terminal())
             // The subscriber would report a failed write on stderr, and panic if that fails.
             .log_internal_errors(false);
+
         match self.log_format {
             Format::Text => builder.with_target(false).init(),
             Format::Json => builder.event_format(JsonLog).init(),
@@ -90,19 +88,48 @@ impl Logging {
     }
 }
 
+/// Parses the value of `--log-level`.
+fn parse_filter(level: &str) -> Result<EnvFilter, Problem> {
+    let level = match level {
+        // The filter would read these levels of etcd as module names.
+        "dpanic" | "panic" | "fatal" => "error",
+        "warning" => "warn",
+        level => level,
+    };
+
+    // A misspelled level would be read as a module name, and disable the whole log.
+    let has_level = level.contains(['=', ',']) || level.parse::<LevelFilter>().is_ok();
+    let filter = match EnvFilter::builder().parse(level) {
+        Ok(filter) if has_level => filter,
+        Ok(_) | Err(_) => {
+            let cause = format!("invalid --log-level '{level}'");
+            return Err(Problem::new("log-level", cause, "use error, warn, info, debug or trace"));
+        }
+    };
+
+    // No level hides the reason for an exit.
+    let fatal = format!("{FATAL}=error").parse().expect("the directive is valid");
+    Ok(filter.add_directive(fatal))
+}
+
 /// Opens an item of `--log-outputs`.
-fn log_writer(output: &str) -> Result<BoxMakeWriter> {
+fn open_output(output: &str) -> Result<BoxMakeWriter, Problem> {
     let started = match output {
         // Under systemd, standard error goes to the journal.
         "stderr" | "default" | "systemd/journal" => Output::stderr(),
         "stdout" => Output::start(io::stdout()),
-        path => {
-            let file = File::options().create(true).append(true).open(path).map_err(|error| {
-                anyhow!("--log-outputs: cannot open {path}: {error}; choose a writable file")
-            })?;
-            Output::start(file)
-        }
+        path => Output::start(open_file(path)?),
     };
-    let started = started.context("cannot start the log's thread; raise the limit on threads")?;
-    Ok(BoxMakeWriter::new(started))
+
+    started.map(BoxMakeWriter::new).map_err(|error| {
+        let remedy = format!("raise the limit on threads: {error}");
+        Problem::general("cannot start the log's thread", remedy)
+    })
+}
+
+fn open_file(path: &str) -> Result<File, Problem> {
+    File::options().create(true).append(true).open(path).map_err(|error| {
+        let cause = format!("--log-outputs: cannot open {path}: {error}");
+        Problem::new("log-outputs", cause, "choose a writable file")
+    })
 }

@@ -6,10 +6,11 @@
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_server::diagnostics::LOST_LOG_LINES;
 
 /// The maximum number of unwritten lines of one output.
@@ -48,7 +49,7 @@ impl Output {
         let builder = thread::Builder::new().name("quorate-log".into());
         builder.spawn(move || write_lines(&items, target, &unreported))?;
 
-        OUTPUTS.lock().unwrap_or_else(PoisonError::into_inner).push(output.clone());
+        OUTPUTS.lock().push(output.clone());
         Ok(output)
     }
 
@@ -57,6 +58,7 @@ impl Output {
         if let Some(output) = STDERR.get() {
             return Ok(output.clone());
         }
+
         let output = Self::start(io::stderr())?;
         Ok(STDERR.get_or_init(|| output).clone())
     }
@@ -91,11 +93,13 @@ pub fn note(text: &str) {
 pub fn flush() {
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     let (sender, written) = channel();
-    for output in OUTPUTS.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+
+    for output in OUTPUTS.lock().iter() {
         // An output with a full queue is blocked, so waiting for it is useless.
         output.queue.try_send(Item::Flush(sender.clone())).ok();
     }
 
+    // The channel closes once every output has dropped its sender.
     drop(sender);
     written.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
 }
@@ -105,6 +109,7 @@ fn count_loss(unreported: &AtomicU64) {
     LOST_LOG_LINES.fetch_add(1, Ordering::Relaxed);
 }
 
+/// Writes the queued lines to `target`, for as long as the process runs.
 fn write_lines(items: &Receiver<Item>, mut target: impl Write, unreported: &AtomicU64) {
     let mut is_torn = false;
     for item in items {
@@ -127,7 +132,7 @@ fn write_lines(items: &Receiver<Item>, mut target: impl Write, unreported: &Atom
         }
 
         let lines = unreported.swap(0, Ordering::Relaxed);
-        if 0 < lines {
+        if lines > 0 {
             tracing::warn!(lines, "the log lost lines, because an output was full or blocked");
         }
     }
@@ -156,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_blocked_or_full_output_loses_lines_and_counts_them() {
-        let ((sender, lines), (answer, results)) = (channel(), channel());
+        let (sender, lines) = channel();
+        let (answer, results) = channel();
         let output = Output::start(Scripted { lines: sender, results }).unwrap();
         let unreported = || output.unreported.load(Ordering::Relaxed);
         output.push(b"first\n".to_vec());

@@ -2,37 +2,60 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
 use quorate_server::data_dir::{WAL, files, is_vacant};
 
-use super::Settings;
+use crate::{Problem, Settings};
 
-/// Returns the configured or default data directory after checking it, and the directory of etcd's
-/// log.
-pub(super) fn choose(settings: &Settings, name: &str) -> Result<(PathBuf, PathBuf)> {
-    let [default, other] =
-        if settings.has_etcd_defaults { ["etcd", "quorate"] } else { ["quorate", "etcd"] }
-            .map(|extension| PathBuf::from(format!("{name}.{extension}")));
-    let is_default = settings.data_dir.is_none();
-    let data_dir = settings.data_dir.clone().unwrap_or(default);
-    let existing = data_dir.ancestors().find(|path| path.exists());
-    if let Some(file) = existing.filter(|path| !path.is_dir()) {
-        bail!("--data-dir: {} is not a directory; choose another path", file.display());
+/// The configured or default directories of a member.
+pub(super) struct Directories {
+    pub(super) data: PathBuf,
+    /// The directory in which an import looks for etcd's log.
+    pub(super) etcd_wal: PathBuf,
+    /// The default for the other way to start, with or without `serve`, if `data` is a default.
+    other_default: Option<PathBuf>,
+}
+
+impl Directories {
+    pub(super) fn choose(settings: &Settings, name: &str) -> Self {
+        let of_etcd = PathBuf::from(format!("{name}.etcd"));
+        let of_quorate = PathBuf::from(format!("{name}.quorate"));
+
+        let (data, other_default) = match &settings.data_dir {
+            Some(given) => (given.clone(), None),
+            None if settings.has_etcd_defaults => (of_etcd, Some(of_quorate)),
+            None => (of_quorate, Some(of_etcd)),
+        };
+
+        let etcd_wal = settings.etcd_wal_dir.clone().unwrap_or_else(|| data.join(WAL));
+        Self { data, etcd_wal, other_default }
     }
-    let path = data_dir.display();
-    ensure!(
-        quorate_node::is_vacant(&data_dir),
-        "{path} has a member's files at its top level; correct --data-dir, or move them to {}",
-        files(&data_dir).display()
-    );
-    let wal_dir = settings.etcd_wal_dir.clone().unwrap_or_else(|| data_dir.join(WAL));
-    if is_vacant(&data_dir) {
-        ensure!(
-            !is_default || is_vacant(&other),
-            "the default data directory {path} has no data, but {} does; select one with \
-             --data-dir",
-            other.display()
-        );
+
+    /// Checks that the data directory can be created, and that no data would be overlooked.
+    pub(super) fn check(&self) -> Result<(), Problem> {
+        let path = self.data.display();
+
+        let nearest_existing = self.data.ancestors().find(|path| path.exists());
+        if let Some(file) = nearest_existing.filter(|path| !path.is_dir()) {
+            let cause = format!("--data-dir: {} is not a directory", file.display());
+            return Err(Problem::new("data-dir", cause, "choose another path"));
+        }
+
+        if !quorate_node::is_vacant(&self.data) {
+            let cause = format!("{path} has a member's files at its top level");
+            let remedy =
+                format!("correct --data-dir, or move them to {}", files(&self.data).display());
+            return Err(Problem::new("data-dir", cause, remedy));
+        }
+
+        if let Some(other) = &self.other_default
+            && is_vacant(&self.data)
+            && !is_vacant(other)
+        {
+            let other = other.display();
+            let cause = format!("the default data directory {path} has no data, but {other} does");
+            return Err(Problem::new("data-dir", cause, "select one with --data-dir"));
+        }
+
+        Ok(())
     }
-    Ok((data_dir, wal_dir))
 }

@@ -3,14 +3,14 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use quorate_server::backup::archive::{ArchiveConfig, BackupConfig, Key, Location};
 use quorate_server::{AutoCompaction, ServerConfig};
 use serde::Deserialize;
 
-use super::Settings;
-use crate::duration;
+use crate::{Problem, Problems, Settings, duration};
+
+const SECONDS_PER_HOUR: u64 = 3600;
 
 /// The minimum of `--watch-progress-notify-interval`. A smaller value is raised, as in etcd.
 const PROGRESS_INTERVAL_MS_MIN: u64 = 100;
@@ -45,8 +45,10 @@ impl FromStr for Retention {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let number = text.parse().ok().map(Self::Number);
-        number.or_else(|| duration::with_units(text).map(Self::Period)).ok_or(RETENTION_FORM)
+        if let Ok(number) = text.parse() {
+            return Ok(Self::Number(number));
+        }
+        duration::with_go_units(text).map(Self::Period).ok_or(RETENTION_FORM)
     }
 }
 
@@ -54,77 +56,101 @@ impl TryFrom<toml::Value> for Retention {
     type Error = String;
 
     fn try_from(value: toml::Value) -> Result<Self, String> {
-        let number = value.as_integer().and_then(|number| number.try_into().ok());
-        let retention = number.map(Self::Number).or_else(|| value.as_str()?.parse().ok());
+        let retention = match value.as_integer() {
+            Some(number) => u64::try_from(number).ok().map(Self::Number),
+            None => value.as_str().and_then(|text| text.parse().ok()),
+        };
         retention.ok_or_else(|| format!("auto-compaction-retention is invalid; {RETENTION_FORM}"))
     }
 }
 
 /// Returns the history to retain, or `None` if automatic compaction is disabled.
-pub(super) fn auto_compaction(
-    mode: Option<CompactionMode>,
-    retention: Option<Retention>,
-) -> Result<Option<AutoCompaction>> {
+pub(super) fn auto_compaction(settings: &Settings) -> Result<Option<AutoCompaction>, Problem> {
     use CompactionMode::{Periodic, Revision};
-    Ok(match (mode.unwrap_or(Periodic), retention) {
-        (_, Some(Retention::Number(0) | Retention::Period(Duration::ZERO))) => None,
-        (Periodic, None) => Some(AutoCompaction::default()),
-        (Periodic, Some(Retention::Period(period))) => Some(AutoCompaction::Periodic(period)),
+
+    // By default, etcd retains all history.
+    if settings.has_etcd_defaults && settings.auto_compaction_retention.is_none() {
+        return Ok(None);
+    }
+
+    let mode = settings.auto_compaction_mode.unwrap_or(Periodic);
+    let compaction = match (mode, settings.auto_compaction_retention) {
+        (_, Some(Retention::Number(0) | Retention::Period(Duration::ZERO))) => return Ok(None),
+        (Periodic, None) => AutoCompaction::default(),
+        (Periodic, Some(Retention::Period(period))) => AutoCompaction::Periodic(period),
         (Periodic, Some(Retention::Number(hours))) => {
-            Some(AutoCompaction::Periodic(Duration::from_secs(hours.saturating_mul(3600))))
+            AutoCompaction::Periodic(Duration::from_secs(hours.saturating_mul(SECONDS_PER_HOUR)))
         }
-        (Revision, Some(Retention::Number(count))) => Some(AutoCompaction::Revision(count)),
-        (Revision, Some(Retention::Period(_)) | None) => bail!(
-            "--auto-compaction-mode is revision, which needs a number of revisions; set \
-             --auto-compaction-retention to a number such as 10000"
-        ),
-    })
+        (Revision, Some(Retention::Number(count))) => AutoCompaction::Revision(count),
+        (Revision, Some(Retention::Period(_)) | None) => {
+            return Err(Problem::new(
+                "auto-compaction-retention",
+                "--auto-compaction-mode is revision, which needs a number of revisions",
+                "set --auto-compaction-retention to a number such as 10000",
+            ));
+        }
+    };
+    Ok(Some(compaction))
 }
 
-/// Returns the setting of the continuous backup. Its key is loaded with the other secrets.
-pub(super) fn backup(settings: &Settings) -> Result<BackupConfig> {
+/// Returns the setting of the continuous backup, unless it is faulty. Its key is loaded with the
+/// other secrets.
+pub(super) fn backup(settings: &Settings, problems: &mut Problems) -> Option<BackupConfig> {
     let Settings { backup_url, backup_key_file, backup_retention, .. } = settings;
+
     let url = match backup_url.as_deref() {
-        None => {
-            ensure!(
-                backup_key_file.is_none() && backup_retention.is_none(),
-                "--backup-key-file and --backup-retention have no effect; set --backup-url too"
-            );
-            return Ok(BackupConfig::Unset);
-        }
-        Some("none") => return Ok(BackupConfig::Off),
+        Some("none") => return Some(BackupConfig::Off),
         Some(url) => url,
+        None if backup_key_file.is_none() && backup_retention.is_none() => {
+            return Some(BackupConfig::Unset);
+        }
+        None => {
+            let cause = "--backup-key-file and --backup-retention have no effect";
+            problems.push(Problem::new("backup-url", cause, "set --backup-url too"));
+            return None;
+        }
     };
 
-    let parse = |text: &String| {
-        let retention = humantime::parse_duration(text).ok().filter(|it| 0 < it.as_secs());
-        retention.with_context(|| {
-            format!("--backup-retention '{text}' is invalid; use a period such as 36h or 7d")
-        })
-    };
-    Ok(BackupConfig::On(ArchiveConfig {
-        location: Location::parse(url).context("--backup-url")?,
-        key: Key::default(),
-        retention: backup_retention.as_ref().map(parse).transpose()?,
-    }))
+    let location =
+        Location::parse(url).map_err(|error| Problem::from_error(error).at_flag("backup-url"));
+    let location = problems.check(location);
+    let retention = problems.check(backup_retention.as_deref().map(parse_retention).transpose());
+
+    let archive = ArchiveConfig { location: location?, key: Key::default(), retention: retention? };
+    Some(BackupConfig::On(archive))
+}
+
+/// Parses the retention of the backup, which is at least a second.
+fn parse_retention(text: &str) -> Result<Duration, Problem> {
+    match duration::with_units(text) {
+        Some(retention) if retention.as_secs() > 0 => Ok(retention),
+        Some(_) | None => Err(Problem::new(
+            "backup-retention",
+            format!("--backup-retention '{text}' is invalid"),
+            "use a period such as 36h or 7d",
+        )),
+    }
 }
 
 /// Returns the time between progress notifications. Zero selects the default, as in etcd.
-pub(super) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration> {
+pub(super) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration, Problem> {
     let Some(millis @ 1..) = millis else { return Ok(ServerConfig::WATCH_PROGRESS_INTERVAL) };
-    ensure!(
-        millis <= PROGRESS_INTERVAL_MS_MAX,
-        "--watch-progress-notify-interval is {millis} ms; it must be at most \
-         {PROGRESS_INTERVAL_MS_MAX} ms",
-    );
+
+    if millis > PROGRESS_INTERVAL_MS_MAX {
+        return Err(Problem::new(
+            "watch-progress-notify-interval",
+            format!("--watch-progress-notify-interval is {millis} ms"),
+            format!("it must be at most {PROGRESS_INTERVAL_MS_MAX} ms"),
+        ));
+    }
+
     Ok(Duration::from_millis(millis.max(PROGRESS_INTERVAL_MS_MIN)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Settings;
-    use crate::settings::file::tests::settings;
+    use crate::sources::tests::settings;
 
     fn plan(text: &str) -> ServerConfig {
         settings("q.toml", text, None).unwrap().plan().unwrap().config
@@ -134,6 +160,7 @@ mod tests {
     fn the_retention_has_the_syntax_of_etcd() {
         let minutes = |count: u64| Some(AutoCompaction::Periodic(Duration::from_secs(60 * count)));
         assert_eq!(plan("").auto_compaction, Some(AutoCompaction::UpTo(Duration::from_hours(1))));
+
         for (mode, retention, expected) in [
             ("periodic", "'1h'", minutes(60)),
             ("periodic", "2", minutes(120)),

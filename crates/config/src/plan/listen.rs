@@ -5,9 +5,13 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
-use anyhow::{Context, Result};
 use quorate_server::{ClientListener, Scope, check_url};
 use quorate_tls::{Address, Listener, Url, is_tls_url};
+
+use crate::{Problem, Problems, Settings};
+
+const CLIENT_PORT_DEFAULT: u16 = 2379;
+const PEER_PORT_DEFAULT: u16 = 2380;
 
 /// A port that cannot be bound.
 #[derive(Debug)]
@@ -22,13 +26,14 @@ pub struct BindError {
 impl fmt::Display for BindError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { flag, url, cause } = self;
-        let (kind, parts) = match url.starts_with("unix") {
-            true => ("socket", "the path"),
-            false => ("port", "host and port"),
-        };
+        let is_unix = url.starts_with("unix");
+
         if cause.kind() != ErrorKind::AddrInUse {
+            let parts = if is_unix { "the path" } else { "host and port" };
             return write!(f, "{flag} {url}: cannot listen there: {cause}; check {parts}");
         }
+
+        let kind = if is_unix { "socket" } else { "port" };
         write!(
             f,
             "{flag} {url}: the {kind} is already in use; stop the process that uses it (another \
@@ -39,17 +44,81 @@ impl fmt::Display for BindError {
 
 impl std::error::Error for BindError {}
 
-/// Splits a comma-separated list of URLs and removes trailing slashes and duplicates.
-fn urls(list: &str) -> Vec<String> {
-    let urls = list.split(',').map(|url| url.trim().trim_end_matches('/'));
-    let mut seen = BTreeSet::new();
-    urls.filter(|url| !url.is_empty() && seen.insert(*url)).map(str::to_owned).collect()
+/// The valid URLs on which a member listens, and those that it advertises to clients.
+pub(super) struct Urls {
+    pub(super) client: Vec<String>,
+    pub(super) peer: Vec<String>,
+    pub(super) http: Vec<String>,
+    pub(super) metrics: Vec<String>,
+    pub(super) advertised_client: Vec<String>,
 }
 
-/// Splits and validates the URLs of a flag.
-pub(super) fn checked_urls(flag: &'static str, list: Option<&str>) -> Result<Vec<String>> {
-    let urls = urls(list.unwrap_or_default());
-    urls.iter().try_for_each(|url| check_url(url).map(drop)).context(flag)?;
+impl Urls {
+    /// Checks each list. Returns `None` if one of them is faulty.
+    pub(super) fn check(settings: &Settings, problems: &mut Problems) -> Option<Self> {
+        let scheme = if settings.certs.is_some() { "https" } else { "http" };
+        let default_client = format!("{scheme}://localhost:{CLIENT_PORT_DEFAULT}");
+        let default_peer = format!("{scheme}://localhost:{PEER_PORT_DEFAULT}");
+
+        let client = settings.listen_client_urls.as_deref().unwrap_or(&default_client);
+        let client = problems.check(required_urls("listen-client-urls", client));
+
+        let peer = settings.listen_peer_urls.as_deref().unwrap_or(&default_peer);
+        let peer = problems.check(required_urls("listen-peer-urls", peer));
+
+        let http = settings.listen_client_http_urls.as_deref().unwrap_or_default();
+        let http = problems.check(checked_urls("listen-client-http-urls", http));
+
+        let metrics = settings.listen_metrics_urls.as_deref().unwrap_or_default();
+        let metrics = problems.check(checked_urls("listen-metrics-urls", metrics));
+
+        let advertised_client = match &settings.advertise_client_urls {
+            Some(list) => problems.check(checked_urls("advertise-client-urls", list)),
+            None => client.clone(),
+        };
+
+        Some(Self {
+            client: client?,
+            peer: peer?,
+            http: http?,
+            metrics: metrics?,
+            advertised_client: advertised_client?,
+        })
+    }
+
+    /// Returns the client URLs that serve more than metrics and probes.
+    pub(super) fn data(&self) -> Vec<String> {
+        [self.client.as_slice(), &self.http].concat()
+    }
+}
+
+/// Splits and validates a comma-separated list. Removes trailing slashes and duplicates.
+pub(super) fn checked_urls(setting: &str, list: &str) -> Result<Vec<String>, Problem> {
+    let mut urls = Vec::new();
+    let mut seen = BTreeSet::new();
+
+    for item in list.split(',') {
+        let url = item.trim().trim_end_matches('/');
+        let is_new = seen.insert(url);
+        if url.is_empty() || !is_new {
+            continue;
+        }
+
+        if let Err(error) = check_url(url) {
+            return Err(Problem::from_error(error).at_flag(setting));
+        }
+        urls.push(url.to_owned());
+    }
+
+    Ok(urls)
+}
+
+/// Validates a list like [`checked_urls`], and rejects an empty one.
+fn required_urls(setting: &str, list: &str) -> Result<Vec<String>, Problem> {
+    let urls = checked_urls(setting, list)?;
+    if urls.is_empty() {
+        return Err(Problem::new(setting, format!("--{setting} is empty"), "set at least one URL"));
+    }
     Ok(urls)
 }
 
@@ -58,31 +127,41 @@ pub fn address_of(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
-/// Returns true if two URLs have the same scheme, and resolve to a common address.
+/// Returns whether two URLs have the same scheme, and resolve to a common address.
 pub(super) fn is_same_address(first: &str, second: &str) -> bool {
-    let addresses = |url| BTreeSet::from_iter(resolve(url).unwrap_or_default());
+    // These comparisons come first, because resolving a name can take long.
     let is_same_port = first.rsplit(':').next() == second.rsplit(':').next();
-    is_same_port
-        && is_tls_url(first) == is_tls_url(second)
-        && !addresses(first).is_disjoint(&addresses(second))
+    if !is_same_port || is_tls_url(first) != is_tls_url(second) {
+        return false;
+    }
+
+    !resolve(first).is_disjoint(&resolve(second))
 }
 
-fn resolve(url: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(address_of(url).to_socket_addrs()?.collect())
+/// Returns the addresses of a URL. A name that cannot be resolved has none.
+fn resolve(url: &str) -> BTreeSet<SocketAddr> {
+    address_of(url).to_socket_addrs().into_iter().flatten().collect()
 }
 
 /// Returns the first IP address in `urls` that other hosts can reach.
 pub(super) fn routable_address(urls: &[String]) -> Option<IpAddr> {
-    let mut addresses = urls.iter().filter_map(|url| match Url::parse(url).ok()? {
-        url @ Url { address: Address::Tcp(..), .. } => url.host().parse::<IpAddr>().ok(),
-        Url { address: Address::Unix(_), .. } => None,
-    });
+    let mut addresses = urls.iter().filter_map(|url| ip_address(url));
     addresses.find(|address| !address.is_loopback() && !address.is_unspecified())
+}
+
+/// Returns the host of a URL, if it is an IP address.
+fn ip_address(url: &str) -> Option<IpAddr> {
+    let url = Url::parse(url).ok()?;
+    match url.address {
+        Address::Tcp(..) => url.host().parse().ok(),
+        Address::Unix(_) => None,
+    }
 }
 
 /// Binds the socket of a URL.
 pub(super) fn bind(flag: &'static str, url: &str) -> Result<Listener, BindError> {
-    let bound = Url::parse(url).map_err(io::Error::other).and_then(|it| Listener::bind(it.address));
+    let parsed = Url::parse(url).map_err(io::Error::other);
+    let bound = parsed.and_then(|parsed| Listener::bind(parsed.address));
     bound.map_err(|cause| BindError { flag, url: url.to_owned(), cause })
 }
 
@@ -92,11 +171,14 @@ pub(super) fn bind_clients(
     urls: &[String],
     scope: Scope,
 ) -> Result<Vec<ClientListener>, BindError> {
+    let address = |url| Url::parse(url).map(|url| url.address);
+
     let mut listeners = Vec::new();
-    let mut rest: Vec<_> = urls.iter().collect();
-    while let Some(&first) = rest.first() {
-        let address = |url| Url::parse(url).map(|url| url.address);
-        let shared: Vec<_> = rest.extract_if(.., |url| address(*url) == address(first)).collect();
+    let mut unbound: Vec<_> = urls.iter().map(String::as_str).collect();
+    while let Some(&first) = unbound.first() {
+        let shared: Vec<_> =
+            unbound.extract_if(.., |url| address(*url) == address(first)).collect();
+
         listeners.push(ClientListener {
             socket: bind(flag, first)?,
             scope,
@@ -104,6 +186,7 @@ pub(super) fn bind_clients(
             accepts_clear_text: shared.iter().any(|url| !is_tls_url(url)),
         });
     }
+
     Ok(listeners)
 }
 

@@ -2,78 +2,168 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::slice;
 
-use super::flags::{self, Kind};
-use super::{Setting, own_flag};
+use clap::error::ErrorKind;
+
+use super::etcd::flags::{self, Kind};
+use super::setting::{Origin, Setting};
+use super::{own_flag, serve_command};
+use crate::Problem;
+
+/// The action that a command line requests.
+#[derive(Debug)]
+pub enum Invocation {
+    /// The start of a member, with or without the word `serve`.
+    Member(CommandLine),
+    /// A request for the version in etcd's format.
+    Version,
+    /// A command line for clap, including the program's name: another command, a request for help,
+    /// or the unknown arguments of a member.
+    Other(Vec<OsString>),
+}
+
+impl Invocation {
+    /// Classifies a command line, which begins with the program's name.
+    ///
+    /// # Errors
+    /// Fails for the proxies of etcd, and if the last flag of a member lacks its value.
+    pub fn of(arguments: Vec<OsString>) -> Result<Self, Problem> {
+        let program = arguments.first().cloned().unwrap_or_default();
+        let line = CommandLine::read(arguments.get(1..).unwrap_or_default());
+
+        let starts_member = match &line.subcommand {
+            Some(name) if name == "gateway" || name == "grpc-proxy" => {
+                let cause = format!("quorate has no '{}'", name.display());
+                return Err(Problem::general(cause, "run that command with etcd's binary"));
+            }
+            Some(name) => name == "serve",
+            None => line.has_member_flag || Path::new(&program).ends_with("etcd"),
+        };
+        if !starts_member {
+            return Ok(Self::Other(arguments));
+        }
+
+        // clap prints the help, or rejects an unknown argument and suggests a similar one.
+        if !line.others.is_empty() {
+            let mut arguments = vec![program, "serve".into()];
+            arguments.extend(line.others);
+            return Ok(Self::Other(arguments));
+        }
+
+        if let Some(name) = &line.incomplete {
+            let text = format!("--{name} has no value; use --{name}=VALUE\n");
+            let error = clap::Error::raw(ErrorKind::InvalidValue, text);
+            return Err(Problem::from_usage(error).of(name));
+        }
+
+        if line.has_version_flag { Ok(Self::Version) } else { Ok(Self::Member(line)) }
+    }
+}
 
 /// The arguments after the program's name, sorted by their roles.
 #[derive(Debug, Default)]
-pub(super) struct CommandLine {
+pub struct CommandLine {
     /// The subcommand. Only the arguments of `serve` are read.
     pub(super) subcommand: Option<OsString>,
     pub(super) settings: Vec<Setting>,
-    /// True if a flag applies only to a member, unlike `--log-level`.
-    pub(super) has_member_flag: bool,
-    pub(super) has_version_flag: bool,
-    /// Unknown arguments and requests for help, which are left to `clap`.
+    /// Unknown arguments and requests for help.
     pub(super) others: Vec<OsString>,
-    /// The last flag, if its value is missing.
+    /// The name of the last flag, if its value is missing.
     pub(super) incomplete: Option<String>,
+    /// True if a flag applies only to a member, unlike `--log-level`.
+    has_member_flag: bool,
+    has_version_flag: bool,
 }
 
 impl CommandLine {
     /// Reads the flags of etcd and those of `serve`.
-    pub(super) fn read(arguments: &[OsString], serve: &clap::Command) -> Self {
+    pub(super) fn read(arguments: &[OsString]) -> Self {
+        let serve = serve_command();
         let mut line = Self::default();
-        let mut arguments = arguments.iter();
-        while let Some(argument) = arguments.next() {
+
+        let mut rest = arguments.iter();
+        while let Some(argument) = rest.next() {
+            // The flags end here, and a member takes no other arguments.
             if argument == "--" {
-                line.others.extend(arguments.as_slice().first().map(|_| argument.clone()));
-                line.others.extend(arguments.cloned());
+                if !rest.as_slice().is_empty() {
+                    line.others.push(argument.clone());
+                    line.others.extend(rest.cloned());
+                }
                 break;
             }
-            let Some((name, value)) = split(argument) else {
-                if line.subcommand.is_some() || line.has_member_flag {
-                    line.others.push(argument.clone());
-                } else if line.subcommand.insert(argument.clone()) != "serve" {
+
+            if let Some(flag) = WrittenFlag::parse(argument) {
+                line.add_flag(flag, &mut rest, &serve);
+            } else if line.subcommand.is_some() || line.has_member_flag {
+                line.others.push(argument.clone());
+            } else {
+                line.subcommand = Some(argument.clone());
+                if argument != "serve" {
                     break;
                 }
-                continue;
-            };
-            let own = own_flag(serve, name);
-            let kind = flags::find(name).map(|(flag, _)| flag.kind).or(own.map(kind_of));
-            let Some(kind) = kind else {
-                match name {
-                    "version" => line.has_version_flag = true,
-                    "h" => line.others.push("-h".into()),
-                    unknown => line.others.push(format!("--{unknown}").into()),
-                }
-                continue;
-            };
-            // The client commands also accept --certs before their name.
-            line.has_member_flag |= name != "certs" && !own.is_some_and(clap::Arg::is_global_set);
-            let value = value.or_else(|| match kind {
-                Kind::Switch => Some(OsStr::new("true")),
-                Kind::Text | Kind::Duration => arguments.next().map(OsString::as_os_str),
-            });
-            match value {
-                Some(value) => line.settings.push(Setting::new(name, value, format!("--{name}"))),
-                None => line.incomplete = Some(format!("--{name}")),
             }
         }
+
         line
+    }
+
+    /// Adds a flag. If it needs a value and has none, the next argument in `rest` is its value.
+    fn add_flag(
+        &mut self,
+        flag: WrittenFlag<'_>,
+        rest: &mut slice::Iter<'_, OsString>,
+        serve: &clap::Command,
+    ) {
+        let name = flag.name;
+        let own = own_flag(serve, name);
+        let is_switch = match (flags::find(name), own) {
+            (Some((flag, _)), _) => flag.kind == Kind::Switch,
+            (None, Some(own)) => own.is_require_equals_set(),
+            (None, None) => return self.add_other_flag(name),
+        };
+
+        // The client commands also accept the log's flags and --certs before their name.
+        let is_shared = name == "certs" || own.is_some_and(clap::Arg::is_global_set);
+        self.has_member_flag |= !is_shared;
+
+        let value = match flag.value {
+            Some(value) => Some(value),
+            None if is_switch => Some(OsStr::new("true")),
+            None => rest.next().map(OsString::as_os_str),
+        };
+        match value {
+            Some(value) => self.settings.push(Setting::new(name, value, Origin::Flag(name.into()))),
+            None => self.incomplete = Some(name.to_owned()),
+        }
+    }
+
+    /// Adds a flag that is no setting. Its value is dropped, because it may be a secret.
+    fn add_other_flag(&mut self, name: &str) {
+        match name {
+            "version" => self.has_version_flag = true,
+            "h" => self.others.push("-h".into()),
+            _ => self.others.push(format!("--{name}").into()),
+        }
     }
 }
 
-/// Returns the kind of a flag that only `serve` has. A switch takes its value only after `=`.
-fn kind_of(flag: &clap::Arg) -> Kind {
-    if flag.is_require_equals_set() { Kind::Switch } else { Kind::Text }
+/// An argument of the form `-name`, `--name` or `--name=value`.
+struct WrittenFlag<'a> {
+    name: &'a str,
+    value: Option<&'a OsStr>,
 }
 
-/// Splits `-name`, `--name` or `--name=value`. The value may be a path that is not UTF-8.
-fn split(argument: &OsStr) -> Option<(&str, Option<&OsStr>)> {
-    let flag = argument.as_bytes().strip_prefix(b"-")?;
-    let mut parts = flag.strip_prefix(b"-").unwrap_or(flag).splitn(2, |byte| *byte == b'=');
-    let name = str::from_utf8(parts.next()?).ok().filter(|name| !name.is_empty())?;
-    Some((name, parts.next().map(OsStr::from_bytes)))
+impl<'a> WrittenFlag<'a> {
+    fn parse(argument: &'a OsStr) -> Option<Self> {
+        let flag = argument.as_bytes().strip_prefix(b"-")?;
+        let flag = flag.strip_prefix(b"-").unwrap_or(flag);
+
+        let mut parts = flag.splitn(2, |byte| *byte == b'=');
+        let name = str::from_utf8(parts.next()?).ok()?;
+        let value = parts.next().map(OsStr::from_bytes);
+
+        if name.is_empty() { None } else { Some(Self { name, value }) }
+    }
 }

@@ -1,65 +1,132 @@
-//! Tests of the translation, without processes.
+//! Tests of the sources and of their precedence, without processes.
 
 use std::collections::BTreeSet;
+use std::fs;
 
+use super::etcd::flags::{self, CONFIG_FILE, FEATURE_GATES, Rule};
 use super::*;
-use crate::settings::serve_flags;
 
-/// Translates a line as a shell would run it. Returns the arguments and the warnings.
-fn run(line: &str) -> Result<(String, Vec<String>)> {
-    let variables = line.split(' ').map_while(|word| word.split_once('='));
-    let environment: Environment = variables.map(|(name, it)| (name.into(), it.into())).collect();
-    let arguments = line.split(' ').skip(environment.len()).map(OsString::from).collect();
-    let Invocation::Command(arguments, compatibility) =
-        translate(arguments, environment, &serve_flags())?
-    else {
-        bail!("the line requests the version");
-    };
-    Ok((arguments[1..].join(" ".as_ref()).into_string().unwrap(), compatibility.warnings))
+/// Splits a line as a shell would, into the leading variables and the arguments.
+fn split(line: &str) -> (Environment, Vec<OsString>) {
+    let variables = line.split_whitespace().map_while(|word| word.split_once('='));
+    let environment: Environment =
+        variables.map(|(name, value)| (name.into(), value.into())).collect();
+
+    let arguments = line.split_whitespace().skip(environment.len()).map(OsString::from).collect();
+    (environment, arguments)
 }
 
-fn run_with_file(line: &str, text: &str) -> Result<(String, Vec<String>)> {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, text).unwrap();
-    run(&line.replace("PATH", file.path().to_str().unwrap()))
+/// Reads the sources of a line that starts a member. The result may have problems.
+fn read(line: &str) -> Result<Configuration, Problem> {
+    let (environment, arguments) = split(line);
+    let Invocation::Member(member) = Invocation::of(arguments)? else {
+        panic!("{line} starts no member");
+    };
+    Configuration::read(member, &environment)
+}
+
+/// Reads the sources of a line that starts a member, and fails if they have a problem.
+pub(crate) fn run(line: &str) -> Result<Configuration, Problems> {
+    let configuration = read(line)?;
+    configuration.problems.clone().into_result(configuration)
+}
+
+/// Runs a line in which `PATH` stands for a file with this name and text.
+pub(crate) fn with_file(line: &str, name: &str, text: &str) -> Result<Configuration, Problems> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join(name);
+    fs::write(&path, text).unwrap();
+
+    run(&line.replace("PATH", path.to_str().unwrap()))
+}
+
+/// Returns the settings of `member` in one of quorate's files.
+pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<Settings, Problems> {
+    let member = member.map(|member| format!("--member {member}")).unwrap_or_default();
+    let configuration = with_file(&format!("quorate serve --config PATH {member}"), name, text)?;
+    Ok(configuration.flags.settings)
+}
+
+/// Returns the only problem of an invalid file, without the directory of the path.
+pub(crate) fn load_error(name: &str, text: &str, member: Option<&str>) -> String {
+    let error = settings(name, text, member).unwrap_err().to_string();
+    assert_eq!(error.lines().count(), 1, "{error}");
+    error[error.find(name).unwrap()..].to_owned()
+}
+
+/// Asserts that a configuration has the values that clap parses from `expected`.
+fn assert_values(mut configuration: Configuration, expected: &str) {
+    let command = serve_command().no_binary_name(true).mut_args(|flag| flag.env(None::<&str>));
+    let matches = command.try_get_matches_from(expected.split_whitespace()).unwrap();
+    let flags = ServeFlags::from_arg_matches(&matches).unwrap();
+    let logging = Logging::from_arg_matches(&matches).unwrap();
+
+    configuration.flags.settings.has_etcd_defaults = false;
+    assert_eq!(format!("{:?}", configuration.flags), format!("{flags:?}"), "{expected}");
+    assert_eq!(format!("{:?}", configuration.logging), format!("{logging:?}"), "{expected}");
 }
 
 #[test]
 fn the_table_agrees_with_the_flags_of_serve() {
-    let (serve, mut names) = (serve_flags(), BTreeSet::new());
+    let serve = serve_command();
+    let mut names = BTreeSet::new();
+
     for (flag, rule) in flags::all() {
         assert!(names.insert(flag.name), "{flag:?} appears twice");
-        let is_translated = ["config-file", "feature-gates"].contains(&flag.name);
+
+        let is_translated = [CONFIG_FILE, FEATURE_GATES].contains(&flag.name);
         let is_known = is_translated || own_flag(&serve, flag.name).is_some();
         assert_eq!(is_known, rule == Rule::Honoured, "{flag:?}");
     }
 }
 
 #[test]
-fn command_lines_and_variables_become_flags_of_serve() {
+fn command_lines_and_variables_become_settings() {
     for (line, expected) in [
-        ("etcd --auth-token=", "serve --auth-token= --log-format=json"),
-        ("/bin/etcd", "serve --log-format=json"),
-        ("quorate -name a -name=b --data-dir= --", "serve --log-format=json --name=b"),
-        ("QUORATE_LOG_FORMAT=text etcd -force-new-cluster", "serve --force-new-cluster=true"),
-        ("quorate serve --force-new-cluster=F", "serve --force-new-cluster=false"),
-        ("quorate serve -quota-backend-bytes -1", "serve --quota-backend-bytes=-1"),
-        ("quorate --log-level warn serve --name get", "serve --log-level=warn --name=get"),
-        ("ETCD_NAME=a ETCD_DATA_DIR= QUORATE_NAME= quorate serve", "serve --name=a"),
-        ("ETCD_NAME=a quorate serve --name b", "serve --name=b"),
-        ("ETCD_NAME=a QUORATE_NAME=a quorate serve", "serve --name=a"),
-        ("ETCD_NAME=a QUORATE_NAME=b quorate serve --name c", "serve --name=c"),
-        ("quorate serve --auto-tls=0 --pre-vote --proxy off", "serve --auto-tls=false"),
+        ("etcd --auth-token=", "--auth-token= --log-format=json"),
+        ("/bin/etcd", "--log-format=json"),
+        ("etcd --log-level debug", "--log-format=json --log-level=info,quorate=debug"),
+        ("quorate -name a -name=b --data-dir= --", "--log-format=json --name=b"),
+        ("QUORATE_LOG_FORMAT=text etcd -force-new-cluster", "--force-new-cluster=true"),
+        ("quorate serve --force-new-cluster=F", "--force-new-cluster=false"),
+        ("quorate serve -quota-backend-bytes -1", "--quota-backend-bytes=-1"),
+        ("quorate --log-level warn serve --name get", "--log-level=warn --name=get"),
+        ("ETCD_NAME=a ETCD_DATA_DIR= QUORATE_NAME= quorate serve", "--name=a"),
+        ("ETCD_NAME=a quorate serve --name b", "--name=b"),
+        ("ETCD_NAME=a QUORATE_NAME=a quorate serve", "--name=a"),
+        ("ETCD_NAME=a QUORATE_NAME=b quorate serve --name c", "--name=c"),
+        ("QUORATE_MAX_TXN_OPS=many quorate serve --max-txn-ops 5", "--max-txn-ops=5"),
+        ("QUORATE_ROOT_PASSWORD=a quorate serve", "--root-password=a"),
+        ("quorate serve --auto-tls=0 --pre-vote --proxy off", "--auto-tls=false"),
         (
             "ETCD_ROOT_PASSWORD_FILE=a quorate serve --config-file /dev/null",
-            "serve --log-format=json --root-password-file=a",
+            "--log-format=json --root-password-file=a",
         ),
         (
             "ETCD_EXPERIMENTAL_WARNING_UNARY_REQUEST_DURATION=1s quorate serve",
-            "serve --warning-unary-request-duration=1s",
+            "--warning-unary-request-duration=1s",
         ),
-        ("quorate serve --accept-data-loss", "serve --accept-data-loss=true"),
-        // These lines do not start a member.
+        ("quorate serve --accept-data-loss", "--accept-data-loss=true"),
+    ] {
+        let configuration = run(line).unwrap();
+        assert!(configuration.warnings.is_empty(), "{line}: {:?}", configuration.warnings);
+        assert_values(configuration, expected);
+    }
+}
+
+#[test]
+fn a_member_has_the_defaults_of_etcd_without_serve_or_with_its_file() {
+    let settings = |line| run(line).unwrap().flags.settings;
+
+    assert!(settings("etcd --name a").has_etcd_defaults);
+    assert!(settings("quorate serve --config-file /dev/null").has_etcd_defaults);
+    assert!(!settings("etcd serve --name a").has_etcd_defaults);
+    assert_eq!(settings("etcd --wal-dir a").etcd_wal_dir, Some("a".into()));
+}
+
+#[test]
+fn other_lines_are_left_to_clap() {
+    for (line, expected) in [
         ("etcd --force-new-cluster false", "serve false"),
         ("etcd --name a -nmae=b", "serve --nmae"),
         ("etcd -- --name=a", "serve -- --name=a"),
@@ -68,7 +135,9 @@ fn command_lines_and_variables_become_flags_of_serve() {
         ("quorate --endpoints=a:1", "--endpoints=a:1"),
         ("quorate", ""),
     ] {
-        assert_eq!(run(line).unwrap(), (expected.to_owned(), vec![]), "{line}");
+        let (_, arguments) = split(line);
+        let Ok(Invocation::Other(arguments)) = Invocation::of(arguments) else { panic!("{line}") };
+        assert_eq!(arguments[1..].join(" ".as_ref()), expected, "{line}");
     }
 }
 
@@ -77,13 +146,15 @@ fn an_ignored_setting_causes_one_warning() {
     for (line, expected) in [
         ("ETCD_MAX_WALS=1 etcd --max-wals 2 --max-wals 3", "--max-wals is ignored: "),
         ("etcd --enable-v2=true", "--enable-v2 is ignored: "),
+        ("etcd --wal-dir a", "--wal-dir is ignored: "),
+        ("etcd --max-request-bytes 33554432", "--max-request-bytes is lowered to 15728640"),
         ("ETCD_ROOT_PASSWORD=a etcd", "ETCD_ROOT_PASSWORD is ignored: "),
         ("ETCD_PRE_VOTE=false etcd", "ETCD_PRE_VOTE is ignored: "),
         ("ETCD_CONFIG=a ETCD_VERSION=3 etcd", "ETCD_CONFIG, ETCD_VERSION are ignored: "),
-        ("ETCD_DATA_DIR=a quorate serve --config b", "ETCD_DATA_DIR is ignored: "),
+        ("ETCD_DATA_DIR=a quorate serve --config /dev/null", "ETCD_DATA_DIR is ignored: "),
         ("etcd --feature-gates AllBeta=true,LeaseCheckpoint=false", "AllBeta in --feature-gates"),
     ] {
-        let (_, warnings) = run(line).unwrap();
+        let warnings = run(line).unwrap().warnings;
         assert!(matches!(&warnings[..], [only] if only.starts_with(expected)), "{warnings:?}");
     }
 }
@@ -94,8 +165,8 @@ fn lease_checkpoints_are_enabled_by_the_gate_or_the_old_flag() {
         "etcd -feature-gates LeaseCheckpoint=1 -feature-gates LeaseCheckpointPersist=true",
         "etcd --experimental-enable-lease-checkpoint",
     ] {
-        let (arguments, warnings) = run(line).unwrap();
-        assert!(arguments.contains("--enable-lease-checkpoint=true"), "{arguments}");
+        let Configuration { flags, warnings, .. } = run(line).unwrap();
+        assert_eq!(flags.settings.enable_lease_checkpoint, Some(true));
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 }
@@ -118,30 +189,79 @@ fn a_refused_setting_is_named_without_its_value() {
 }
 
 #[test]
+fn a_value_with_the_wrong_syntax_is_a_usage_error() {
+    for (line, cause) in [
+        ("QUORATE_ELECTION_TIMEOUT=soon etcd", "invalid value 'soon' for '--election-timeout"),
+        ("quorate serve --auto-compaction-retention 1d", "invalid value '1d' for '--auto-comp"),
+        ("quorate serve --member a", "--member requires a cluster file"),
+    ] {
+        let problem = run(line).unwrap_err().into_iter().next().unwrap();
+        assert!(problem.cause.starts_with(cause) && problem.usage().is_some(), "{problem}");
+        assert_eq!(problem.cause.lines().count(), 1, "{problem}");
+    }
+}
+
+#[test]
+fn the_validation_returns_each_independent_problem_once() {
+    let line = "etcd --discovery-srv a --lease-duration soon --clock-drift-max 5 --cors a \
+                --heartbeat-interval 900 --client-timeout 1 --tls-min-version TLS1.1 --certs a \
+                --listen-client-urls http://a:1 --listen-peer-urls http://a:2 --initial-cluster b";
+    let problems = read(line).unwrap().plan().unwrap_err();
+
+    let settings: Vec<_> = problems.into_iter().filter_map(|problem| problem.setting).collect();
+    assert_eq!(
+        settings.join(" "),
+        "discovery-srv lease-duration initial-cluster heartbeat-interval client-timeout cors \
+         tls-min-version certs"
+    );
+}
+
+#[test]
+fn a_rehearsal_continues_with_defaults_and_reports_the_files() {
+    let line = "--no-such-flag secret --heartbeat-interval 900 --auth-token jwt \
+                --listen-client-urls https://a:1 --cert-file lost.crt --key-file lost.key";
+    let invoked = Invoked {
+        arguments: format!("--name a {line}").split_whitespace().map(OsString::from).collect(),
+        environment: [("QUORATE_CERTS".into(), "of-a-client".into())].into(),
+        ..Invoked::default()
+    };
+
+    let mut configuration = Configuration::of_etcd(&invoked).unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
+    assert!(configuration.rehearse(data_dir.path()).is_some());
+
+    let text = configuration.problems.to_string();
+    let expected = ["--no-such-flag", "--heartbeat-interval", "--auth-token", "lost."];
+    assert_eq!(text.lines().count(), expected.len(), "{text}");
+    assert!(text.lines().zip(expected).all(|(line, part)| line.contains(part)), "{text}");
+}
+
+#[test]
 fn the_file_replaces_the_flags_and_variables_of_etcd() {
     let line = "ETCD_CONFIG_FILE=PATH ETCD_CORS=* etcd --data-dir a --client-timeout 9";
     let text = "Name: 7\nlog-outputs: [stdout, b]\nenable-grpc-gateway: no\ntypo: 1\n\
                 quota-backend-bytes: 8.589934592e+09\nwatch-progress-notify-interval: 5000000000";
-    let (arguments, warnings) = run_with_file(line, text).unwrap();
-    assert_eq!(
-        arguments,
-        "serve --client-timeout=9 --enable-grpc-gateway=false --log-format=json \
-         --log-outputs=stdout,b --name=7 --quota-backend-bytes=8589934592 \
-         --watch-progress-notify-interval=5000000000ns"
-    );
-    let [replaced, unknown] = &warnings[..] else { panic!("{warnings:?}") };
+    let configuration = with_file(line, "etcd.yml", text).unwrap();
+
+    let [replaced, unknown] = &configuration.warnings[..] else { panic!("{configuration:?}") };
     assert!(replaced.starts_with("ETCD_CORS, --data-dir are ignored"), "{replaced}");
     assert!(unknown.starts_with("'typo' in "), "{unknown}");
+
+    assert_values(
+        configuration,
+        "--client-timeout=9 --enable-grpc-gateway=false --log-format=json --log-outputs=stdout,b \
+         --name=7 --quota-backend-bytes=8589934592 --watch-progress-notify-interval=5s",
+    );
 }
 
 #[test]
-fn the_security_sections_become_flags() {
+fn the_security_sections_become_settings() {
     let text = "auth-token:\nclient-transport-security: {cert-file: a, allowed-cn: [b, c]}\n\
                 peer-transport-security: {auto-tls: on, allowed-hostname: [d], client-key-file: e}";
-    assert_eq!(
-        run_with_file("etcd --config-file PATH", text).unwrap().0,
-        "serve --cert-file=a --client-cert-allowed-cn=b,c --log-format=json --peer-auto-tls=true \
-         --peer-cert-allowed-hostname=d --peer-client-key-file=e"
+    assert_values(
+        with_file("etcd --config-file PATH", "etcd.yml", text).unwrap(),
+        "--cert-file=a --client-cert-allowed-cn=b,c --log-format=json --peer-auto-tls=true \
+         --peer-cert-allowed-hostname=d --peer-client-key-file=e",
     );
 }
 
@@ -156,7 +276,7 @@ fn invalid_files_are_refused() {
         ("name = 'a'", "pass TOML to --config"),
         ("name: a\ncors: b: c", "line 2"),
     ] {
-        let error = format!("{:#}", run_with_file("etcd --config-file PATH", text).unwrap_err());
-        assert!(error.contains(expected), "{text}: {error}");
+        let error = with_file("etcd --config-file PATH", "etcd.yml", text).unwrap_err();
+        assert!(error.to_string().contains(expected), "{text}: {error}");
     }
 }

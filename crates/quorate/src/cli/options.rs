@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate::duration;
 use quorate_client::{Client, Options};
+use quorate_config::duration;
 
 use super::Session;
 use super::failure::Failure;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate::duration;
 use quorate_client::message::{Message as ApiMessage, Topic as ApiTopic};
+use quorate_config::duration;
 use serde::Serialize;
 
 use super::Session;

@@ -11,8 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::future::select_all;
-use quorate::duration;
-use quorate::settings::{BindError, CompactionMode, Plan, Retention, Settings, address_of};
+use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
 use quorate_node::{Halted, StoredIdentity};
 use quorate_server::{Cluster, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
@@ -89,7 +88,7 @@ pub(crate) struct Dev {
     /// Time between progress notifications to idle watchers that request them [default: 10m]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
           alias = "experimental-watch-progress-notify-interval",
-          value_parser = duration::parse_millis)]
+          value_parser = duration::parse_go_millis)]
     watch_progress_notify_interval: Option<u64>,
 
     /// Directory or s3://BUCKET/PATH that receives a continuous backup
@@ -441,7 +440,8 @@ impl Dev {
             prepare_certs(certs, members)?;
         }
 
-        plans.into_iter().map(Plan::load).collect()
+        let configs: Result<_, _> = plans.into_iter().map(Plan::load).collect();
+        Ok(configs?)
     }
 
     /// Returns the settings with which `quorate serve` would run a member.

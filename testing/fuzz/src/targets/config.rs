@@ -8,12 +8,9 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
-use std::sync::LazyLock;
 
 use anyhow::{Result, bail};
-use clap::{Args, Command, FromArgMatches};
-use quorate::settings::Settings;
-use quorate::settings::etcd::{self, Invocation};
+use quorate_config::{Configuration, Environment, Invocation, Plan};
 use quorate_server::check_url;
 
 use super::{tagged, with_directory};
@@ -23,16 +20,8 @@ const CLUSTER_FILE: u8 = b'c';
 const ETCD_FILE: u8 = b'y';
 const FLAGS: u8 = b'f';
 
-/// The flags of `serve`, which ignore the environment of this process.
-static SERVE: LazyLock<Command> = LazyLock::new(|| {
-    let command = Settings::augment_args(Command::new("serve")).args_override_self(true);
-    let mut command = command.mut_args(|flag| flag.env(None::<&str>));
-    command.build();
-    command
-});
-
 pub(super) fn run(input: &[u8]) -> bool {
-    let Ok(plan) = with_directory(|directory| settings(input, directory)?.plan()) else {
+    let Ok(plan) = with_directory(|directory| plan(input, directory)) else {
         return false;
     };
     let timing = plan.config.timing;
@@ -46,48 +35,48 @@ pub(super) fn run(input: &[u8]) -> bool {
     true
 }
 
-fn settings(input: &[u8], directory: &Path) -> Result<Settings> {
+fn plan(input: &[u8], directory: &Path) -> Result<Plan> {
     let [source, text @ ..] = input else { bail!("the input is empty") };
     let file = directory.join("file");
     fs::write(&file, text)?;
     let files = quorate_server::data_dir::files(directory);
     fs::create_dir_all(&files)?;
     fs::write(files.join(quorate_log::IDENTITY_FILE), "")?;
-    let matches = |flags: Vec<OsString>| {
-        let line = [vec!["serve".into()], flags, vec!["--data-dir".into(), directory.into()]];
-        SERVE.clone().try_get_matches_from(line.concat())
-    };
-    let parse = |words| Ok(Settings::from_arg_matches(&matches(translate(words)?)?)?);
-    let lowercase = String::from_utf8_lossy(text).to_ascii_lowercase();
-    match *source {
-        MEMBER_FILE => Settings::with_file(&matches(Vec::new())?, &file, None),
-        CLUSTER_FILE => Settings::with_file(&matches(Vec::new())?, &file, Some("0")),
-        ETCD_FILE => parse(vec!["--config-file".into(), file.into()])
-            .map(|settings| Settings { has_etcd_defaults: true, ..settings }),
-        FLAGS if !lowercase.contains("config") => {
+
+    let may_name_file = String::from_utf8_lossy(text).to_ascii_lowercase().contains("config");
+    let words: Vec<OsString> = match *source {
+        MEMBER_FILE => vec!["serve".into(), "--config".into(), file.into()],
+        CLUSTER_FILE => vec!["serve".into(), "--member=0".into(), "--config".into(), file.into()],
+        ETCD_FILE => vec!["--config-file".into(), file.into()],
+        FLAGS if !may_name_file => {
             let lines = text.split(|byte| *byte == b'\n');
-            parse(lines.map(|line| OsString::from_vec(line.to_vec())).collect())
+            lines.map(|line| OsString::from_vec(line.to_vec())).collect()
         }
         _ => bail!("the input is skipped"),
-    }
+    };
+
+    let mut configuration = read(words)?;
+    configuration.flags.settings.data_dir = Some(directory.to_owned());
+    Ok(configuration.plan()?)
 }
 
-/// Translates etcd's flags and variables. The flags of the logger are not part of the settings.
-fn translate(mut words: Vec<OsString>) -> Result<Vec<OsString>> {
-    let variables = words.extract_if(.., |word| word.as_encoded_bytes().starts_with(b"ETCD_"));
-    let variables = variables.filter_map(|word| {
-        word.to_str()?.split_once('=').map(|(name, value)| (name.into(), value.into()))
-    });
-    let variables = variables.collect();
-    words.insert(0, "etcd".into());
-    let Invocation::Command(line, _) = etcd::translate(words, variables, &SERVE)? else {
+/// Reads the sources of a member. A word that begins with `ETCD_` is a variable.
+fn read(words: Vec<OsString>) -> Result<Configuration> {
+    let mut arguments = vec![OsString::from("etcd")];
+    let mut environment = Environment::new();
+
+    for word in words {
+        if !word.as_encoded_bytes().starts_with(b"ETCD_") {
+            arguments.push(word);
+        } else if let Some((name, value)) = word.to_str().and_then(|word| word.split_once('=')) {
+            environment.insert(name.into(), value.into());
+        }
+    }
+
+    let Invocation::Member(line) = Invocation::of(arguments)? else {
         bail!("no member is started");
     };
-    Ok(line
-        .into_iter()
-        .skip(2)
-        .filter(|flag| !flag.as_encoded_bytes().starts_with(b"--log-"))
-        .collect())
+    Ok(Configuration::read(line, &environment)?)
 }
 
 const EXAMPLES: [(&str, &str); 20] = [

@@ -3,63 +3,140 @@
 //! A flag is ignored only if clients get the same guarantees without it. A flag that enables TLS or
 //! authentication is never ignored.
 
-use Rule::{Honoured, Ignored, Refused};
+use Rule::{Honoured, Ignored, OnlyForImport, Refused};
+
+use crate::plan::REQUEST_BYTES;
+use crate::sources::setting::Setting;
+
+/// The flag that names etcd's YAML file.
+pub(in crate::sources) const CONFIG_FILE: &str = "config-file";
+
+/// The flag that lists feature gates. The table has each gate as `feature-gates=NAME`.
+pub(in crate::sources) const FEATURE_GATES: &str = "feature-gates";
 
 /// The treatment of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
+pub(in crate::sources) enum Rule {
     /// `quorate serve` has a flag with the same name and meaning.
     Honoured,
     /// The member starts, and logs a warning with this reason.
     Ignored(&'static str),
-    /// The member does not start. The text has the reason and the fix.
-    Refused(&'static str),
+    /// The same as `Ignored`, but an import finds etcd's log in the directory that the flag names.
+    OnlyForImport(&'static str),
+    /// The member does not start.
+    Refused { reason: &'static str, remedy: &'static str },
 }
 
 /// The syntax of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(in crate::sources) enum Kind {
     Text,
     /// A boolean, which never consumes the next argument.
     Switch,
     /// An honoured duration, which etcd's file gives in nanoseconds.
     Duration,
+    /// The path of a file that a member reads.
+    File,
+    /// A kind of tokens, whose options name key files. An empty value disables tokens.
+    Tokens,
 }
+
+/// A function that changes a value which suits only etcd. It may return a warning.
+type Adapter = fn(&mut Setting) -> Option<String>;
 
 /// A flag of etcd.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Flag {
-    pub(super) name: &'static str,
-    pub(super) kind: Kind,
+pub(in crate::sources) struct Flag {
+    pub(in crate::sources) name: &'static str,
+    pub(in crate::sources) kind: Kind,
     /// The value that describes quorate's behaviour, and so causes no warning and no error.
     pub(super) neutral: &'static str,
+    /// True if only the scripts around etcd know the setting, and etcd's file has no key for it.
+    pub(super) is_for_scripts: bool,
+    /// True if the value must not appear on a command line.
+    pub(super) is_secret: bool,
+    /// The change to the value for a member that is started as etcd.
+    pub(super) adapter: Option<Adapter>,
 }
 
 /// Looks up a flag. The prefix `experimental-` is optional, because etcd 3.6 dropped it.
-pub(super) fn find(name: &str) -> Option<(Flag, Rule)> {
+pub(in crate::sources) fn find(name: &str) -> Option<(Flag, Rule)> {
     let stable = name.strip_prefix("experimental-").unwrap_or(name);
     all().find(|(flag, _)| flag.name == name || flag.name == stable)
 }
 
-pub(super) fn all() -> impl Iterator<Item = (Flag, Rule)> {
+/// Returns each flag with its rule.
+pub(in crate::sources) fn all() -> impl Iterator<Item = (Flag, Rule)> {
     TABLE.iter().flat_map(|(rule, flags)| flags.iter().map(|flag| (*flag, *rule)))
 }
 
+/// Returns the name under which the table lists a feature gate. Two gates are also flags.
+pub(super) fn name_of_gate(gate: &str) -> String {
+    match gate {
+        "SetMemberLocalAddr" => "set-member-localaddr".to_owned(),
+        "LeaseCheckpoint" => "enable-lease-checkpoint".to_owned(),
+        _ => format!("{FEATURE_GATES}={gate}"),
+    }
+}
+
+/// Restricts the level `debug`, which etcd's sample file selects, to quorate's own events. The
+/// libraries would log every HTTP/2 frame.
+fn narrow_debug_level(setting: &mut Setting) -> Option<String> {
+    if setting.value == "debug" {
+        setting.value = "info,quorate=debug".into();
+    }
+    None
+}
+
+/// Lowers a limit on requests that a member would refuse. Many deployments of etcd set a generous
+/// limit that their requests never reach.
+fn lower_request_limit(setting: &mut Setting) -> Option<String> {
+    let bytes: usize = setting.value.to_str()?.parse().ok()?;
+    let bytes_max = *REQUEST_BYTES.end();
+    if bytes <= bytes_max {
+        return None;
+    }
+
+    setting.value = bytes_max.to_string().into();
+    Some(format!("{} is lowered to {bytes_max}: larger requests are rejected", setting.origin))
+}
+
 const fn text(name: &'static str) -> Flag {
-    Flag { name, kind: Kind::Text, neutral: "" }
+    let kind = Kind::Text;
+    Flag { name, kind, neutral: "", is_for_scripts: false, is_secret: false, adapter: None }
 }
 
 const fn switch(name: &'static str) -> Flag {
-    Flag { name, kind: Kind::Switch, neutral: "false" }
+    Flag { kind: Kind::Switch, neutral: "false", ..text(name) }
 }
 
 const fn duration(name: &'static str) -> Flag {
     Flag { kind: Kind::Duration, ..text(name) }
 }
 
+const fn file(name: &'static str) -> Flag {
+    Flag { kind: Kind::File, ..text(name) }
+}
+
+const fn tokens(name: &'static str) -> Flag {
+    Flag { kind: Kind::Tokens, ..text(name) }
+}
+
 impl Flag {
     const fn unless(self, neutral: &'static str) -> Self {
         Self { neutral, ..self }
+    }
+
+    const fn for_scripts(self) -> Self {
+        Self { is_for_scripts: true, ..self }
+    }
+
+    const fn secret(self) -> Self {
+        Self { is_secret: true, ..self }
+    }
+
+    const fn adapted_by(self, adapter: Adapter) -> Self {
+        Self { adapter: Some(adapter), ..self }
     }
 }
 
@@ -69,8 +146,8 @@ const TABLE: &[(Rule, &[Flag])] = &[
         &[
             text("name"),
             text("data-dir"),
-            text("config-file"),
-            text("feature-gates"),
+            file(CONFIG_FILE),
+            text(FEATURE_GATES),
             text("listen-client-urls"),
             text("listen-client-http-urls"),
             text("listen-metrics-urls"),
@@ -85,7 +162,7 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("heartbeat-interval"),
             text("election-timeout"),
             text("quota-backend-bytes"),
-            text("max-request-bytes"),
+            text("max-request-bytes").adapted_by(lower_request_limit),
             text("max-txn-ops"),
             text("max-concurrent-streams"),
             text("auto-compaction-mode"),
@@ -96,46 +173,46 @@ const TABLE: &[(Rule, &[Flag])] = &[
             switch("enable-lease-checkpoint"),
             text("cors"),
             text("host-whitelist"),
-            text("log-level"),
+            text("log-level").adapted_by(narrow_debug_level),
             text("log-format"),
             text("log-outputs"),
-            text("cert-file"),
-            text("key-file"),
+            file("cert-file"),
+            file("key-file"),
             switch("client-cert-auth"),
-            text("client-crl-file"),
+            file("client-crl-file"),
             text("client-cert-allowed-cn"),
             text("client-cert-allowed-hostname"),
-            text("trusted-ca-file"),
+            file("trusted-ca-file"),
             switch("auto-tls"),
-            text("peer-cert-file"),
-            text("peer-key-file"),
-            text("peer-client-cert-file"),
-            text("peer-client-key-file"),
+            file("peer-cert-file"),
+            file("peer-key-file"),
+            file("peer-client-cert-file"),
+            file("peer-client-key-file"),
             switch("peer-client-cert-auth"),
-            text("peer-crl-file"),
+            file("peer-crl-file"),
             switch("set-member-localaddr"),
             text("peer-cert-allowed-cn"),
             text("peer-cert-allowed-hostname"),
-            text("peer-trusted-ca-file"),
+            file("peer-trusted-ca-file"),
             switch("peer-auto-tls"),
             switch("peer-skip-client-san-verification"),
             text("self-signed-cert-validity"),
             text("cipher-suites"),
             text("tls-min-version"),
             text("tls-max-version"),
-            text("auth-token"),
+            tokens("auth-token"),
             text("auth-token-ttl"),
             text("bcrypt-cost"),
             // These variables of Bitnami's chart apply only to `quorate serve`.
-            text("root-password"),
-            text("root-password-file"),
+            text("root-password").for_scripts().secret(),
+            file("root-password-file").for_scripts(),
         ],
     ),
     (
-        Refused(
-            "discovery is not supported; remove the setting, and list the members in \
-             --initial-cluster",
-        ),
+        Refused {
+            reason: "discovery is not supported",
+            remedy: "remove the setting, and list the members in --initial-cluster",
+        },
         &[
             text("discovery"),
             text("discovery-srv"),
@@ -151,14 +228,17 @@ const TABLE: &[(Rule, &[Flag])] = &[
         ],
     ),
     (
-        Refused("quorate has no proxy mode; connect the clients to the members"),
+        Refused {
+            reason: "quorate has no proxy mode",
+            remedy: "connect the clients to the members",
+        },
         &[text("proxy").unless("off")],
     ),
     (
-        Refused(
-            "quorate does not rotate logs; remove the setting, and use logrotate with \
-             copytruncate",
-        ),
+        Refused {
+            reason: "quorate does not rotate logs",
+            remedy: "remove the setting, and use logrotate with copytruncate",
+        },
         &[switch("enable-log-rotation")],
     ),
     (
@@ -172,7 +252,7 @@ const TABLE: &[(Rule, &[Flag])] = &[
         Ignored("the gateway needs no certificate, because it opens no connection"),
         &[text("client-cert-file"), text("client-key-file")],
     ),
-    (Ignored("the log is always in --data-dir, which needs a fast disk"), &[text("wal-dir")]),
+    (OnlyForImport("the log is always in --data-dir, which needs a fast disk"), &[text("wal-dir")]),
     (
         Ignored("quorate does not use discovery"),
         &[

@@ -1,279 +1,268 @@
-//! The translation of etcd's flags, `ETCD_…` variables and YAML file into flags of `serve`.
+//! The settings that follow etcd's rules: the flags, the `ETCD_…` variables and the YAML file.
 //!
-//! Settings from all three sources pass through one table (`flags.rs`). `clap` then validates the
-//! honoured ones. Messages about the others never contain a value, which may be a secret.
+//! One table (`flags.rs`) decides which of them are honoured. Messages about the others never
+//! contain a value, which may be a secret.
 
-mod command_line;
-mod flags;
-mod inspection;
-#[cfg(test)]
-mod tests;
+pub(super) mod flags;
 mod yaml;
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail, ensure};
-use clap::error::ErrorKind;
+use self::flags::{CONFIG_FILE, FEATURE_GATES, Flag, Kind, Rule};
+use super::setting::{Origin, Setting};
+use super::{CommandLine, Environment, Invoked, keep_last};
+use crate::{Problem, Problems};
 
-use super::limits::REQUEST_BYTES;
-use command_line::CommandLine;
-use flags::{Kind, Rule};
-pub use inspection::{Inspection, Invoked};
+/// The start of the names of etcd's variables.
+pub(super) const VARIABLE_PREFIX: &str = "ETCD_";
 
-/// The variables of a process.
-pub type Environment = BTreeMap<OsString, OsString>;
-
-/// The action that a command line requests.
-#[derive(Debug)]
-pub enum Invocation {
-    /// A request for the version in etcd's format.
-    Version,
-    /// A command line for `clap`, including the program's name.
-    Command(Vec<OsString>, Compatibility),
+/// Parses a boolean in Go's syntax.
+pub fn parse_boolean(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
 }
 
-/// The results of the translation that are not flags.
+/// Returns the defaults of the log for a member that is started as etcd.
+pub(super) fn defaults() -> Vec<Setting> {
+    vec![Setting::new("log-format", "json", Origin::EtcdDefault)]
+}
+
+/// The result of etcd's rules.
 #[derive(Debug, Default)]
-pub struct Compatibility {
+pub(super) struct Translation {
+    /// The honoured settings, and the flags that only quorate has.
+    pub(super) settings: Vec<Setting>,
     /// True if the member was started without `serve`, or with etcd's file.
-    pub has_etcd_defaults: bool,
+    pub(super) has_etcd_defaults: bool,
     /// The value of `--wal-dir`, which is used only to import etcd's data.
-    pub wal_dir: Option<PathBuf>,
-    /// The warnings to log once logging has started.
-    pub warnings: Vec<String>,
+    pub(super) wal_dir: Option<PathBuf>,
+    pub(super) warnings: Vec<String>,
+    pub(super) problems: Problems,
 }
 
-/// The value of a flag, a variable or a key.
-#[derive(Debug)]
-struct Setting {
-    /// The flag's name, without an optional `experimental-`.
-    name: String,
-    value: OsString,
-    /// The setting as the user wrote it, for messages.
-    origin: String,
-}
-
-impl Setting {
-    fn new(name: &str, value: impl Into<OsString>, origin: String) -> Self {
-        let name = flags::find(name).map_or(name, |(flag, _)| flag.name).to_owned();
-        Self { name, value: value.into(), origin }
-    }
-}
-
-/// Translates a command line that starts a member, and returns any other unchanged. `serve` has all
-/// flags of that subcommand.
-pub fn translate(
-    arguments: Vec<OsString>,
-    mut environment: Environment,
-    serve: &clap::Command,
-) -> Result<Invocation> {
-    let program = arguments.first().cloned().unwrap_or_default();
-    let line = CommandLine::read(arguments.get(1..).unwrap_or_default(), serve);
-    let starts_member = match &line.subcommand {
-        Some(name) if name == "gateway" || name == "grpc-proxy" => {
-            bail!("quorate has no '{}'; run that command with etcd's binary", name.display())
-        }
-        Some(name) => name == "serve",
-        None => line.has_member_flag || Path::new(&program).ends_with("etcd"),
-    };
-    let mut compatibility = Compatibility::default();
-    if !starts_member {
-        return Ok(Invocation::Command(arguments, compatibility));
-    }
-    let mut arguments = vec![program, "serve".into()];
-    if !line.others.is_empty() {
-        return Ok(Invocation::Command([arguments, line.others].concat(), compatibility));
-    }
-    if let Some(flag) = line.incomplete {
-        let text = format!("{flag} has no value; use {flag}=VALUE\n");
-        bail!(clap::Error::raw(ErrorKind::InvalidValue, text));
-    }
-    if line.has_version_flag {
-        return Ok(Invocation::Version);
-    }
-    environment.retain(|_, value| !value.is_empty());
-    compatibility.has_etcd_defaults = line.subcommand.is_none();
-    let sources = Sources { environment, serve };
-    for setting in effective(sources.collect(line.settings, &mut compatibility)?)? {
-        sources.check_conflict(&setting)?;
-        arguments.extend(apply(setting, &mut compatibility)?);
-    }
-    Ok(Invocation::Command(arguments, compatibility))
-}
-
-fn own_flag<'a>(serve: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
-    serve.get_arguments().find(|argument| argument.get_long() == Some(name))
-}
-
-/// The sources of settings other than the command line.
-struct Sources<'a> {
-    /// The variables that are not empty.
-    environment: Environment,
-    serve: &'a clap::Command,
-}
-
-impl Sources<'_> {
-    /// Returns the settings of all sources, in ascending order of precedence.
-    fn collect(
-        &self,
-        flags: Vec<Setting>,
-        compatibility: &mut Compatibility,
-    ) -> Result<Vec<Setting>> {
-        let Compatibility { has_etcd_defaults, warnings, .. } = compatibility;
-        let mut settings = self.variables(warnings);
+impl Translation {
+    /// Reads the three sources, and applies the table to the effective value of each setting.
+    ///
+    /// `process` is the etcd to which the sources belong, unless they are this process's own.
+    /// Fails if etcd's file is unusable as a whole.
+    pub(super) fn new(
+        line: CommandLine,
+        environment: &Environment,
+        own_variables: &[Setting],
+        process: Option<&Invoked>,
+    ) -> Result<Self, Problem> {
+        let mut translation =
+            Self { has_etcd_defaults: line.subcommand.is_none(), ..Self::default() };
         let has_own_file =
-            self.has_own_variable("config") || flags.iter().any(|flag| flag.name == "config");
-        // Variables meant for an etcd on the same host must not override quorate's own file.
-        if has_own_file {
-            warnings.extend(ignored(settings.drain(..).map(|it| it.origin), "--config is set"));
-        }
-        // The scripts that set these variables create root themselves, and fail if it exists.
-        let is_for_script =
-            |it: &mut Setting| *has_etcd_defaults && it.name.starts_with("root-password");
-        let passwords = settings.extract_if(.., is_for_script).map(|it| it.origin);
-        let reason = "as with etcd, a script must enable users; or set QUORATE_ROOT_PASSWORD";
-        warnings.extend(ignored(passwords, reason));
-        settings.extend(flags);
-        let files = settings.extract_if(.., |setting| setting.name == "config-file");
-        if let Some(file) = files.filter(|file| !file.value.is_empty()).last() {
-            ensure!(!has_own_file, "--config and --config-file are both set; remove one of them");
-            // etcd's file has no key for the password.
-            let replaced = settings.extract_if(.., |Setting { name, .. }| {
-                flags::find(name).is_some() && !name.starts_with("root-password")
-            });
-            let reason = "as in etcd, --config-file replaces flags and variables";
-            warnings.extend(ignored(replaced.map(|setting| setting.origin), reason));
-            settings.extend(yaml::read(Path::new(&file.value), warnings)?);
-            *has_etcd_defaults = true;
-        }
-        if *has_etcd_defaults && !self.has_own_variable("log-format") {
-            settings.insert(0, Setting::new("log-format", "json", "the default".into()));
-        }
-        Ok(settings)
-    }
+            own_variables.iter().chain(&line.settings).any(|setting| setting.name == "config");
 
-    /// Returns the `ETCD_…` variables.
-    fn variables(&self, warnings: &mut Vec<String>) -> Vec<Setting> {
-        let (mut settings, mut unknown) = (Vec::new(), Vec::new());
-        for (variable, value) in &self.environment {
-            let variable = variable.to_string_lossy().into_owned();
-            let Some(name) = variable.strip_prefix("ETCD_") else { continue };
-            match flags::find(&name.to_ascii_lowercase().replace('_', "-")) {
-                Some((flag, _)) => settings.push(Setting::new(flag.name, value, variable)),
-                None => unknown.push(variable),
+        let mut given = translation.variables(environment, has_own_file);
+        given.extend(line.settings);
+
+        if let Some(mut file) = take_config_file(&mut given) {
+            if has_own_file {
+                let cause = "--config and --config-file are both set";
+                return Err(Problem::new(CONFIG_FILE, cause, "remove one of them"));
+            }
+            if let Some(process) = process {
+                process.locate(&mut file);
+            }
+            translation.replace_by_file(&mut given, file.value.as_ref())?;
+        }
+
+        for mut setting in keep_last(translation.split_gates(given)) {
+            if let Some(process) = process {
+                process.locate(&mut setting);
+            }
+            match check_conflict(&setting, own_variables) {
+                Ok(()) => translation.add(setting),
+                Err(problem) => translation.problems.push(problem),
             }
         }
-        warnings.extend(ignored(unknown, "etcd has no such setting"));
+
+        Ok(translation)
+    }
+
+    /// Returns the `ETCD_…` variables that apply, and warns of the others.
+    fn variables(&mut self, environment: &Environment, has_own_file: bool) -> Vec<Setting> {
+        let mut settings = Vec::new();
+        let mut unknown = Vec::new();
+
+        for (variable, value) in environment.iter().filter(|(_, value)| !value.is_empty()) {
+            let variable = variable.to_string_lossy().into_owned();
+            let Some(name) = variable.strip_prefix(VARIABLE_PREFIX) else { continue };
+
+            let name = name.to_ascii_lowercase().replace('_', "-");
+            if flags::find(&name).is_some() {
+                settings.push(Setting::new(&name, value, Origin::EtcdVariable(variable)));
+            } else {
+                unknown.push(variable);
+            }
+        }
+        self.warn_of_ignored(unknown, "etcd has no such setting");
+
+        // Variables meant for an etcd on the same host must not override quorate's own file.
+        if has_own_file {
+            self.ignore(settings, "--config is set");
+            return Vec::new();
+        }
+
+        // The scripts that set these variables create root themselves, and fail if it exists.
+        if self.has_etcd_defaults {
+            let for_scripts = settings
+                .extract_if(.., |setting| flag_of(setting).is_some_and(|flag| flag.is_for_scripts));
+            let reason = "as with etcd, a script must enable users; or set QUORATE_ROOT_PASSWORD";
+            self.ignore(for_scripts, reason);
+        }
+
         settings
     }
 
-    /// Rejects an `ETCD_…` variable that contradicts a `QUORATE_…` variable. Either may be a
-    /// default from an image or a unit file, so neither can take precedence.
-    fn check_conflict(&self, Setting { name, value, origin }: &Setting) -> Result<()> {
-        let own = own_flag(self.serve, name).and_then(clap::Arg::get_env);
-        if let Some(own) = own.filter(|_| origin.starts_with("ETCD_")) {
-            ensure!(
-                self.environment.get(own).is_none_or(|other| other == value),
-                "{origin} and {} differ; set one of them to the empty string, or use --{name}",
-                own.display()
-            );
-        }
+    /// Replaces the settings for which etcd's file has a key with the contents of that file.
+    fn replace_by_file(&mut self, given: &mut Vec<Setting>, path: &Path) -> Result<(), Problem> {
+        let replaced = given
+            .extract_if(.., |setting| flag_of(setting).is_some_and(|flag| !flag.is_for_scripts));
+        self.ignore(replaced, "as in etcd, --config-file replaces flags and variables");
+
+        given.extend(yaml::read(path, &mut self.warnings, &mut self.problems)?);
+        self.has_etcd_defaults = true;
         Ok(())
     }
 
-    fn has_own_variable(&self, flag: &str) -> bool {
-        let variable = own_flag(self.serve, flag).and_then(clap::Arg::get_env);
-        variable.is_some_and(|variable| self.environment.contains_key(variable))
-    }
-}
+    /// Replaces each list of feature gates with one setting per gate, because the lists add up.
+    fn split_gates(&mut self, given: Vec<Setting>) -> Vec<Setting> {
+        let mut settings = Vec::new();
 
-/// Returns one warning for all these settings, if there are any.
-fn ignored(origins: impl IntoIterator<Item = String>, reason: &str) -> Option<String> {
-    let origins: Vec<_> = origins.into_iter().collect();
-    let verb = if origins.len() == 1 { "is" } else { "are" };
-    (!origins.is_empty()).then(|| format!("{} {verb} ignored: {reason}", origins.join(", ")))
-}
-
-/// Keeps the last value of each setting. Each feature gate is a separate setting.
-fn effective(settings: Vec<Setting>) -> Result<impl Iterator<Item = Setting>> {
-    let mut by_name = BTreeMap::new();
-    for setting in settings {
-        if setting.name != "feature-gates" {
-            by_name.insert(setting.name.clone(), setting);
-            continue;
-        }
-        let pairs = setting.value.to_string_lossy().replace(' ', "");
-        for pair in pairs.split(',').filter(|pair| !pair.is_empty()) {
-            let (gate, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let name = match gate {
-                "SetMemberLocalAddr" => "set-member-localaddr".to_owned(),
-                "LeaseCheckpoint" => "enable-lease-checkpoint".to_owned(),
-                _ => format!("feature-gates={gate}"),
-            };
-            let origin = format!("{gate} in {}", setting.origin);
-            ensure!(flags::find(&name).is_some(), "{origin} is unknown; correct or remove it");
-            ensure!(boolean(value).is_some(), "{origin} is invalid; use {gate}=true or false");
-            by_name.insert(name.clone(), Setting { name, value: value.into(), origin });
-        }
-    }
-    Ok(by_name.into_values())
-}
-
-/// Applies the table to a setting. If the setting is honoured, returns the argument for `serve`.
-fn apply(setting: Setting, compatibility: &mut Compatibility) -> Result<Option<OsString>> {
-    let Setting { name, mut value, origin } = setting;
-    ensure!(
-        name != "root-password" || !origin.starts_with("--"),
-        "{origin} cannot be used: other users can read a command line; use --root-password-file"
-    );
-    if let Some((flag, rule)) = flags::find(&name) {
-        // An empty --auth-token disables passwords and tokens.
-        let is_unset = value.is_empty() && name != "auth-token";
-        if is_unset && (compatibility.has_etcd_defaults || rule != Rule::Honoured) {
-            return Ok(None);
-        }
-        if flag.kind == Kind::Switch {
-            value = value.to_str().and_then(boolean).map_or(value, OsString::from);
-        }
-        if name == "wal-dir" {
-            compatibility.wal_dir = Some(value.clone().into());
-        }
-        match rule {
-            Rule::Honoured => {}
-            Rule::Ignored(_) | Rule::Refused(_) if value == flag.neutral => return Ok(None),
-            Rule::Ignored(reason) => {
-                compatibility.warnings.extend(ignored([origin], reason));
-                return Ok(None);
+        for setting in given {
+            if setting.name != FEATURE_GATES {
+                settings.push(setting);
+                continue;
             }
-            Rule::Refused(reason) => bail!("{origin} cannot be used: {reason}"),
+
+            let list = setting.value.to_string_lossy().replace(' ', "");
+            for item in list.split(',').filter(|item| !item.is_empty()) {
+                let gate = self.problems.check(parse_gate(item, &setting.origin));
+                settings.extend(gate);
+            }
+        }
+
+        settings
+    }
+
+    /// Applies the table to a setting.
+    fn add(&mut self, mut setting: Setting) {
+        let Some((flag, rule)) = flags::find(&setting.name) else {
+            self.settings.push(setting);
+            return;
+        };
+
+        if flag.is_secret && matches!(setting.origin, Origin::Flag(_)) {
+            let remedy = format!("use --{}-file", flag.name);
+            return self.refuse(&setting, "other users can read a command line", &remedy);
+        }
+
+        // To etcd, an empty value means the default. `serve` validates it, if the flag is its own.
+        let is_empty = setting.value.is_empty() && flag.kind != Kind::Tokens;
+        if is_empty && (self.has_etcd_defaults || rule != Rule::Honoured) {
+            return;
+        }
+
+        if flag.kind == Kind::Switch
+            && let Some(is_on) = setting.value.to_str().and_then(parse_boolean)
+        {
+            setting.value = is_on.to_string().into();
+        }
+
+        match rule {
+            Rule::Honoured => self.honour(setting, flag),
+            Rule::Ignored(_) | Rule::Refused { .. } if setting.value == flag.neutral => {}
+            Rule::Ignored(reason) => self.ignore([setting], reason),
+            Rule::OnlyForImport(reason) => {
+                self.wal_dir = Some(setting.value.clone().into());
+                self.ignore([setting], reason);
+            }
+            Rule::Refused { reason, remedy } => self.refuse(&setting, reason, remedy),
         }
     }
-    // The libraries would log every HTTP/2 frame, and etcd's sample file selects this level.
-    if compatibility.has_etcd_defaults && name == "log-level" && value == "debug" {
-        value = "info,quorate=debug".into();
+
+    fn honour(&mut self, mut setting: Setting, flag: Flag) {
+        if self.has_etcd_defaults
+            && let Some(adapt) = flag.adapter
+        {
+            let warning = adapt(&mut setting);
+            self.warnings.extend(warning);
+        }
+        self.settings.push(setting);
     }
-    // Many deployments of etcd set a generous limit that their requests never reach.
-    let bytes_max = *REQUEST_BYTES.end();
-    if compatibility.has_etcd_defaults
-        && name == "max-request-bytes"
-        && value.to_string_lossy().parse().is_ok_and(|bytes: usize| bytes_max < bytes)
-    {
-        let warning = format!("{origin} is lowered to {bytes_max}: larger requests are rejected");
-        compatibility.warnings.push(warning);
-        value = bytes_max.to_string().into();
+
+    fn refuse(&mut self, setting: &Setting, reason: &str, remedy: &str) {
+        let cause = format!("{} cannot be used: {reason}", setting.origin);
+        self.problems.push(Problem::new(&setting.name, cause, remedy));
     }
-    let mut argument = OsString::from(format!("--{name}="));
-    argument.push(value);
-    Ok(Some(argument))
+
+    fn ignore(&mut self, settings: impl IntoIterator<Item = Setting>, reason: &str) {
+        self.warn_of_ignored(settings.into_iter().map(|setting| setting.origin), reason);
+    }
+
+    /// Adds one warning for all these origins, if there are any.
+    fn warn_of_ignored(&mut self, origins: impl IntoIterator<Item = impl Display>, reason: &str) {
+        let origins: Vec<_> = origins.into_iter().map(|origin| origin.to_string()).collect();
+        let verb = match origins.len() {
+            0 => return,
+            1 => "is",
+            _ => "are",
+        };
+        self.warnings.push(format!("{} {verb} ignored: {reason}", origins.join(", ")));
+    }
 }
 
-/// Normalizes a boolean in Go's syntax.
-pub fn boolean(text: &str) -> Option<&'static str> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some("true"),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some("false"),
-        _ => None,
+/// Returns the table's entry for a setting, unless only quorate has it.
+fn flag_of(setting: &Setting) -> Option<Flag> {
+    flags::find(&setting.name).map(|(flag, _)| flag)
+}
+
+/// Removes the settings that name etcd's file, and returns the last one that is not empty.
+fn take_config_file(settings: &mut Vec<Setting>) -> Option<Setting> {
+    let files = settings.extract_if(.., |setting| setting.name == CONFIG_FILE);
+    files.filter(|file| !file.value.is_empty()).last()
+}
+
+/// Parses an item of the form `Gate=true` from the list of feature gates at `list`.
+fn parse_gate(item: &str, list: &Origin) -> Result<Setting, Problem> {
+    let (gate, value) = item.split_once('=').unwrap_or((item, ""));
+    let name = flags::name_of_gate(gate);
+    let origin = Origin::Gate { gate: gate.to_owned(), list: Box::new(list.clone()) };
+
+    if flags::find(&name).is_none() {
+        return Err(Problem::new(&name, format!("{origin} is unknown"), "correct or remove it"));
     }
+    if parse_boolean(value).is_none() {
+        let remedy = format!("use {gate}=true or false");
+        return Err(Problem::new(&name, format!("{origin} is invalid"), remedy));
+    }
+
+    Ok(Setting::new(&name, value, origin))
+}
+
+/// Rejects an `ETCD_…` variable that contradicts a `QUORATE_…` variable. Either may be a default
+/// from an image or a unit file, so neither can take precedence.
+fn check_conflict(setting: &Setting, own_variables: &[Setting]) -> Result<(), Problem> {
+    let Setting { name, value, origin } = setting;
+
+    if matches!(origin, Origin::EtcdVariable(_))
+        && let Some(own) = own_variables.iter().find(|own| own.name == *name)
+        && own.value != *value
+    {
+        return Err(Problem::new(
+            name,
+            format!("{origin} and {} differ", own.origin),
+            format!("set one of them to the empty string, or use --{name}"),
+        ));
+    }
+
+    Ok(())
 }

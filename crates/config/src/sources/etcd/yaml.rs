@@ -1,15 +1,15 @@
 //! The configuration file of etcd: YAML or JSON, in which most keys are the names of flags.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
 use yaml_rust2::parser::Parser;
 use yaml_rust2::{Event, Yaml, YamlLoader};
 
-use super::Setting;
-use super::flags::{self, Kind};
+use super::flags::{self, CONFIG_FILE, Kind};
+use crate::sources::file::read_text;
+use crate::sources::setting::{Origin, Setting};
+use crate::{Problem, Problems};
 
 /// The prefixes of keys in sections, and the prefixes of the equivalent flags. The first match
 /// applies.
@@ -29,93 +29,182 @@ const DEPTH_MAX: usize = 16;
 /// The memory for the values of a file, including the copies that its aliases create.
 const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the settings of a file. An unknown key causes a warning, because etcd accepts it.
-pub(super) fn read(path: &Path, warnings: &mut Vec<String>) -> Result<Vec<Setting>> {
+/// A value with its key. A key in a section has the form `section.key`.
+struct Entry<'a> {
+    key: String,
+    value: &'a Yaml,
+}
+
+/// Reads the settings of a file, and records the problems of single keys. Fails if the file is
+/// unusable as a whole.
+pub(super) fn read(
+    path: &Path,
+    warnings: &mut Vec<String>,
+    problems: &mut Problems,
+) -> Result<Vec<Setting>, Problem> {
     let file = path.display();
-    let text = fs::read_to_string(path)
-        .with_context(|| format!("the configuration file {file} cannot be read"))?;
+    let text = read_text(path)?;
     let documents = parse(text.trim_start_matches('\u{feff}'))
-        .with_context(|| format!("{file} is not valid YAML"))?;
+        .map_err(|problem| problem.at(format!("{file} is not valid YAML")))?;
+
+    // An empty file is valid, and selects all defaults.
     let mut entries = Vec::new();
     if let Some(root) = documents.first().filter(|root| !root.is_null() && !root.is_badvalue()) {
-        flatten("", root, &mut entries).with_context(|| file.to_string())?;
+        flatten("", root, &mut entries).map_err(|problem| problem.at(&file))?;
     }
-    let mut settings: Vec<Setting> = Vec::new();
-    for (key, value) in entries.into_iter().filter(|(_, value)| !value.is_null()) {
-        let origin = format!("'{key}' in {file}");
-        let in_section = |(section, flag)| Some(format!("{flag}{}", key.strip_prefix(section)?));
-        let name = SECTIONS.into_iter().find_map(in_section).unwrap_or(key.clone());
-        let flag = flags::find(&name).filter(|_| name != "config-file").map(|(flag, _)| flag);
-        let value = flag_value(value, flag.map_or(Kind::Text, |flag| flag.kind));
-        if flag.is_some() {
-            let value = value.with_context(|| format!("{origin} is invalid; use a plain value"))?;
-            let setting = Setting::new(&name, value, origin);
-            // A TLS key outside its section must not cancel the one inside.
-            let differs = |it: &&Setting| it.name == setting.name && it.value != setting.value;
-            if let Some(other) = settings.iter().find(differs) {
-                bail!("{} contradicts '{key}'; remove one of them", other.origin);
+
+    let mut settings = Vec::new();
+    for entry in entries.iter().filter(|entry| !entry.value.is_null()) {
+        let origin = Origin::EtcdKey { file: path.to_owned(), key: entry.key.clone() };
+        let name = flag_name(&entry.key);
+
+        match flags::find(&name) {
+            Some((flag, _)) if name != CONFIG_FILE => {
+                let setting = problems.check(entry.to_setting(flag, origin, &settings));
+                settings.extend(setting);
             }
-            settings.push(setting);
-        } else if !matches!(value.as_deref(), Some("" | "false")) {
-            ensure!(
-                !key.contains("-transport-security"),
-                "{origin} is an unknown TLS setting; correct or remove it"
-            );
-            warnings.push(format!("{origin} is ignored: it is not a setting of etcd"));
+            Some(_) | None => entry.report_unknown(&origin, warnings, problems),
         }
     }
+
     Ok(settings)
 }
 
+impl Entry<'_> {
+    /// Converts the value of a known key. Fails if it contradicts one of the `earlier` settings.
+    fn to_setting(
+        &self,
+        flag: flags::Flag,
+        origin: Origin,
+        earlier: &[Setting],
+    ) -> Result<Setting, Problem> {
+        let name = flag.name;
+        let Some(value) = flag_value(self.value, flag.kind) else {
+            return Err(Problem::new(name, format!("{origin} is invalid"), "use a plain value"));
+        };
+
+        // A TLS key outside its section must not cancel the one inside.
+        let contradicts = |other: &&Setting| other.name == name && other.value != value.as_str();
+        if let Some(other) = earlier.iter().find(contradicts) {
+            let cause = format!("{} contradicts '{}'", other.origin, self.key);
+            return Err(Problem::new(name, cause, "remove one of them"));
+        }
+
+        Ok(Setting::new(name, value, origin))
+    }
+
+    /// Warns of an unknown key, which etcd accepts. A misspelled TLS key is a problem, because the
+    /// member would run without the intended protection.
+    fn report_unknown(&self, origin: &Origin, warnings: &mut Vec<String>, problems: &mut Problems) {
+        let is_unset = matches!(flag_value(self.value, Kind::Text).as_deref(), Some("" | "false"));
+        if is_unset {
+            return;
+        }
+
+        if self.key.contains("-transport-security") {
+            let cause = format!("{origin} is an unknown TLS setting");
+            problems.push(Problem::new(&self.key, cause, "correct or remove it"));
+        } else {
+            warnings.push(format!("{origin} is ignored: it is not a setting of etcd"));
+        }
+    }
+}
+
+/// Returns the name of the flag that is equivalent to a key.
+fn flag_name(key: &str) -> String {
+    for (section, flag_prefix) in SECTIONS {
+        if let Some(rest) = key.strip_prefix(section) {
+            return format!("{flag_prefix}{rest}");
+        }
+    }
+    key.to_owned()
+}
+
 /// Parses YAML after checking its size. The loader has no limits for its stack and its memory.
-fn parse(text: &str) -> Result<Vec<Yaml>> {
+fn parse(text: &str) -> Result<Vec<Yaml>, Problem> {
+    check_size(text)?;
+    YamlLoader::load_from_str(text).map_err(Problem::from_error)
+}
+
+/// A list or a mapping whose end has not been read yet.
+struct OpenNode {
+    anchor: usize,
+    /// The size of the document before the node.
+    bytes_before: usize,
+}
+
+/// Checks the depth of a document, and the memory that it needs once its aliases are copied.
+fn check_size(text: &str) -> Result<(), Problem> {
     let mut parser = Parser::new_from_str(text);
-    let (mut open, mut anchors, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
+    let mut open = Vec::new();
+    let mut bytes_by_anchor = BTreeMap::new();
+    let mut bytes = 0;
+
     loop {
-        match parser.next_token()?.0 {
+        let (event, _position) = parser.next_token().map_err(Problem::from_error)?;
+        match event {
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
-                open.push((anchor, bytes));
+                open.push(OpenNode { anchor, bytes_before: bytes });
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                anchors.extend(open.pop().map(|(anchor, start)| (anchor, bytes - start)));
+                if let Some(node) = open.pop() {
+                    bytes_by_anchor.insert(node.anchor, bytes - node.bytes_before);
+                }
             }
             Event::Scalar(value, _, anchor, _) => {
-                anchors.insert(anchor, value.len());
+                bytes_by_anchor.insert(anchor, value.len());
                 bytes += value.len();
             }
-            Event::Alias(anchor) => bytes += anchors.get(&anchor).unwrap_or(&0),
-            Event::StreamEnd => return Ok(YamlLoader::load_from_str(text)?),
+            Event::Alias(anchor) => bytes += bytes_by_anchor.get(&anchor).unwrap_or(&0),
+            Event::StreamEnd => return Ok(()),
             Event::Nothing | Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
         }
         bytes += size_of::<Yaml>();
-        ensure!(open.len() <= DEPTH_MAX, "it is nested too deeply; check the indentation");
-        ensure!(bytes <= EXPANDED_BYTES_MAX, "it is too large; remove nested aliases");
+
+        if open.len() > DEPTH_MAX {
+            return Err(Problem::general("it is nested too deeply", "check the indentation"));
+        }
+        if bytes > EXPANDED_BYTES_MAX {
+            return Err(Problem::general("it is too large", "remove nested aliases"));
+        }
     }
 }
 
-/// Lists the values of a mapping. A key in a section has the form `section.key`.
-fn flatten<'a>(prefix: &str, node: &'a Yaml, entries: &mut Vec<(String, &'a Yaml)>) -> Result<()> {
+/// Appends the values of a mapping and of its sections to `entries`.
+fn flatten<'a>(prefix: &str, node: &'a Yaml, entries: &mut Vec<Entry<'a>>) -> Result<(), Problem> {
     let Some(mapping) = node.as_hash() else {
-        bail!("the file is not a YAML mapping; write 'key: value' lines, or pass TOML to --config");
+        let remedy = "write 'key: value' lines, or pass TOML to --config";
+        return Err(Problem::general("the file is not a YAML mapping", remedy));
     };
+
     for (key, value) in mapping {
-        let key = key.as_str().context("a key is not a string; use the names of etcd's flags")?;
-        ensure!(key != "<<", "merge keys (<<) are not supported; write each setting in its place");
+        let Some(key) = key.as_str() else {
+            return Err(Problem::general("a key is not a string", "use the names of etcd's flags"));
+        };
+        if key == "<<" {
+            let remedy = "write each setting in its place";
+            return Err(Problem::general("merge keys (<<) are not supported", remedy));
+        }
+
         // The decoder of etcd ignores the case of keys.
         let key = format!("{prefix}{}", key.to_ascii_lowercase());
-        if value.is_hash() && flags::find(&key).is_none() {
+
+        let is_section = value.is_hash() && flags::find(&key).is_none();
+        if is_section {
             flatten(&format!("{key}."), value, entries)?;
         } else {
-            entries.push((key, value));
+            entries.push(Entry { key, value });
         }
     }
+
     Ok(())
 }
 
-/// Converts a value to the syntax of the command line.
+/// Converts a value to the syntax of the command line. Returns `None` if it has no such form.
 fn flag_value(value: &Yaml, kind: Kind) -> Option<String> {
     let unit = if kind == Kind::Duration { "ns" } else { "" };
-    Some(match value {
+
+    let text = match value {
         Yaml::Null => String::new(),
         Yaml::Boolean(value) => value.to_string(),
         Yaml::Integer(number) => format!("{number}{unit}"),
@@ -132,5 +221,6 @@ fn flag_value(value: &Yaml, kind: Kind) -> Option<String> {
             items?.join(",")
         }
         Yaml::Hash(_) | Yaml::Alias(_) | Yaml::BadValue => return None,
-    })
+    };
+    Some(text)
 }

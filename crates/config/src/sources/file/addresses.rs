@@ -4,14 +4,17 @@
 //! `internal_port` the peer port. The peer port defaults to `port` plus 10,000, or minus 10,000 if
 //! the sum exceeds 65,535.
 
-use anyhow::{Error, Result};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::Text;
 use super::cluster_file::{ClusterFile, Listed};
-use crate::settings::Settings;
+use super::{SEE_GUIDE, Text};
+use crate::{Problem, Problems};
 
+/// The default distance between the client port and the peer port.
+const INTERNAL_PORT_OFFSET: u16 = 10_000;
+
+/// The whole file. The items stay unparsed, so that their lines can be found.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Addresses<'a> {
@@ -27,55 +30,63 @@ struct Address {
     internal_port: Option<u16>,
 }
 
-/// The default distance between the client port and the peer port.
-const INTERNAL_PORT_OFFSET: u16 = 10_000;
-
 /// Parses a JSON cluster file.
-pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
+pub(super) fn read(text: Text<'_>) -> Result<ClusterFile, Problems> {
     let file: Addresses<'_> =
-        serde_json::from_str(text.text).map_err(|error| invalid(text, 1, &error))?;
+        serde_json::from_str(text.content).map_err(|error| invalid(text, 1, &error))?;
+
     let mut members = Vec::new();
-    for (index, raw) in file.addresses.into_iter().enumerate() {
-        // `raw` is a slice of the text, so the pointer difference is its offset in the file.
-        let at = raw.get().as_ptr().addr() - text.text.as_ptr().addr();
-        let line = text.line(at);
-        let address: Address =
-            serde_json::from_str(raw.get()).map_err(|error| invalid(text, line, &error))?;
-        let host = match address.ip.contains(':') {
-            true => format!("[{}]", address.ip),
-            false => address.ip,
-        };
-        let internal_port = address.internal_port.unwrap_or(default_peer_port(address.port));
-        members.push(Listed {
+    let mut problems = Problems::default();
+    for (index, item) in file.addresses.into_iter().enumerate() {
+        // The item is a slice of the text, so the pointer difference is its offset in the file.
+        let offset = item.get().as_ptr().addr() - text.content.as_ptr().addr();
+        let line = text.line_at(offset);
+
+        match serde_json::from_str::<Address>(item.get()) {
+            Ok(address) => members.push(address.into_member(index, line)),
+            Err(error) => problems.push(invalid(text, line, &error)),
+        }
+    }
+
+    ClusterFile::new(text, problems.into_result(members)?, Vec::new())
+}
+
+impl Address {
+    fn into_member(self, index: usize, line: usize) -> Listed {
+        let is_ipv6 = self.ip.contains(':');
+        let host = if is_ipv6 { format!("[{}]", self.ip) } else { self.ip };
+        let peer_port = self.internal_port.unwrap_or(default_peer_port(self.port));
+
+        Listed {
             name: index.to_string(),
-            peer: format!("{host}:{internal_port}"),
-            client: format!("{host}:{}", address.port),
+            peer: format!("{host}:{peer_port}"),
+            client: format!("{host}:{}", self.port),
             data_dir: None,
             certs: None,
             line,
-        });
+        }
     }
-    ClusterFile::new(text, members, Settings::default())
 }
 
 fn default_peer_port(port: u16) -> u16 {
     port.checked_add(INTERNAL_PORT_OFFSET).unwrap_or_else(|| port - INTERNAL_PORT_OFFSET)
 }
 
-/// Converts a JSON parse error to an error with a line number in the file. The parsed fragment
-/// begins at line `first` of the file.
-fn invalid(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
-    let what = error.to_string();
-    // Strip the position, which is relative to the fragment.
-    let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
-    let line = first + error.line().saturating_sub(1);
-    text.invalid(line, format!("{what}; see docs/operating/configuration.md for the format"))
+/// Converts the error of a fragment that begins at `first_line` of the file.
+fn invalid(text: Text<'_>, first_line: usize, error: &serde_json::Error) -> Problem {
+    // The library offers its message only with a position, which is relative to the fragment.
+    let message = error.to_string();
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    let cause = message.strip_suffix(&position).unwrap_or(&message);
+
+    let line = first_line + error.line().saturating_sub(1);
+    Problem::general(cause, SEE_GUIDE).at(text.origin(line))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{load_error, settings};
     use super::*;
+    use crate::sources::tests::{load_error, settings};
 
     const THREE: &str = r#"{
   "addresses": [
@@ -92,6 +103,7 @@ mod tests {
         assert_eq!(first.name.as_deref(), Some("0"));
         assert_eq!(first.listen_client_urls.as_deref(), Some("http://127.0.0.1:5000"));
         assert_eq!(first.listen_peer_urls.as_deref(), Some("http://127.0.0.1:6000"));
+
         let last = member("2");
         assert_eq!(last.listen_peer_urls.as_deref(), Some("http://[::1]:15002"));
         assert_eq!(last.plan().unwrap().config.cluster, first.plan().unwrap().config.cluster);
@@ -114,14 +126,20 @@ mod tests {
     #[test]
     fn errors_have_line_numbers() {
         let swap = |from: &str, to: &str| load_error("c.json", &THREE.replace(from, to), Some("0"));
+
         let error = swap("\"port\": 5001", "\"port\": 5000");
         assert!(error.starts_with("c.json, line 4: 1 has the address 127.0.0.1:5000"), "{error}");
+
         let error = swap("\"port\": 5002", "\"port\": 70000");
         assert!(error.starts_with("c.json, line 5: invalid value: integer `70000`"), "{error}");
+
         let error = swap("\"port\": 5002", "\"harbour\": 5002");
         assert!(error.starts_with("c.json, line 5: unknown field `harbour`"), "{error}");
+        assert!(!error.contains("column"), "{error}");
+
         let error = swap("6001},", "6001}");
         assert!(error.starts_with("c.json, line 5: "), "{error}");
+
         let error = swap("addresses", "members");
         assert!(error.starts_with("c.json, line 2: unknown field `members`"), "{error}");
         assert!(

@@ -10,7 +10,7 @@
 //! data-dir = "/var/lib/quorate"       # optional
 //! certs = "/etc/quorate/n1"           # optional; makes the addresses https
 //!
-//! [timing]                            # in milliseconds; all optional
+//! [timing]                            # milliseconds, or "5s"; all optional
 //! heartbeat-interval = 100
 //! election-timeout = [1000, 2000]     # [min, max]; a single number n means [n, 2n]
 //! lease-duration = 800
@@ -21,73 +21,21 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Result, bail};
 use quorate_server::check_url;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{SEE_HELP, Text};
-use crate::settings::{Settings, address_of, limits};
+use super::{Keys, SEE_GUIDE, Text};
+use crate::plan::Timers;
+use crate::sources::keep_last;
+use crate::sources::setting::{Origin, Setting};
+use crate::units::Millis;
+use crate::{Problem, Problems, address_of};
 
-/// A validated cluster file.
-#[derive(Debug)]
-pub(super) struct ClusterFile {
-    pub(super) members: Vec<Listed>,
-    /// The settings that apply to all members.
-    common: Settings,
-}
-
-/// A member in the list.
-#[derive(Debug)]
-pub(super) struct Listed {
-    pub(super) name: String,
-    /// The peer URL, whose scheme is optional.
-    pub(super) peer: String,
-    /// The client URL, whose scheme is optional.
-    pub(super) client: String,
-    pub(super) data_dir: Option<PathBuf>,
-    pub(super) certs: Option<PathBuf>,
-    /// The line at which the entry begins.
-    pub(super) line: usize,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct ClusterToml {
-    token: Option<String>,
-    member: Vec<Spanned<MemberToml>>,
-    timing: Option<Spanned<TimingToml>>,
-    settings: Option<Spanned<toml::Table>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct MemberToml {
-    name: String,
-    peer: String,
-    client: String,
-    data_dir: Option<PathBuf>,
-    certs: Option<PathBuf>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct TimingToml {
-    heartbeat_interval: Option<u64>,
-    election_timeout: Option<ElectionTimeout>,
-    lease_duration: Option<u64>,
-    clock_drift_max: Option<u32>,
-    client_timeout: Option<u64>,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(untagged, expecting = "election-timeout must be [min, max] or a number, in milliseconds")]
-enum ElectionTimeout {
-    From(u64),
-    FromTo([u64; 2]),
-}
+/// The top-level keys that mark a cluster file. `members` is a likely misspelling.
+const CLUSTER_KEYS: [&str; 4] = ["member", "members", "timing", "settings"];
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
 const RESERVED_KEYS: [&str; 16] = [
@@ -109,70 +57,313 @@ const RESERVED_KEYS: [&str; 16] = [
     "accept-data-loss",
 ];
 
-/// Returns true if the table has a key that marks a cluster file.
-pub(super) fn is_cluster_file(table: &toml::Table) -> bool {
-    ["member", "members", "timing", "settings"].iter().any(|key| table.contains_key(*key))
+/// A cluster file with at least one member. The names and addresses are valid and unique.
+#[derive(Debug)]
+pub(in crate::sources) struct ClusterFile {
+    path: PathBuf,
+    pub(super) members: Vec<Listed>,
+    /// The settings that apply to all members.
+    common: Vec<Setting>,
 }
 
-/// Parses a TOML cluster file.
-pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
-    let file: ClusterToml = text.toml("see docs/operating/configuration.md for the format")?;
+/// A member in the list.
+#[derive(Debug)]
+pub(in crate::sources) struct Listed {
+    pub(in crate::sources) name: String,
+    /// The peer URL, whose scheme is optional.
+    pub(super) peer: String,
+    /// The client URL, whose scheme is optional.
+    pub(super) client: String,
+    pub(super) data_dir: Option<PathBuf>,
+    pub(super) certs: Option<PathBuf>,
+    /// The line at which the entry begins.
+    pub(super) line: usize,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct ClusterToml {
+    token: Option<Spanned<String>>,
+    member: Vec<Spanned<MemberToml>>,
+    timing: Option<Spanned<TimingToml>>,
+    settings: Option<Keys>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct MemberToml {
+    name: String,
+    peer: String,
+    client: String,
+    data_dir: Option<PathBuf>,
+    certs: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct TimingToml {
+    heartbeat_interval: Option<Millis>,
+    election_timeout: Option<ElectionTimeout>,
+    lease_duration: Option<Millis>,
+    clock_drift_max: Option<u32>,
+    client_timeout: Option<Millis>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(untagged, expecting = "election-timeout must be [min, max] or a number, in milliseconds")]
+enum ElectionTimeout {
+    Min(Millis),
+    Range([Millis; 2]),
+}
+
+/// Returns whether a file with these top-level keys describes a cluster.
+pub(super) fn is_cluster_file(keys: &Keys) -> bool {
+    keys.keys().any(|key| CLUSTER_KEYS.contains(&key.get_ref().as_str()))
+}
+
+/// Parses a TOML cluster file, and records the problems of single keys. Fails if the structure or
+/// the list of members is invalid.
+pub(super) fn read(text: Text<'_>, problems: &mut Problems) -> Result<ClusterFile, Problems> {
+    let file: ClusterToml = text.parse_toml(SEE_GUIDE)?;
+
+    let mut common = shared_settings(text, file.settings.unwrap_or_default(), problems);
+    if let Some(timing) = &file.timing {
+        common.extend(timing.get_ref().settings(&text.origin_of(timing), problems));
+    }
+    if let Some(token) = &file.token {
+        common.push(Setting::new("initial-cluster-token", token.get_ref(), text.origin_of(token)));
+    }
+
     let mut members = Vec::new();
     for member in file.member {
-        let line = text.line(member.span().start);
+        let line = text.line_at(member.span().start);
         let MemberToml { name, peer, client, data_dir, certs } = member.into_inner();
         members.push(Listed { name, peer, client, data_dir, certs, line });
     }
-    let mut common = match file.settings {
-        Some(settings) => other_settings(text, settings)?,
-        None => Settings::default(),
-    };
-    if let Some(timing) = file.timing {
-        common = with_timing(text, timing, common)?;
-    }
-    common.initial_cluster_token = file.token;
+
     ClusterFile::new(text, members, common)
 }
 
-fn other_settings(text: &Text<'_>, settings: Spanned<toml::Table>) -> Result<Settings> {
-    let line = text.line(settings.span().start);
-    let table = settings.into_inner();
-    if let Some(key) = RESERVED_KEYS.iter().find(|key| table.contains_key(**key)) {
-        let what = format!(
-            "'{key}' is not allowed in [settings]; use [[member]], [timing], the top-level key \
-             'token', or a flag"
-        );
-        return Err(text.invalid(line, what));
+/// Returns the settings of the section `[settings]`.
+fn shared_settings(text: Text<'_>, keys: Keys, problems: &mut Problems) -> Vec<Setting> {
+    let mut allowed = Keys::new();
+
+    for (key, value) in keys {
+        let name = key.get_ref().as_str();
+        if RESERVED_KEYS.contains(&name) {
+            let cause = format!("'{name}' is not allowed in [settings]");
+            let remedy = "use [[member]], [timing], the top-level key 'token', or a flag";
+            problems.push(Problem::new(name, cause, remedy).at(text.origin_of(&key)));
+        } else {
+            allowed.insert(key, value);
+        }
     }
-    Settings::deserialize(table).map_err(|error| {
-        text.invalid(line, format!("in [settings]: {}; {SEE_HELP}", error.message()))
-    })
+
+    text.settings(allowed, "in [settings]: ", problems)
 }
 
-fn with_timing(text: &Text<'_>, timing: Spanned<TimingToml>, rest: Settings) -> Result<Settings> {
-    let line = text.line(timing.span().start);
-    let timing = timing.into_inner();
-    let (from, to) = match timing.election_timeout {
-        None => (None, None),
-        Some(ElectionTimeout::From(from)) => (Some(from), None),
-        Some(ElectionTimeout::FromTo([from, to])) => (Some(from), Some(to)),
-    };
-    let checked = limits::timing(timing.heartbeat_interval, from, to).and_then(|timers| {
-        limits::lease(timing.lease_duration, timing.clock_drift_max, timers)?;
-        limits::client_timeout(timing.client_timeout, timers)
-    });
-    // The error messages refer to flags. Remove the leading dashes, so that they match the keys of
-    // the file.
-    checked.map_err(|error| text.invalid(line, error.to_string().replace("--", "")))?;
-    Ok(Settings {
-        heartbeat_interval: timing.heartbeat_interval,
-        election_timeout: from,
-        election_timeout_max: to,
-        lease_duration: timing.lease_duration,
-        clock_drift_max: timing.clock_drift_max,
-        client_timeout: timing.client_timeout,
-        ..rest
-    })
+impl TimingToml {
+    /// Returns the settings of the section, which begins at `origin`.
+    fn settings(&self, origin: &Origin, problems: &mut Problems) -> Vec<Setting> {
+        let timers = self.timers();
+
+        // All members share the section, so it must be valid without the flags of any of them.
+        let mut found = Problems::default();
+        timers.check(&mut found);
+        problems.extend(found.into_iter().map(|problem| problem.at(origin)));
+
+        let values = [
+            ("heartbeat-interval", timers.heartbeat_interval),
+            ("election-timeout", timers.election_timeout),
+            ("election-timeout-max", timers.election_timeout_max),
+            ("lease-duration", timers.lease_duration),
+            ("clock-drift-max", timers.clock_drift_max.map(u64::from)),
+            ("client-timeout", timers.client_timeout),
+        ];
+
+        let mut settings = Vec::new();
+        for (name, value) in values {
+            if let Some(value) = value {
+                settings.push(Setting::new(name, value.to_string(), origin.clone()));
+            }
+        }
+        settings
+    }
+
+    fn timers(&self) -> Timers {
+        let (min, max) = match self.election_timeout {
+            None => (None, None),
+            Some(ElectionTimeout::Min(min)) => (Some(min), None),
+            Some(ElectionTimeout::Range([min, max])) => (Some(min), Some(max)),
+        };
+
+        Timers {
+            heartbeat_interval: self.heartbeat_interval.map(Millis::get),
+            election_timeout: min.map(Millis::get),
+            election_timeout_max: max.map(Millis::get),
+            lease_duration: self.lease_duration.map(Millis::get),
+            clock_drift_max: self.clock_drift_max,
+            client_timeout: self.client_timeout.map(Millis::get),
+            dashes: "",
+        }
+    }
+}
+
+impl ClusterFile {
+    /// Checks that the names and addresses are valid and unique.
+    pub(super) fn new(
+        text: Text<'_>,
+        members: Vec<Listed>,
+        common: Vec<Setting>,
+    ) -> Result<Self, Problems> {
+        if members.is_empty() {
+            let problem = Problem::general("the file lists no members", "add at least one");
+            return Err(problem.at(text.origin(1)).into());
+        }
+
+        let mut problems = Problems::default();
+        let mut taken = Taken::default();
+        for member in &members {
+            let results = [
+                taken.add_name(member),
+                taken.add_address(member, &member.peer),
+                taken.add_address(member, &member.client),
+            ];
+
+            let found = results.into_iter().filter_map(Result::err);
+            problems.extend(found.map(|problem| problem.at(text.origin(member.line))));
+        }
+
+        problems.into_result(Self { path: text.path.to_owned(), members, common })
+    }
+
+    /// Returns the member that `--member` selects, or else `--name`.
+    pub(in crate::sources) fn select(
+        &self,
+        member: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<&Listed, Problem> {
+        let listed = self.find(member.or(name))?;
+
+        if member.is_some()
+            && let Some(name) = name
+            && name != listed.name
+        {
+            let file = self.path.display();
+            let cause =
+                format!("--name is {name}, but --member selects {} from {file}", listed.name);
+            return Err(Problem::new("name", cause, "remove one of the flags"));
+        }
+
+        Ok(listed)
+    }
+
+    /// Returns the member whose name or index is `chosen`.
+    fn find(&self, chosen: Option<&str>) -> Result<&Listed, Problem> {
+        let first = &self.members[0];
+        let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
+        let names = names.join(", ");
+
+        let Some(chosen) = chosen else {
+            let cause = format!("the file lists {names}");
+            let remedy = format!("select one, for example with --member {}", first.name);
+            return Err(Problem::new("member", cause, remedy).at(self.origin(first)));
+        };
+
+        let by_name = self.members.iter().find(|member| member.name == chosen);
+        let by_index = chosen.parse().ok().and_then(|index: usize| self.members.get(index));
+
+        by_name.or(by_index).ok_or_else(|| {
+            let last = self.members.len() - 1;
+            let cause = format!("member '{chosen}' not found");
+            let remedy = format!("choose one of {names} (or 0 to {last}), or add it to the file");
+            Problem::new("member", cause, remedy).at(self.origin(first))
+        })
+    }
+
+    /// Returns the settings of a member. `has_certs` is true if another source sets `--certs`.
+    pub(in crate::sources) fn settings(&self, member: &Listed, has_certs: bool) -> Vec<Setting> {
+        let scheme = if has_certs || self.has_certs() { "https" } else { "http" };
+        let client_url = url(scheme, &member.client);
+        let peer_url = url(scheme, &member.peer);
+
+        let founders: Vec<_> = self
+            .members
+            .iter()
+            .map(|founder| format!("{}={}", founder.name, url(scheme, &founder.peer)))
+            .collect();
+
+        let origin = self.origin(member);
+        let mut own = vec![
+            Setting::new("name", &member.name, origin.clone()),
+            Setting::new("listen-client-urls", &client_url, origin.clone()),
+            Setting::new("advertise-client-urls", &client_url, origin.clone()),
+            Setting::new("listen-peer-urls", &peer_url, origin.clone()),
+            Setting::new("initial-advertise-peer-urls", &peer_url, origin.clone()),
+            Setting::new("initial-cluster", founders.join(","), origin.clone()),
+        ];
+        if let Some(certs) = &member.certs {
+            own.push(Setting::new("certs", certs, origin.clone()));
+        }
+        if let Some(data_dir) = &member.data_dir {
+            own.push(Setting::new("data-dir", data_dir, origin));
+        }
+
+        keep_last(self.common.iter().cloned().chain(own))
+    }
+
+    /// Returns whether any member has certificates. All members must derive the same URLs, so that
+    /// selects https for all of them.
+    fn has_certs(&self) -> bool {
+        self.common.iter().any(|setting| setting.name == "certs")
+            || self.members.iter().any(|member| member.certs.is_some())
+    }
+
+    fn origin(&self, member: &Listed) -> Origin {
+        Origin::Line { file: self.path.clone(), line: member.line }
+    }
+}
+
+/// The names and addresses of the members that have been checked, each with its owner.
+#[derive(Default)]
+struct Taken<'a> {
+    names: BTreeMap<&'a str, &'a Listed>,
+    addresses: BTreeMap<&'a str, &'a Listed>,
+}
+
+impl<'a> Taken<'a> {
+    fn add_name(&mut self, member: &'a Listed) -> Result<(), Problem> {
+        let name = member.name.as_str();
+
+        // These characters separate the items of --initial-cluster.
+        if name.is_empty() || name.contains(['=', ',']) {
+            let cause = format!("invalid name '{name}': empty, or contains '=' or ','");
+            return Err(Problem::from_error(cause));
+        }
+
+        let Some(other) = self.names.insert(name, member) else { return Ok(()) };
+        let cause = format!("the name {name} is in use (line {})", other.line);
+        Err(Problem::general(cause, "names must be unique"))
+    }
+
+    fn add_address(&mut self, member: &'a Listed, given: &'a str) -> Result<(), Problem> {
+        check_url(&url("http", given)).map_err(Problem::from_error)?;
+
+        let address = address_of(given).trim_end_matches('/');
+        let Some(other) = self.addresses.insert(address, member) else { return Ok(()) };
+
+        let name = &member.name;
+        if other.name == *name {
+            let cause = format!("{name} uses {address} for peers and for clients");
+            return Err(Problem::general(cause, "use two ports"));
+        }
+
+        let cause = format!(
+            "{name} has the address {address}, which {} already uses (line {})",
+            other.name, other.line
+        );
+        Err(Problem::general(cause, "addresses must be unique"))
+    }
 }
 
 /// Converts `host:port` or a URL to a URL.
@@ -181,92 +372,9 @@ fn url(scheme: &str, address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") }
 }
 
-impl ClusterFile {
-    /// Checks that the names and addresses are valid and unique.
-    pub(super) fn new(text: &Text<'_>, members: Vec<Listed>, common: Settings) -> Result<Self> {
-        if members.is_empty() {
-            return Err(text.invalid(1, "the file lists no members; add at least one"));
-        }
-        let mut names = BTreeMap::new();
-        let mut urls = BTreeMap::new();
-        for Listed { name, peer, client, line, .. } in &members {
-            let invalid = |what: String| text.invalid(*line, what);
-            if name.is_empty() || name.contains(['=', ',']) {
-                return Err(invalid(format!(
-                    "invalid name '{name}': empty, or contains '=' or ','"
-                )));
-            }
-            if let Some(before) = names.insert(name, *line) {
-                return Err(invalid(format!(
-                    "the name {name} is in use (line {before}); names must be unique"
-                )));
-            }
-            for given in [peer, client] {
-                let address = address_of(given).trim_end_matches('/');
-                check_url(&url("http", given)).map_err(|error| invalid(error.to_string()))?;
-                if let Some((other, before)) = urls.insert(address, (name, *line)) {
-                    return Err(invalid(if other == name {
-                        format!("{name} uses {address} for peers and for clients; use two ports")
-                    } else {
-                        format!(
-                            "{name} has the address {address}, which {other} already uses (line \
-                             {before}); addresses must be unique"
-                        )
-                    }));
-                }
-            }
-        }
-        Ok(Self { members, common })
-    }
-
-    /// Returns the member whose name or index is `chosen`.
-    pub(super) fn find(&self, path: &Path, chosen: Option<&str>) -> Result<&Listed> {
-        let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
-        let (file, line) = (path.display(), self.members[0].line);
-        let Some(chosen) = chosen else {
-            bail!(
-                "{file}, line {line}: the file lists {}; select one, for example with --member {}",
-                names.join(", "),
-                names[0]
-            );
-        };
-        let by_index = || chosen.parse().ok().filter(|index| *index < names.len());
-        let Some(index) = names.iter().position(|name| *name == chosen).or_else(by_index) else {
-            bail!(
-                "{file}, line {line}: member '{chosen}' not found; choose one of {} (or 0 to {}), \
-                 or add it to the file",
-                names.join(", "),
-                names.len() - 1
-            );
-        };
-        Ok(&self.members[index])
-    }
-
-    /// Returns the settings of a member. `has_certs` is true if the flag `--certs` is set.
-    pub(super) fn settings(&self, member: &Listed, has_certs: bool) -> Settings {
-        let common = self.common.clone();
-        // All members must derive the same URLs, so the certificates of any member select https.
-        let has_certs =
-            has_certs || common.certs.is_some() || self.members.iter().any(|it| it.certs.is_some());
-        let url = |address| url(if has_certs { "https" } else { "http" }, address);
-        let pairs = self.members.iter().map(|it| format!("{}={}", it.name, url(&it.peer)));
-        Settings {
-            name: Some(member.name.clone()),
-            listen_client_urls: Some(url(&member.client)),
-            listen_peer_urls: Some(url(&member.peer)),
-            advertise_client_urls: Some(url(&member.client)),
-            initial_advertise_peer_urls: Some(url(&member.peer)),
-            initial_cluster: Some(Vec::from_iter(pairs).join(",")),
-            certs: member.certs.clone().or(common.certs),
-            data_dir: member.data_dir.clone().or(common.data_dir),
-            ..common
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{load_error, settings};
+    use crate::sources::tests::{load_error, settings};
 
     const THREE: &str = "\
 token = 'orders'
@@ -329,7 +437,7 @@ client = '10.0.0.3:2379'
     #[test]
     fn timers_are_parsed_and_validated() {
         let text = format!(
-            "{THREE}\n[timing]\nheartbeat-interval = 30\nelection-timeout = [100, 150]\n\
+            "{THREE}\n[timing]\nheartbeat-interval = 30\nelection-timeout = [100, '150ms']\n\
              lease-duration = 80\nclient-timeout = 900"
         );
         let plan = settings("c.toml", &text, Some("n1")).unwrap().plan().unwrap();
@@ -337,9 +445,11 @@ client = '10.0.0.3:2379'
         assert_eq!(plan.config.timing.election_timeout_max.as_millis(), 150);
         assert_eq!(plan.config.lease.unwrap().duration.as_millis(), 80);
         assert_eq!(plan.config.client_timeout.as_millis(), 900);
+
         let single = format!("{THREE}\n[timing]\nelection-timeout = 600");
         let plan = settings("c.toml", &single, Some("n1")).unwrap().plan().unwrap();
         assert_eq!(plan.config.timing.election_timeout_max.as_millis(), 1200);
+
         for (timing, reason) in [
             ("heartbeat-interval = 500", "less than three times heartbeat-interval of 500 ms"),
             ("election-timeout = [300, 300]", "split the votes"),
@@ -360,15 +470,19 @@ client = '10.0.0.3:2379'
     #[test]
     fn member_errors_have_line_numbers() {
         let swap = |from: &str, to: &str| rejected(&THREE.replace(from, to), Some("n1"));
+
         let error = swap("10.0.0.3:2379", "10.0.0.1:2379");
         let expected = "c.toml, line 14: n3 has the address 10.0.0.1:2379, which n1 already uses \
                         (line 3); addresses must be unique";
         assert_eq!(error, expected);
         assert!(swap("10.0.0.3:2379", "10.0.0.3:2380").contains("for peers and for clients"));
+
         let error = swap("'n3'", "'n2'");
         assert!(error.starts_with("c.toml, line 14: the name n2 is in use (line 8)"), "{error}");
+
         let error = swap("'host2:2379'", "'host2'");
         assert!(error.starts_with("c.toml, line 8: ") && error.contains("no port"), "{error}");
+
         let error = swap("data-dir", "directory");
         assert!(error.starts_with("c.toml, line 12: unknown field `directory`"), "{error}");
         assert!(swap("'n1'", "'a=b'").contains("invalid name"));
@@ -381,6 +495,7 @@ client = '10.0.0.3:2379'
         let expected = "c.toml, line 3: the file lists n1, n2, n3; select one, for example with \
                         --member n1";
         assert_eq!(error, expected);
+
         let error = rejected(THREE, Some("n9"));
         assert!(error.starts_with("c.toml, line 3: member 'n9' not found"), "{error}");
         assert!(rejected(THREE, Some("3")).contains("(or 0 to 2)"));
@@ -390,6 +505,7 @@ client = '10.0.0.3:2379'
     fn shared_settings_reject_member_keys() {
         let error = rejected(&format!("{THREE}\n[settings]\nname = 'n1'"), Some("n1"));
         assert!(error.contains("'name' is not allowed in [settings]"), "{error}");
+
         let error = rejected(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
         assert!(error.contains("unknown field `speed`"), "{error}");
     }

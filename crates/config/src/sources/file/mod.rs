@@ -1,4 +1,4 @@
-//! Configuration files: format detection, and errors with line numbers. There are three formats:
+//! The configuration files of quorate. Their problems have line numbers. There are three formats:
 //!
 //! - The settings of one member: TOML whose keys are the names of the flags.
 //! - A cluster: TOML with a list `[[member]]` ([`cluster_file`]).
@@ -8,207 +8,197 @@
 mod addresses;
 mod cluster_file;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
 
-use anyhow::{Context, Error, Result, anyhow, ensure};
-use clap::{ArgMatches, Args, FromArgMatches};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use toml::Spanned;
 
-use super::Settings;
-use cluster_file::ClusterFile;
+use self::cluster_file::ClusterFile;
+use super::setting::{Origin, Setting};
+use crate::{Problem, Problems, Settings};
 
-/// The hint for errors about keys.
+/// The remedy for a fault in a key or in its value.
 const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
-/// The arguments of `serve`, which are the settings and the file that has further ones.
-#[derive(Args, Debug)]
-pub struct Sources {
-    /// Configuration file for this member or the whole cluster; flags and environment variables
-    /// override it. Validate it with 'quorate config check FILE'
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
-    config: Option<PathBuf>,
+/// The remedy for a fault in the structure of a cluster file.
+const SEE_GUIDE: &str = "see docs/operating/configuration.md for the format";
 
-    /// The member of the cluster file to run, by name or by zero-based index
-    #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
-    member: Option<String>,
-
-    /// Log destinations, comma-separated: stderr, stdout or files [default: stderr]
-    #[arg(long, value_name = "OUTPUTS", env = "QUORATE_LOG_OUTPUTS", value_delimiter = ',')]
-    pub log_outputs: Vec<String>,
-
-    #[command(flatten)]
-    settings: Settings,
-}
-
-impl Sources {
-    /// Returns the settings of all sources. `flags` are the matches from which `self` was parsed.
-    pub fn read(self, flags: &ArgMatches) -> Result<Settings> {
-        match &self.config {
-            Some(path) => Settings::with_file(flags, path, self.member.as_deref()),
-            None => Ok(self.settings),
-        }
-    }
-}
+/// A TOML table whose keys are the names of flags.
+type Keys = BTreeMap<Spanned<String>, toml::Value>;
 
 /// A parsed configuration file.
 #[derive(Debug)]
-enum File {
+pub(super) enum File {
     /// The settings of one member.
-    Member(Settings),
+    Member(Vec<Setting>),
     /// A cluster.
     Cluster(ClusterFile),
 }
 
 impl File {
-    /// Reads a file in any of the formats.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or invalid. The one-line message has the file name and, for
-    /// an invalid file, the line number.
-    fn read(path: &Path) -> Result<Self> {
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("the configuration file {} cannot be read", path.display()))?;
-        let text = Text { path, text: &text };
-        // A TOML document cannot begin with a brace.
-        if text.text.trim_start().starts_with('{') || path.extension().is_some_and(is_json) {
-            return addresses::read(&text).map(Self::Cluster);
-        }
-        let table: toml::Table = text.toml(SEE_HELP)?;
-        if cluster_file::is_cluster_file(&table) {
-            return cluster_file::read(&text).map(Self::Cluster);
-        }
-        text.toml(SEE_HELP).map(Self::Member)
-    }
-}
+    /// Reads a file in any of the formats, and records the problems of single keys. Fails if the
+    /// file is unusable as a whole.
+    pub(super) fn read(path: &Path, problems: &mut Problems) -> Result<Self, Problems> {
+        let content = read_text(path)?;
+        let text = Text { path, content: &content };
 
-fn is_json(extension: &std::ffi::OsStr) -> bool {
-    extension.eq_ignore_ascii_case("json")
-}
-
-impl Settings {
-    /// Reads a file, and overrides it with the flags and variables in `flags`. `member` selects a
-    /// member of a cluster file.
-    pub fn with_file(flags: &ArgMatches, path: &Path, member: Option<&str>) -> Result<Self> {
-        match File::read(path)? {
-            File::Member(mut settings) => {
-                ensure!(
-                    member.is_none(),
-                    "--member requires a cluster file, but {} configures a single member; list the \
-                     members under [[member]], or use --name",
-                    path.display()
-                );
-                settings.update_from_arg_matches(flags)?;
-                Ok(settings)
-            }
-            File::Cluster(cluster) => {
-                let given = Self::from_arg_matches(flags)?;
-                let requested = given.name.as_deref();
-                let listed = cluster.find(path, member.or(requested))?;
-                ensure!(
-                    member.is_none() || requested.is_none_or(|name| name == listed.name),
-                    "--name is {}, but --member selects {} from {}; remove one of the flags",
-                    requested.unwrap_or_default(),
-                    listed.name,
-                    path.display()
-                );
-                let mut settings = cluster.settings(listed, given.certs.is_some());
-                settings.update_from_arg_matches(flags)?;
-                // Without --member, --name selects the member and may be a list index.
-                Ok(Self { name: Some(listed.name.clone()), ..settings })
-            }
+        if text.is_json() {
+            return addresses::read(text).map(Self::Cluster);
         }
+
+        let keys: Keys = text.parse_toml(SEE_HELP)?;
+        if cluster_file::is_cluster_file(&keys) {
+            return cluster_file::read(text, problems).map(Self::Cluster);
+        }
+
+        Ok(Self::Member(text.settings(keys, "", problems)))
     }
 
-    /// Returns the settings of each member in a file.
-    pub fn all_in_file(path: &Path) -> Result<Vec<Self>> {
-        Ok(match File::read(path)? {
-            File::Member(settings) => vec![settings],
-            File::Cluster(cluster) => {
+    /// Returns the settings of each member.
+    pub(super) fn all_members(self) -> Vec<Vec<Setting>> {
+        match self {
+            Self::Member(settings) => vec![settings],
+            Self::Cluster(cluster) => {
                 cluster.members.iter().map(|listed| cluster.settings(listed, false)).collect()
             }
-        })
+        }
     }
 }
 
-/// The path and contents of a file, for errors with line numbers.
+/// Reads a configuration file of quorate or of etcd.
+pub(super) fn read_text(path: &Path) -> Result<String, Problem> {
+    fs::read_to_string(path).map_err(|error| {
+        let file = path.display();
+        Problem::from_error(format!("the configuration file {file} cannot be read: {error}"))
+    })
+}
+
+/// The path and the contents of a file.
 #[derive(Clone, Copy, Debug)]
 struct Text<'a> {
     path: &'a Path,
-    text: &'a str,
+    content: &'a str,
 }
 
 impl Text<'_> {
+    fn is_json(self) -> bool {
+        let extension = self.path.extension().unwrap_or_default();
+
+        // A TOML document cannot begin with a brace.
+        extension.eq_ignore_ascii_case("json") || self.content.trim_start().starts_with('{')
+    }
+
     /// Returns the one-based line number of a byte offset.
-    fn line(&self, at: usize) -> usize {
-        let before = self.text.as_bytes().iter().take(at);
-        1 + before.filter(|byte| **byte == b'\n').count()
+    fn line_at(self, offset: usize) -> usize {
+        let before = self.content.bytes().take(offset);
+        1 + before.filter(|byte| *byte == b'\n').count()
     }
 
-    /// Returns an error that is prefixed with the path and the line number.
-    fn invalid(&self, line: usize, what: impl std::fmt::Display) -> Error {
-        anyhow!("{}, line {line}: {what}", self.path.display())
+    fn origin(self, line: usize) -> Origin {
+        Origin::Line { file: self.path.to_owned(), line }
     }
 
-    /// Parses the text as TOML. `help` is appended to an error.
-    fn toml<T: DeserializeOwned>(&self, help: &str) -> Result<T> {
-        toml::from_str(self.text).map_err(|error| {
-            let line = error.span().map_or(1, |span| self.line(span.start));
-            self.invalid(line, format!("{}; {help}", error.message().replace('\n', " ")))
+    /// Returns the origin of a value or a section of a TOML file.
+    fn origin_of<T>(self, item: &Spanned<T>) -> Origin {
+        self.origin(self.line_at(item.span().start))
+    }
+
+    /// Parses the text as TOML. A problem gets this `remedy`.
+    fn parse_toml<T: DeserializeOwned>(self, remedy: &str) -> Result<T, Problem> {
+        toml::from_str(self.content).map_err(|error| {
+            let line = error.span().map_or(1, |span| self.line_at(span.start));
+            Problem::general(error.message().replace('\n', " "), remedy).at(self.origin(line))
         })
+    }
+
+    /// Returns the settings of the valid keys, and records the problems of the others. The cause of
+    /// each problem begins with `prefix`.
+    fn settings(self, keys: Keys, prefix: &str, problems: &mut Problems) -> Vec<Setting> {
+        // The problems appear in the order of their lines.
+        let mut keys: Vec<_> = keys.into_iter().collect();
+        keys.sort_by_key(|(key, _)| key.span().start);
+
+        let mut settings = Vec::new();
+        for (key, value) in keys {
+            let origin = self.origin_of(&key);
+            let name = key.get_ref();
+
+            match flag_value(name, value) {
+                Ok(value) => settings.push(Setting::new(name, value, origin)),
+                Err(error) => {
+                    let cause = format!("{prefix}{}", error.message().replace('\n', " "));
+                    problems.push(Problem::new(name, cause, SEE_HELP).at(origin));
+                }
+            }
+        }
+        settings
     }
 }
 
+/// Converts a value to the syntax of the command line. Fails if a file must not have this key, or
+/// the value has the wrong type.
+fn flag_value(key: &str, value: toml::Value) -> Result<String, toml::de::Error> {
+    let text = match value.as_str() {
+        Some(text) => text.to_owned(),
+        None => value.to_string(),
+    };
+
+    Settings::deserialize(toml::Table::from_iter([(key.to_owned(), value)]))?;
+    Ok(text)
+}
+
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-
-    /// Parses the flags of `serve`, without the variables of this process.
-    fn flags(line: &[&str]) -> ArgMatches {
-        let command = Settings::augment_args(clap::Command::new("serve").no_binary_name(true));
-        command.mut_args(|flag| flag.env(None::<&str>)).get_matches_from(line)
-    }
-
-    /// Writes a file with this name and text, and loads the settings of `member` from it.
-    pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<Settings> {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(name);
-        std::fs::write(&path, text).unwrap();
-        Settings::with_file(&flags(&[]), &path, member)
-    }
-
-    /// Returns the one-line error for an invalid file, without the directory of the path.
-    pub(crate) fn load_error(name: &str, text: &str, member: Option<&str>) -> String {
-        let error = format!("{:#}", settings(name, text, member).unwrap_err());
-        assert_eq!(error.lines().count(), 1, "{error}");
-        error[error.find(name).unwrap()..].to_owned()
-    }
+mod tests {
+    use crate::sources::tests::{load_error, settings, with_file};
 
     #[test]
     fn flags_come_before_the_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("quorate.toml");
-        std::fs::write(&path, "name = 'b'\nelection-timeout = 300").unwrap();
-        let both = Settings::with_file(&flags(&["--name=a"]), &path, None).unwrap();
-        assert_eq!((both.name.as_deref(), both.election_timeout), (Some("a"), Some(300)));
+        let line = "QUORATE_MAX_TXN_OPS=7 quorate serve --name=a --config PATH";
+        let text = "name = 'b'\nelection-timeout = 300\nmax-txn-ops = 5";
+        let both = with_file(line, "q.toml", text).unwrap().flags.settings;
+
+        assert_eq!(both.name.as_deref(), Some("a"));
+        assert_eq!(both.max_txn_ops, Some(7));
+        assert_eq!(both.election_timeout, Some(300));
     }
 
     #[test]
     fn flags_come_before_a_cluster_file_except_for_the_name() {
-        let file = tempfile::NamedTempFile::new().unwrap();
+        let line = "quorate serve --name=0 --data-dir=b --certs=c --config PATH";
         let text = "[[member]]\nname = 'n1'\npeer = 'h:1'\nclient = 'h:2'\ndata-dir = 'a'\n\
                     [settings]\nmax-txn-ops = 5";
-        std::fs::write(&file, text).unwrap();
-        let flags = flags(&["--name=0", "--data-dir=b", "--certs=c"]);
-        let both = Settings::with_file(&flags, file.path(), None).unwrap();
+        let both = with_file(line, "c.toml", text).unwrap().flags.settings;
+
         assert_eq!((both.name.as_deref(), both.max_txn_ops), (Some("n1"), Some(5)));
         assert_eq!(both.data_dir, Some("b".into()));
         assert_eq!(both.initial_cluster.as_deref(), Some("n1=https://h:1"));
     }
 
     #[test]
-    fn an_unknown_key_is_named_with_its_line() {
-        let error = load_error("q.toml", "name = 'a'\nelection-time = 3", None);
-        assert!(error.starts_with("q.toml, line 2: unknown field `election-time`"), "{error}");
+    fn sizes_and_durations_may_have_units() {
+        let text = "snapshot-log-bytes = '8MiB'\nclient-timeout = '1 min'";
+        let settings = settings("q.toml", text, None).unwrap();
+
+        assert_eq!(settings.snapshot_log_bytes, Some(8 << 20));
+        assert_eq!(settings.client_timeout, Some(60_000));
+    }
+
+    #[test]
+    fn an_invalid_key_is_named_with_its_line() {
+        for (entry, cause) in [
+            ("election-time = 3", "unknown field `election-time`"),
+            ("root-password = 'a'", "unknown field `root-password`"),
+            ("election-timeout = 'long'", "invalid type: string \"long\""),
+            ("initial-cluster-state = 'old'", "unknown variant `old`"),
+            ("auto-compaction-retention = -1", "auto-compaction-retention is invalid"),
+        ] {
+            let error = load_error("q.toml", &format!("name = 'a'\n{entry}"), None);
+            assert!(error.starts_with(&format!("q.toml, line 2: {cause}")), "{error}");
+            assert!(error.ends_with(super::SEE_HELP), "{error}");
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate::duration;
 use quorate_client::{Client, Endpoint, Error, Options, Tls, TlsConfig};
+use quorate_config::duration;
 
 use crate::cli::failure::Failure;
 use crate::cli::options::variable;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use quorate::duration;
 use quorate_client::message::{AlarmMember, Member, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions};
+use quorate_config::duration;
 use quorate_proto::etcdserverpb::AlarmType;
 use serde::Serialize;
 

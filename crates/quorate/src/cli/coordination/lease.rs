@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate::duration;
 use quorate_client::message::{LeaseGrantResponse, LeaseStatus, LeaseTimeToLiveResponse};
+use quorate_config::duration;
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use quorate::duration;
 use quorate_client::{LockGuard, Loss};
+use quorate_config::duration;
 use rustix::process::Signal;
 use tokio::time::sleep;
 

@@ -5,9 +5,9 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate::duration;
 use quorate_client::message::RangeResponse;
 use quorate_client::{RangeOptions, SortBy, SortOrder};
+use quorate_config::duration;
 use serde::Serialize;
 
 use super::moment::Moment;

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use quorate_client::Client;
 use quorate_client::message::TimesResponse;
+use quorate_config::duration;
 use quorate_server::CLOCK_TOLERANCE;
 use quorate_server::backup::archive::{self, format_time};
 use time::OffsetDateTime;
@@ -97,7 +98,7 @@ impl Moment {
 /// Parses an age or a time with its zone into seconds since 1970.
 fn parse_time(text: &str, now: u64) -> Option<u64> {
     if let Some(age) = text.strip_suffix("ago") {
-        let age = humantime::parse_duration(age).ok()?;
+        let age = duration::with_units(age)?;
         return now.checked_sub(age.as_secs());
     }
 

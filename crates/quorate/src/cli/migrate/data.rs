@@ -7,6 +7,7 @@ use std::path::Path;
 
 use quorate_client::message::{self, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions, SnapshotFormat};
+use quorate_config::Problem;
 use quorate_server::Memory;
 use quorate_server::backup::{Backup, Estimate};
 
@@ -37,26 +38,27 @@ pub(super) struct Running {
 
 impl Running {
     /// Reads the members, and the status of the first endpoint that responds.
-    pub(super) async fn read(options: ClientOptions) -> Result<Self, Failure> {
-        let session = options.connect()?;
+    pub(super) async fn read(options: ClientOptions) -> Result<Self, Problem> {
+        let session = options.connect().map_err(Problem::from_error)?;
         let members = match session.client.member_list(MemberListOptions::new()).await {
             Ok(list) => list.members,
             // The usual hint suggests starting quorate, but this command looks for etcd.
             Err(error @ Error::NotConnected { .. }) => {
-                return Err(Failure::new(format!("{error}; check --endpoints and the TLS flags")));
+                return Err(Problem::general(error, "check --endpoints and the TLS flags"));
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(call_failed(error)),
         };
 
         let endpoints = session.client.endpoints().cloned().collect();
         let Statuses { states, mut errors } = fetch_statuses(&session, endpoints).await;
         let Some(State { endpoint, status }) = states.into_iter().next() else {
             // A client has at least one endpoint, so there is an error.
-            return Err(errors.swap_remove(0).into());
+            return Err(call_failed(errors.swap_remove(0)));
         };
 
         if !status.quorate_version.is_empty() {
-            return Err(Failure::new(format!("{endpoint} runs quorate; set --endpoints to etcd")));
+            let cause = format!("{endpoint} runs quorate");
+            return Err(Problem::general(cause, "set --endpoints to etcd"));
         }
 
         Ok(Self { session, members, endpoint, status })
@@ -72,11 +74,8 @@ impl Running {
 
         for error in &status.errors {
             let level = if error.contains("CORRUPT") { Refused } else { Differs };
-            let text = format!(
-                "etcd reports '{}', which a restore discards; remove its cause before the snapshot",
-                error.trim()
-            );
-            report.add(level, "cluster", text);
+            let cause = format!("etcd reports '{}', which a restore discards", error.trim());
+            report.add(level, "cluster", cause, "remove its cause before the snapshot");
         }
 
         self.check_members(report);
@@ -89,30 +88,25 @@ impl Running {
         for member in &self.members {
             let message::Member { id, name, .. } = member;
             if !is_voter(member) {
-                let text = format!(
-                    "a restore omits the learner or unstarted member {id:x}; add it again after \
-                     the switch"
-                );
-                report.add(Differs, "cluster", text);
+                let cause = format!("a restore omits the learner or unstarted member {id:x}");
+                report.add(Differs, "cluster", cause, "add it again after the switch");
                 continue;
             }
 
             let is_new_name = names.insert(name);
             if !is_new_name {
-                let text =
-                    format!("several members have the name {name}; give each its own --name");
-                report.add(Refused, "cluster", text);
+                let cause = format!("several members have the name {name}");
+                report.add(Refused, "cluster", cause, "give each its own --name");
             }
         }
     }
 
     /// Returns the `--initial-cluster` for a restore of the member `own`.
-    pub(super) fn initial_cluster(&self, own: &str) -> Result<String, String> {
+    pub(super) fn initial_cluster(&self, own: &str) -> Result<String, Problem> {
         let voters: Vec<_> = self.members.iter().filter(|member| is_voter(member)).collect();
         if !voters.iter().any(|voter| voter.name == own) {
-            return Err(format!(
-                "the cluster has no voter named {own}; check --pid and --endpoints"
-            ));
+            let cause = format!("the cluster has no voter named {own}");
+            return Err(Problem::general(cause, "check --pid and --endpoints"));
         }
 
         let mut pairs = Vec::new();
@@ -126,12 +120,10 @@ impl Running {
     }
 
     /// Downloads a snapshot to a file without a name, which not even a crash leaves behind.
-    async fn download(&self, directory: &Path) -> Result<File, Failure> {
+    async fn download(&self, directory: &Path) -> Result<File, Problem> {
         let write_failure = |error: io::Error| {
-            let directory = directory.display();
-            Failure::new(format!(
-                "cannot store the snapshot in {directory}: {error}; set --temp-dir"
-            ))
+            let cause = format!("cannot store the snapshot in {}: {error}", directory.display());
+            Problem::general(cause, "set --temp-dir")
         };
 
         let bytes = u64::try_from(self.status.db_size).unwrap_or(0);
@@ -139,11 +131,12 @@ impl Running {
 
         note(&format!("Downloading a snapshot of {} from {}", size(bytes), self.endpoint));
         let client = &self.session.client;
-        let mut snapshot = client.snapshot(&self.endpoint, SnapshotFormat::Etcd).await?;
+        let mut snapshot =
+            client.snapshot(&self.endpoint, SnapshotFormat::Etcd).await.map_err(call_failed)?;
 
         let bar = progress_bar();
         bar.set_length(bytes);
-        while let Some(piece) = snapshot.next().await? {
+        while let Some(piece) = snapshot.next().await.map_err(call_failed)? {
             file.write_all(&piece.blob).map_err(write_failure)?;
             bar.inc(piece.blob.len() as u64);
         }
@@ -151,6 +144,11 @@ impl Running {
 
         Ok(file)
     }
+}
+
+/// Converts the error of a call, with the hint that other commands give for it.
+fn call_failed(error: impl Into<Failure>) -> Problem {
+    Problem::from_error(error.into())
 }
 
 /// Creates a file without a name. Fails if writing `bytes` would leave too little of its disk free.
@@ -180,10 +178,10 @@ pub(super) async fn check(
     running: Option<&Running>,
     member: Option<&Member>,
     report: &mut Report,
-) -> Result<(), Failure> {
+) -> Result<(), Problem> {
     let pid = etcd.and_then(|etcd| etcd.pid).unwrap_or(std::process::id().cast_signed());
     let Some(memory) = check.memory_limit.or_else(|| Memory::of_process(pid)) else {
-        return Err(Failure::new("the memory is unknown; set --memory-limit"));
+        return Err(Problem::general("the memory is unknown", "set --memory-limit"));
     };
 
     let name = check.snapshot.as_deref().unwrap_or(Path::new("the snapshot"));
@@ -194,7 +192,12 @@ pub(super) async fn check(
         Ok(estimated) => estimated,
         Err(error) => {
             // A restore would fail in the same way, so this is a refusal and not a skipped check.
-            report.add(Refused, "data", error);
+            report.add(
+                Refused,
+                "data",
+                error,
+                "repeat the check with a snapshot that a restore accepts",
+            );
             return Ok(());
         }
     };
@@ -213,16 +216,16 @@ pub(super) async fn check(
 }
 
 /// Opens the file of `--snapshot`, or else downloads a snapshot from the running cluster.
-async fn open_snapshot(check: &Check, running: Option<&Running>) -> Result<File, Failure> {
+async fn open_snapshot(check: &Check, running: Option<&Running>) -> Result<File, Problem> {
     if let Some(path) = &check.snapshot {
         return File::open(path).map_err(|error| {
-            Failure::new(format!("cannot read {}: {error}; check --snapshot", path.display()))
+            Problem::general(format!("cannot read {}: {error}", path.display()), "check --snapshot")
         });
     }
 
     match running {
         Some(running) => running.download(&check.temp_dir).await,
-        None => Err(Failure::new("no snapshot; connect to etcd, or use --snapshot")),
+        None => Err(Problem::general("no snapshot", "connect to etcd, or use --snapshot")),
     }
 }
 
@@ -280,17 +283,17 @@ fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
     if needs_more_memory {
         let needed = size(Memory::for_usage(usage).limit());
         let text = format!("the data of {used} does not fit a member with {limit}");
-        report.add(Refused, "memory", format!("{text}; give it at least {needed}{or_compact}"));
+        report.add(Refused, "memory", text, format!("give it at least {needed}{or_compact}"));
     } else if usage > quota {
         let quota = size(quota);
         let text = format!("the data of {used} exceeds the quota of {quota}, so writes fail");
-        report.add(Refused, "memory", format!("{text}; raise --quota-backend-bytes{or_compact}"));
+        report.add(Refused, "memory", text, format!("raise --quota-backend-bytes{or_compact}"));
     } else if !memory.can_hold(quota) {
         let text = format!("--quota-backend-bytes allows more data than fits into {limit}");
-        report.add(Differs, "memory", format!("{text}; add memory, or remove it to use {default}"));
+        report.add(Differs, "memory", text, format!("add memory, or remove it to use {default}"));
     } else if has_default_quota && quota < ETCD_QUOTA_DEFAULT {
         let text = format!("the default quota is {default}, which is below etcd's 2 GiB");
-        report.add(Differs, "memory", format!("{text}; if the data will outgrow it, add memory"));
+        report.add(Differs, "memory", text, "if the data will outgrow it, add memory");
     }
 }
 
@@ -298,11 +301,8 @@ fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
 fn check_limits(estimate: &Estimate, memory: Memory, etcd: Option<&Etcd>, report: &mut Report) {
     let pairs_max = memory.pairs_max();
     if estimate.keys > pairs_max {
-        let text = format!(
-            "a response has at most {pairs_max} keys, and etcd stores more; read large ranges in \
-             pages, or add memory"
-        );
-        report.add(Differs, "limits", text);
+        let cause = format!("a response has at most {pairs_max} keys, and etcd stores more");
+        report.add(Differs, "limits", cause, "read large ranges in pages, or add memory");
     }
 
     // Above 90 % of the limit, a member closes idle connections.
@@ -310,10 +310,8 @@ fn check_limits(estimate: &Estimate, memory: Memory, etcd: Option<&Etcd>, report
     if let Some(Etcd { sockets, .. }) = etcd
         && *sockets > connections_max / 10 * 9
     {
-        let text = format!(
-            "etcd has {sockets} connections, and the limit is {connections_max}; add memory"
-        );
-        report.add(Differs, "limits", text);
+        let cause = format!("etcd has {sockets} connections, and the limit is {connections_max}");
+        report.add(Differs, "limits", cause, "add memory");
     }
 }
 
@@ -322,23 +320,20 @@ fn check_settings(backup: &Backup, estimate: &Estimate, member: &Member, report:
     let Member { config, has_jwt } = member;
 
     if estimate.pair_bytes_max > config.request_bytes_max {
-        let text = format!(
-            "a value of {} exceeds the limit of a request; it stays readable, but split it before \
-             you write it again",
-            size(estimate.pair_bytes_max as u64)
-        );
-        report.add(Differs, "limits", text);
+        let largest = size(estimate.pair_bytes_max as u64);
+        let cause = format!("a value of {largest} exceeds the limit of a request");
+        let remedy = "it stays readable, but split it before you write it again";
+        report.add(Differs, "limits", cause, remedy);
     }
 
     if config.auto_compaction.is_none() && !estimate.is_compacted {
-        let text = "the history was never compacted, and would grow in memory up to the quota; set \
-                    --auto-compaction-retention, unless a client compacts it";
-        report.add(Differs, "history", text);
+        let cause = "the history was never compacted, and would grow in memory up to the quota";
+        let remedy = "set --auto-compaction-retention, unless a client compacts it";
+        report.add(Differs, "history", cause, remedy);
     }
 
     if backup.auth.is_enabled() && !has_jwt {
-        let text = "the switch ends all simple tokens; restart clients that do not log in again \
-                    by themselves";
-        report.add(Differs, "users", text);
+        let remedy = "restart clients that do not log in again by themselves";
+        report.add(Differs, "users", "the switch ends all simple tokens", remedy);
     }
 }

@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use anyhow::{Context, Result, anyhow};
-use quorate::settings::etcd::Inspection;
+use quorate_config::{Configuration, Problem, Settings};
 use quorate_server::backup::{Backup, RestoreOptions, restore_member};
 use quorate_server::{Cluster, ServerConfig};
 use quorate_tls::{Tls, Url, is_tls_url};
@@ -16,6 +15,9 @@ use super::{Check, Report};
 
 /// The buffer between the sides of a handshake in memory.
 const HANDSHAKE_BYTES: usize = 1 << 20;
+
+/// The remedy for a certificate that a member would reject.
+const REPLACE_CERTIFICATE: &str = "replace the certificate, or correct the TLS flags";
 
 /// The member that would replace etcd.
 pub(super) struct Member {
@@ -30,33 +32,39 @@ pub(super) async fn check(
     etcd: &Etcd,
     running: Option<&Running>,
     report: &mut Report,
-) -> Result<Member> {
-    let mut inspection = Inspection::read(&etcd.invoked)?;
-    let directory = tempfile::tempdir_in(&check.temp_dir)
-        .map_err(|error| anyhow!("cannot create a directory: {error}; set --temp-dir"))?;
+) -> Result<Member, Problem> {
+    let mut configuration = Configuration::of_etcd(&etcd.invoked)?;
+    let directory = tempfile::tempdir_in(&check.temp_dir).map_err(|error| {
+        Problem::general(format!("cannot create a directory: {error}"), "set --temp-dir")
+    })?;
 
-    let name = inspection.settings.name.clone().unwrap_or("default".into());
+    let settings = &configuration.flags.settings;
+    let has_jwt = settings.auth_token.as_ref().is_some_and(|token| token.starts_with("jwt"));
+    let name = settings.name.clone().unwrap_or("default".into());
     let members = match running {
         Some(running) => report.attempt("flags", running.initial_cluster(&name)),
         None => None,
     };
-    restore_without_data(&inspection, name, members.as_deref(), directory.path(), report)?;
+    restore_without_data(settings, name, members.as_deref(), directory.path(), report)?;
 
-    let config = inspection.load(directory.path());
-    for error in &inspection.errors {
-        report.add(Refused, "flags", error);
+    let config = configuration.rehearse(directory.path());
+    for problem in configuration.problems {
+        report.add_problem(Refused, "flags", problem);
     }
-    for warning in &inspection.warnings {
-        report.add(Differs, "flags", warning);
+    for warning in configuration.warnings {
+        report.add_problem(Differs, "flags", Problem::from_error(warning));
     }
-    let config = config.context("an error in the flags hides later ones, and the certificates")?;
+
+    let Some(config) = config else {
+        let cause = "an error in the flags hides later ones, and the certificates";
+        return Err(Problem::from_error(cause));
+    };
 
     check_start(&config, members, report);
     check_expiries(&config, report);
     check_client_certificates(check, &config, running, report);
     check_peer_handshakes(&config, running, report).await;
 
-    let has_jwt = inspection.settings.auth_token.is_some_and(|token| token.starts_with("jwt"));
     Ok(Member { config, has_jwt })
 }
 
@@ -64,24 +72,24 @@ pub(super) async fn check(
 ///
 /// `members` is the `--initial-cluster` of the running cluster, if it is known.
 fn restore_without_data(
-    inspection: &Inspection,
+    settings: &Settings,
     name: String,
     members: Option<&str>,
     data_dir: &Path,
     report: &mut Report,
-) -> Result<()> {
+) -> Result<(), Problem> {
     // Without the real members, any list that has this member serves the purpose.
     let only_this_member = format!("{name}=http://localhost:2380");
     let members = members.unwrap_or(&only_this_member);
-    let token = inspection.settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+    let token = settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
 
     match Cluster::parse(members, token) {
         Ok(cluster) => {
             let data_dir = data_dir.to_owned();
             let options = RestoreOptions { name, cluster, data_dir, revision_bump: Some(0) };
-            restore_member(Backup::default(), &options)?;
+            restore_member(Backup::default(), &options).map_err(Problem::from_error)?;
         }
-        Err(error) => report.add(Refused, "cluster", error),
+        Err(error) => report.add_problem(Refused, "cluster", Problem::from_error(error)),
     }
 
     Ok(())
@@ -95,13 +103,13 @@ fn check_start(config: &ServerConfig, members: Option<String>, report: &mut Repo
         report.field("initialCluster", members);
 
         if let Err(error) = config.check() {
-            report.add(Refused, "flags", error);
+            report.add_problem(Refused, "flags", Problem::from_error(error));
         }
     }
 
     if config.force_new_cluster {
-        let text = "--force-new-cluster would remove the other members at each start; remove it";
-        report.add(Differs, "flags", text);
+        let text = "--force-new-cluster would remove the other members at each start";
+        report.add(Differs, "flags", text, "remove it");
     }
 }
 
@@ -111,7 +119,7 @@ fn check_expiries(config: &ServerConfig, report: &mut Report) {
 
     for expiry in expiries {
         if let Some(warning) = expiry.warning(SystemTime::now()) {
-            report.add(Differs, "certificates", warning);
+            report.add(Differs, "certificates", warning, "renew the certificate");
         }
     }
 }
@@ -126,8 +134,8 @@ fn check_client_certificates(
     let verifier = config.client_tls.as_ref().filter(|tls| tls.requires_client_certificate());
     let Some(verifier) = verifier else {
         if !check.client_cert_files.is_empty() {
-            let text = "no CA for clients was loaded; fix etcd's TLS flags, or omit --client-cert";
-            report.add(Unchecked, "certificates", text);
+            let remedy = "fix etcd's TLS flags, or omit --client-cert";
+            report.add(Unchecked, "certificates", "no CA for clients was loaded", remedy);
         }
         return;
     };
@@ -137,7 +145,7 @@ fn check_client_certificates(
 
     for file in check.client_cert_files.iter().chain(own_file) {
         if let Err(error) = verifier.verify_client(file) {
-            report.add(Refused, "certificates", error);
+            report.add(Refused, "certificates", error, REPLACE_CERTIFICATE);
         }
     }
 }
@@ -164,7 +172,7 @@ async fn check_peer_handshakes(
 
         if let Some(error) = connected.err().or(accepted.err()) {
             let text = format!("another member could not connect to {url}, or back: {error}");
-            report.add(level, "certificates", text);
+            report.add(level, "certificates", text, REPLACE_CERTIFICATE);
         }
     }
 }

@@ -15,6 +15,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use quorate_config::Problem;
 use quorate_server::Memory;
 use serde::Serialize;
 
@@ -121,22 +122,7 @@ impl Check {
 
 /// Parses a size with an optional decimal or binary unit, such as `600MB` or `8Gi`.
 fn parse_memory(text: &str) -> Result<Memory, &'static str> {
-    const INVALID: &str = "use a whole number such as 8GiB or 600MB, at least 128MiB";
-
-    let unit_start = text.find(char::is_alphabetic).unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit_start);
-
-    let number: u64 = number.parse().map_err(|_| INVALID)?;
-    let scale = match unit.trim_end_matches('B') {
-        "" => 1,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        _ => return Err(INVALID),
-    };
-
-    number.checked_mul(scale).and_then(Memory::new).ok_or(INVALID)
+    Memory::parse(text).ok_or("use a whole number such as 8GiB or 600MB, at least 128MiB")
 }
 
 /// The kinds of findings, in descending order of severity.
@@ -152,7 +138,7 @@ enum Level {
 }
 
 impl Level {
-    /// Returns the remedy for a finding whose text names none.
+    /// Returns the remedy for a problem that has no separate one.
     fn default_remedy(self) -> &'static str {
         match self {
             Refused => "correct or remove the setting",
@@ -166,6 +152,8 @@ impl Level {
 struct Finding {
     level: Level,
     area: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    setting: Option<String>,
     problem: String,
     remedy: String,
 }
@@ -205,21 +193,25 @@ impl Report {
         self.fields.push(Field { name, value: value.into() });
     }
 
-    /// Adds a finding. As in all errors, a semicolon separates the problem from the remedy.
-    fn add(&mut self, level: Level, area: &'static str, text: impl Display) {
-        // The alternate form of an `anyhow` error includes its causes.
-        let text = format!("{text:#}");
-        let (problem, remedy) = text.split_once("; ").unwrap_or((&text, level.default_remedy()));
+    /// Adds a finding with its remedy.
+    fn add(&mut self, level: Level, area: &'static str, cause: impl Display, remedy: impl Display) {
+        self.add_problem(level, area, Problem::general(cause, remedy));
+    }
 
-        self.findings.push(Finding { level, area, problem: problem.into(), remedy: remedy.into() });
+    /// Adds a finding for a problem, which may lack a remedy.
+    fn add_problem(&mut self, level: Level, area: &'static str, problem: Problem) {
+        let Problem { setting, cause, remedy, .. } = problem;
+        let remedy = remedy.unwrap_or_else(|| level.default_remedy().to_owned());
+
+        self.findings.push(Finding { level, area, setting, problem: cause, remedy });
     }
 
     /// Returns the result of a step, or records why it is missing.
-    fn attempt<T>(&mut self, area: &'static str, result: Result<T, impl Display>) -> Option<T> {
+    fn attempt<T>(&mut self, area: &'static str, result: Result<T, Problem>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
-            Err(error) => {
-                self.add(Unchecked, area, error);
+            Err(problem) => {
+                self.add_problem(Unchecked, area, problem);
                 None
             }
         }
@@ -253,7 +245,7 @@ impl Report {
         self.findings.sort_by_key(|finding| finding.level);
 
         let mut lines = self.facts;
-        for Finding { level, area, problem, remedy } in &self.findings {
+        for Finding { level, area, problem, remedy, .. } in &self.findings {
             let level = format!("{level:?}").to_uppercase();
             lines.push(format!("\n{level:<10} {area}: {problem}\n{:<10} Remedy: {remedy}", ""));
         }

@@ -1,12 +1,11 @@
 //! The source of etcd's settings: its process, or flags on the command line.
 
-use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::{env, io};
 
-use anyhow::{Result, anyhow, bail};
-use quorate::settings::etcd::Invoked;
+use quorate_config::{Invoked, Problem};
 use quorate_os::{Launch, launch_of};
 
 /// The settings of an etcd, and the facts about its process.
@@ -20,7 +19,7 @@ pub(super) struct Etcd {
 }
 
 /// Returns the given flags, or else reads the given process, or else the only etcd.
-pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd> {
+pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd, Problem> {
     if let Some(first) = flags.first() {
         // A whole command line of etcd begins with the program.
         let has_program = !first.as_bytes().starts_with(b"-");
@@ -41,14 +40,13 @@ pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd> {
     };
 
     read(pid).map_err(|error| {
-        anyhow!(
-            "cannot read the process {pid}: {error}; check --pid, and run as root or as its user"
-        )
+        let cause = format!("cannot read the process {pid}: {error}");
+        Problem::general(cause, "check --pid, and run as root or as its user")
     })
 }
 
 /// Returns the process id of the etcd member on this host. Fails unless there is exactly one.
-fn only_etcd() -> Result<i32> {
+fn only_etcd() -> Result<i32, Problem> {
     // This program may itself be installed under the name `etcd`.
     let own_pid = std::process::id().cast_signed();
 
@@ -61,8 +59,14 @@ fn only_etcd() -> Result<i32> {
 
     match pids[..] {
         [pid] => Ok(pid),
-        [] => bail!("no etcd runs on this host; use --pid, or pass etcd's flags after --"),
-        _ => bail!("several etcd processes run on this host; use --pid with one of {pids:?}"),
+        [] => Err(Problem::general(
+            "no etcd runs on this host",
+            "use --pid, or pass etcd's flags after --",
+        )),
+        _ => Err(Problem::general(
+            "several etcd processes run on this host",
+            format!("use --pid with one of {pids:?}"),
+        )),
     }
 }
 
@@ -73,7 +77,7 @@ fn is_proxy(pid: i32) -> bool {
 }
 
 /// Reads the arguments, the environment and the directories of a running etcd.
-fn read(pid: i32) -> Result<Etcd> {
+fn read(pid: i32) -> io::Result<Etcd> {
     let Launch { arguments, environment, root, working_directory, sockets } = launch_of(pid)?;
     let environment = environment.into_iter().collect();
 

@@ -17,8 +17,8 @@ mod writer;
 use std::time::Duration;
 
 use clap::Args;
-use quorate::duration;
 use quorate_client::Client;
+use quorate_config::duration;
 
 use super::security::credentials::{Credentials, TargetCredentials};
 use super::{ClientOptions, Failure, Session};

@@ -7,7 +7,6 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate::settings::etcd::boolean;
 use quorate_client::{Options, Tls, TlsConfig};
 
 use crate::cli::failure::Failure;
@@ -289,7 +288,7 @@ fn boolean_variable(name: &str) -> Result<Option<bool>, Failure> {
 
 /// Parses any of etcd's spellings of true and false.
 pub(super) fn parse_boolean(text: &str) -> Result<bool, &'static str> {
-    boolean(text).map(|text| text == "true").ok_or("use true or false")
+    quorate_config::parse_boolean(text).ok_or("use true or false")
 }
 
 /// Reads a password from the terminal without an echo. Standard input stays free for data.

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
+use quorate_config::duration;
 use quorate_server::backup::archive::{
     self, ArchiveError, Key, Point, Progress, Restored, Verified,
 };
@@ -38,7 +39,7 @@ pub(crate) struct Verify {
     key: KeyFile,
 
     /// Fail if the last point is older, such as 15m. An idle cluster adds one every five minutes
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     max_age: Option<Duration>,
 }
 

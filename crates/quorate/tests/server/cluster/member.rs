@@ -1,16 +1,16 @@
 //! One server inside the test, and the ways to reach it.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::FromArgMatches;
-use quorate::settings::{Sources, serve_flags};
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options};
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::ports;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_config::{Configuration, Environment, Invocation};
 use quorate_node::Halted;
 use quorate_node::testing::Network;
 use quorate_server::{Host, InitialMember, Memory, Server, ServerConfig};
@@ -86,13 +86,15 @@ impl Member {
 
     /// Reads the flags as `quorate serve` does, and binds the sockets for clients.
     fn config(&self) -> ServerConfig {
-        // The variables in the environment of the test must not configure its members.
-        let command = serve_flags().mut_args(|flag| flag.env(None));
-        let command = command.no_binary_name(true).args_override_self(true);
-        let matches = command.try_get_matches_from(&self.flags).unwrap();
-        let settings = Sources::from_arg_matches(&matches).unwrap().read(&matches).unwrap();
+        let mut arguments: Vec<OsString> = vec!["quorate".into(), "serve".into()];
+        arguments.extend(self.flags.iter().map(OsString::from));
+        let Invocation::Member(line) = Invocation::of(arguments).unwrap() else {
+            panic!("a flag is unknown: {:?}", self.flags);
+        };
 
-        let mut plan = settings.plan().unwrap();
+        // The variables in the environment of the test must not configure its members.
+        let environment = Environment::new();
+        let mut plan = Configuration::read(line, &environment).unwrap().plan().unwrap();
         plan.peer_urls.clear();
         plan.bind().unwrap();
         plan.load().unwrap()

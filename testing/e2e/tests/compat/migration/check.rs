@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use quorate::settings::etcd::{Inspection, Invoked};
 use quorate_client::{Client, PutOptions};
 use quorate_cluster::pki::{self, Pki, Port};
 use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command, without_settings};
 use quorate_cluster::programs::{require_etcd, require_openssl};
 use quorate_cluster::{Member, ports};
+use quorate_config::{Configuration, Invoked};
 use serde_json::Value;
 
 /// Runs the check in `directory`, and asserts that it leaves no file there.
@@ -197,9 +197,9 @@ fn the_files_of_a_container_are_found_below_its_root() {
         working_directory: pki.folder("n1"),
         ..Invoked::default()
     };
-    let mut inspection = Inspection::read(&invoked).unwrap();
-    let config = inspection.load(data_dir.path());
-    assert!(inspection.errors.is_empty(), "{:?}", inspection.errors);
+    let mut configuration = Configuration::of_etcd(&invoked).unwrap();
+    let config = configuration.rehearse(data_dir.path());
+    assert!(configuration.problems.is_empty(), "{}", configuration.problems);
     assert!(config.unwrap().client_tls.is_some());
 }
 

@@ -1,0 +1,116 @@
+//! The initial cluster, and the member's own entry in it.
+
+use std::path::Path;
+
+use quorate_server::Cluster;
+
+use super::listen::{checked_urls, is_same_address};
+use crate::{ClusterState, Problem, Settings};
+
+/// The settings by which the other members know this one.
+pub(super) struct Identity {
+    pub(super) name: String,
+    pub(super) cluster: Cluster,
+    /// The advertised peer URLs.
+    pub(super) peer_urls: Vec<String>,
+}
+
+impl Identity {
+    /// Parses the initial cluster, and chooses the peer URLs to advertise.
+    pub(super) fn new(
+        settings: &Settings,
+        name: &str,
+        listen_urls: &[String],
+        is_first_start: bool,
+    ) -> Result<Self, Problem> {
+        let given = settings.initial_advertise_peer_urls.as_deref();
+        let mut peer_urls = match given {
+            Some(list) => checked_urls("initial-advertise-peer-urls", list)?,
+            None => listen_urls.to_vec(),
+        };
+
+        let members = match &settings.initial_cluster {
+            Some(members) => members.clone(),
+            None => only_member(name, &peer_urls),
+        };
+        let token = settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+        let cluster = Cluster::parse(&members, token)
+            .map_err(|error| Problem::from_error(error).of("initial-cluster"))?;
+
+        // The server rejects a name that is not listed, if the start needs the list.
+        if let Some(listed) = cluster.member(name) {
+            if settings.has_etcd_defaults && given.is_none() {
+                peer_urls.clone_from(&listed.peer_urls);
+            } else if is_first_start {
+                check_advertised(name, &listed.peer_urls, &peer_urls)?;
+                peer_urls.clone_from(&listed.peer_urls);
+            }
+        }
+
+        Ok(Self { name: name.to_owned(), cluster, peer_urls })
+    }
+
+    fn has_other_members(&self) -> bool {
+        self.cluster.members.iter().any(|member| member.name != self.name)
+    }
+}
+
+/// Checks that an empty data directory allows the requested kind of start. `identity` is `None` if
+/// the initial cluster is faulty.
+pub(super) fn check_first_start(
+    settings: &Settings,
+    identity: Option<&Identity>,
+    data_dir: &Path,
+) -> Result<(), Problem> {
+    let data_dir = data_dir.display();
+
+    if settings.force_new_cluster == Some(true) {
+        let cause = format!(
+            "--force-new-cluster needs the data of a surviving member, but {data_dir} has no data"
+        );
+        let remedy = "check --data-dir, or restore a backup ('quorate snapshot restore')";
+        return Err(Problem::new("force-new-cluster", cause, remedy));
+    }
+
+    let joins = settings.initial_cluster_state == Some(ClusterState::Existing);
+    if joins && identity.is_some_and(|identity| !identity.has_other_members()) {
+        let cause = format!(
+            "--initial-cluster-state is existing, but --initial-cluster lists no other member and \
+             {data_dir} is empty"
+        );
+        let remedy = "list running members, as printed by 'quorate member add', or use 'new' to \
+                      start a new cluster";
+        return Err(Problem::new("initial-cluster-state", cause, remedy));
+    }
+
+    Ok(())
+}
+
+/// Returns the `--initial-cluster` of a cluster with one member.
+fn only_member(name: &str, peer_urls: &[String]) -> String {
+    let pairs: Vec<_> = peer_urls.iter().map(|url| format!("{name}={url}")).collect();
+    pairs.join(",")
+}
+
+/// Checks that the advertised peer URLs match `--initial-cluster`, because the member id is derived
+/// from them.
+fn check_advertised(name: &str, listed: &[String], advertised: &[String]) -> Result<(), Problem> {
+    let is_match = advertised.iter().all(|url| has_equivalent(listed, url))
+        && listed.iter().all(|url| has_equivalent(advertised, url));
+    if is_match {
+        return Ok(());
+    }
+
+    let cause = format!(
+        "--initial-cluster lists {name} at {}, but --initial-advertise-peer-urls is {}",
+        listed.join(","),
+        advertised.join(","),
+    );
+    let remedy = "set both to the URL at which the other members reach this member";
+    Err(Problem::new("initial-cluster", cause, remedy))
+}
+
+/// Returns whether `urls` has `url`. As in etcd, a host name matches its address.
+fn has_equivalent(urls: &[String], url: &String) -> bool {
+    urls.contains(url) || urls.iter().any(|other| is_same_address(other, url))
+}

@@ -1,0 +1,242 @@
+//! The validation of a member's settings, and their defaults.
+//!
+//! **Invariant:** the validation reports all problems that do not follow from each other. A default
+//! replaces a faulty value, unless other settings depend on it. Then their checks are skipped.
+
+mod cluster;
+mod data_dir;
+mod history;
+mod limits;
+mod listen;
+mod port;
+mod security;
+mod timers;
+mod web_access;
+
+use std::time::Duration;
+
+use quorate_node::{SnapshotPolicy, UpgradePolicy};
+use quorate_server::backup::archive::BackupConfig;
+use quorate_server::data_dir::is_vacant;
+use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
+use quorate_tls::is_tls_url;
+
+use self::cluster::{Identity, check_first_start};
+use self::data_dir::Directories;
+pub use self::history::{CompactionMode, Retention};
+pub(crate) use self::limits::REQUEST_BYTES;
+pub use self::listen::{BindError, address_of};
+use self::listen::{Urls, bind, bind_clients, routable_address};
+use self::security::Security;
+pub(crate) use self::timers::Timers;
+use self::timers::ValidTimers;
+use crate::{ClusterState, Problems, Settings};
+
+/// Validated settings. To start a member, call [`Self::bind`] and then [`Self::load`].
+#[derive(Debug)]
+pub struct Plan {
+    /// The configuration, which still lacks its listeners, certificates and keys.
+    pub config: ServerConfig,
+    /// The URLs to listen on for clients.
+    pub client_urls: Vec<String>,
+    /// The URLs to listen on for peers.
+    pub peer_urls: Vec<String>,
+    http_urls: Vec<String>,
+    metrics_urls: Vec<String>,
+    security: Security,
+}
+
+impl Settings {
+    /// Applies the defaults and validates the settings, without binding ports or writing files.
+    ///
+    /// # Errors
+    /// Returns all problems.
+    pub fn plan(self) -> Result<Plan, Problems> {
+        let mut problems = Problems::default();
+        match Plan::new(&self, &mut problems) {
+            Some(plan) => problems.into_result(plan),
+            None => Err(problems),
+        }
+    }
+}
+
+impl Plan {
+    /// Validates the settings, and records their problems. Returns `None` if no default can replace
+    /// a faulty value, as for the URLs, the cluster and TLS.
+    pub(crate) fn new(settings: &Settings, problems: &mut Problems) -> Option<Self> {
+        let name = settings.name.as_deref().unwrap_or("default");
+        let urls = Urls::check(settings, problems);
+
+        let directories = Directories::choose(settings, name);
+        let has_valid_directory = problems.check(directories.check()).is_some();
+        let is_first_start = is_vacant(&directories.data);
+
+        let identity = match &urls {
+            Some(urls) => problems.check(Identity::new(settings, name, &urls.peer, is_first_start)),
+            None => None,
+        };
+        if has_valid_directory && is_first_start {
+            problems.check(check_first_start(settings, identity.as_ref(), &directories.data));
+        }
+
+        let tuning = Tuning::check(settings, problems);
+
+        // The URLs decide which TLS settings apply.
+        let urls = urls?;
+        let security =
+            Security::check(settings, &urls, identity.as_ref(), is_first_start, problems);
+        let config = server_config(settings, &urls, identity?, directories, tuning);
+
+        Some(Self {
+            config,
+            client_urls: urls.client,
+            peer_urls: urls.peer,
+            http_urls: urls.http,
+            metrics_urls: urls.metrics,
+            security: security?,
+        })
+    }
+
+    /// Returns the warnings about settings that have no effect on some listeners.
+    pub fn warnings(&self) -> &[String] {
+        &self.security.warnings
+    }
+
+    /// Binds the ports. Nothing is written yet.
+    ///
+    /// # Errors
+    /// Fails at the first port that cannot be bound.
+    pub fn bind(&mut self) -> Result<(), BindError> {
+        let config = &mut self.config;
+
+        // As in etcd, separate URLs for HTTP leave only gRPC to the client URLs.
+        let client_scope = if self.http_urls.is_empty() { Scope::All } else { Scope::Grpc };
+        for (flag, urls, scope) in [
+            ("--listen-client-urls", &self.client_urls, client_scope),
+            ("--listen-client-http-urls", &self.http_urls, Scope::Http),
+            ("--listen-metrics-urls", &self.metrics_urls, Scope::Probes),
+        ] {
+            config.client_listeners.extend(bind_clients(flag, urls, scope)?);
+        }
+
+        for url in &self.peer_urls {
+            let socket = bind("--listen-peer-urls", url)?;
+            if is_tls_url(url) {
+                config.peer_tls_listeners.push(socket);
+            } else {
+                config.peer_listeners.push(socket);
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Loads the certificates and keys, and returns the complete configuration.
+    ///
+    /// # Errors
+    /// Returns the problems of all files.
+    pub fn load(self) -> Result<ServerConfig, Problems> {
+        let mut problems = Problems::default();
+        let config = self.load_valid_files(&mut problems);
+        problems.into_result(config)
+    }
+
+    /// Loads the files that are valid, and records the problems of the others.
+    pub(crate) fn load_valid_files(mut self, problems: &mut Problems) -> ServerConfig {
+        self.security.load(&mut self.config, problems);
+        self.config
+    }
+}
+
+/// The settings that are independent of the URLs, the cluster and the files.
+struct Tuning {
+    timers: ValidTimers,
+    snapshots: SnapshotPolicy,
+    auto_compaction: Option<AutoCompaction>,
+    watch_progress_interval: Duration,
+    request_bytes_max: usize,
+    web_access: WebAccess,
+    upgrade_delay: Option<Duration>,
+    backup: BackupConfig,
+}
+
+impl Tuning {
+    /// Checks each setting, and replaces a faulty one with its default.
+    fn check(settings: &Settings, problems: &mut Problems) -> Self {
+        Self {
+            timers: Timers::of(settings).check(problems),
+            snapshots: problems.check(limits::snapshots(settings)).unwrap_or_default(),
+            auto_compaction: problems.check(history::auto_compaction(settings)).flatten(),
+            watch_progress_interval: problems
+                .check(history::watch_progress_interval(settings.watch_progress_notify_interval))
+                .unwrap_or(ServerConfig::WATCH_PROGRESS_INTERVAL),
+            request_bytes_max: problems
+                .check(limits::request_bytes(settings.max_request_bytes))
+                .unwrap_or(ServerConfig::REQUEST_BYTES_MAX),
+            web_access: web_access::check(settings, problems),
+            upgrade_delay: problems
+                .check(limits::upgrade_delay(settings.upgrade_delay.as_deref()))
+                .unwrap_or(UpgradePolicy::default().delay),
+            backup: history::backup(settings, problems).unwrap_or(BackupConfig::Unset),
+        }
+    }
+}
+
+/// Combines the checked settings with those that need no check.
+fn server_config(
+    settings: &Settings,
+    urls: &Urls,
+    identity: Identity,
+    directories: Directories,
+    tuning: Tuning,
+) -> ServerConfig {
+    let mut web_access = tuning.web_access;
+    for url in urls.data() {
+        web_access.add_url(&url);
+    }
+
+    let sets_local_address = settings.set_member_localaddr == Some(true);
+    let peer_local_address =
+        if sets_local_address { routable_address(&identity.peer_urls) } else { None };
+
+    ServerConfig {
+        name: identity.name,
+        cluster: identity.cluster,
+        data_dir: directories.data,
+        etcd_wal_dir: directories.etcd_wal,
+        peer_local_address,
+        advertise_peer_urls: identity.peer_urls,
+        advertise_client_urls: urls.advertised_client.clone(),
+        joins: settings.initial_cluster_state == Some(ClusterState::Existing),
+        force_new_cluster: settings.force_new_cluster.unwrap_or(false),
+        accept_data_loss: settings.accept_data_loss.unwrap_or(false),
+        keep_restored_members: settings.keep_restored_members.unwrap_or(false),
+        timing: tuning.timers.timing,
+        lease: tuning.timers.lease,
+        client_timeout: tuning.timers.client_timeout,
+        snapshots: tuning.snapshots,
+        auto_compaction: tuning.auto_compaction,
+        watch_progress_interval: tuning.watch_progress_interval,
+        request_bytes_max: tuning.request_bytes_max,
+        txn_ops_max: settings.max_txn_ops.unwrap_or(ServerConfig::TXN_OPS_MAX),
+        streams_max: limits::streams(settings.max_concurrent_streams),
+        quota_bytes: limits::quota(settings.quota_backend_bytes),
+        slow_request_threshold: limits::slow_threshold(settings.warning_unary_request_duration),
+        web_access,
+        strict_reconfig_check: settings.strict_reconfig_check.unwrap_or(true),
+        enable_lease_checkpoints: settings.enable_lease_checkpoint.unwrap_or(false),
+        upgrade_delay: tuning.upgrade_delay,
+        enable_gateway: settings.enable_grpc_gateway.unwrap_or(true),
+        peer_skip_client_san_verification: settings.peer_skip_client_san_verification == Some(true),
+        audit_log: settings.audit_log.clone(),
+        backup: tuning.backup,
+        controls_url: None,
+        // `Plan::bind` and `Plan::load` set the remaining fields.
+        client_listeners: Vec::new(),
+        peer_listeners: Vec::new(),
+        peer_tls_listeners: Vec::new(),
+        client_tls: None,
+        peer_tls: None,
+        auth: AuthConfig::default(),
+    }
+}

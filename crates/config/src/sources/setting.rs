@@ -1,0 +1,59 @@
+//! The form in which every source yields its settings.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+
+use super::etcd::flags;
+
+/// The value of a flag, a variable or a key.
+#[derive(Clone, Debug)]
+pub(crate) struct Setting {
+    /// The flag's name, without dashes and without an optional `experimental-`.
+    pub(super) name: String,
+    /// The value in the syntax of the command line. It may be a path that is not UTF-8.
+    pub(super) value: OsString,
+    pub(super) origin: Origin,
+}
+
+impl Setting {
+    pub(super) fn new(name: &str, value: impl Into<OsString>, origin: Origin) -> Self {
+        let name = match flags::find(name) {
+            Some((flag, _)) => flag.name,
+            None => name,
+        };
+        Self { name: name.to_owned(), value: value.into(), origin }
+    }
+}
+
+/// The source of a setting. It is displayed as the user wrote it, but without the value.
+#[derive(Clone, Debug)]
+pub(super) enum Origin {
+    /// The default of a member that is started as etcd.
+    EtcdDefault,
+    /// A flag, by its name without dashes.
+    Flag(String),
+    /// A `QUORATE_…` variable.
+    Variable(String),
+    /// An `ETCD_…` variable.
+    EtcdVariable(String),
+    /// A line in one of quorate's files. The first line is 1.
+    Line { file: PathBuf, line: usize },
+    /// A key in etcd's file.
+    EtcdKey { file: PathBuf, key: String },
+    /// An item in a list of feature gates.
+    Gate { gate: String, list: Box<Self> },
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::EtcdDefault => f.write_str("the default"),
+            Self::Flag(name) => write!(f, "--{name}"),
+            Self::Variable(name) | Self::EtcdVariable(name) => f.write_str(name),
+            Self::Line { file, line } => write!(f, "{}, line {line}", file.display()),
+            Self::EtcdKey { file, key } => write!(f, "'{key}' in {}", file.display()),
+            Self::Gate { gate, list } => write!(f, "{gate} in {list}"),
+        }
+    }
+}
