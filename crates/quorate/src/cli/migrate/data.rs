@@ -5,9 +5,10 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use quorate_client::message::{self, StatusResponse};
+use quorate_client::message::{self, AlarmMember, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions, SnapshotFormat};
 use quorate_config::Problem;
+use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::Memory;
 use quorate_server::backup::{Backup, Estimate};
 
@@ -73,7 +74,8 @@ impl Running {
         report.field("etcdVersion", version);
 
         for error in &status.errors {
-            let level = if error.contains("CORRUPT") { Refused } else { Differs };
+            let alarm = AlarmMember::from_status_error(error).map(|alarm| alarm.alarm());
+            let level = if alarm == Some(AlarmType::Corrupt) { Refused } else { Differs };
             let cause = format!("etcd reports '{}', which a restore discards", error.trim());
             report.add(level, "cluster", cause, "remove its cause before the snapshot");
         }
