@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 const COMBINATIONS: [&str; 6] = ["", "testing", "tls", "tls,testing", "certs", "certs,testing"];
 
 /// The maximum number of crates without features, including build dependencies.
-const CRATES_MAX: usize = 92;
+const CRATES_MAX: usize = 97;
 
 /// The crates that compile C code or `.proto` files.
 const COMPILERS: [&str; 4] = ["cc", "cmake", "prost-build", "protox"];

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::str::FromStr;
 
-use quorate_tls::{Address, Url};
+use quorate_net::{Address, Url};
 
 const EXAMPLE: &str = "use host:port, such as 127.0.0.1:2379";
 

@@ -4,8 +4,9 @@ use std::error::Error;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_net::{Connector, Url};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_tls::{Connector, Tls, TlsConfig, Url};
+use quorate_tls::{Tls, TlsConfig};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};

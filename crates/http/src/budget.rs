@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_tls::RemoteAddress;
+use quorate_net::RemoteAddress;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 

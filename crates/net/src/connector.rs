@@ -10,13 +10,13 @@ use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use quorate_tls::{Certificate, TLS_REQUIRED, Tls, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tower::Service;
 
-use super::{HTTP1, HTTP2, TLS_REQUIRED, into_stream};
-use crate::error::refusal;
-use crate::{Address, Certificate, Tls, TlsStream};
+use crate::Address;
+use crate::unix::into_stream;
 
 /// A connector that uses TLS for `https://` URLs, and clear text for all others.
 #[derive(Clone, Debug)]
@@ -25,8 +25,15 @@ pub struct Connector {
     /// The Unix socket that replaces the host and port of each URL.
     path: Option<Arc<str>>,
     tls: Option<Tls>,
-    protocol: &'static [u8],
+    protocol: Protocol,
     failure: Failure,
+}
+
+/// The version of HTTP that a handshake offers.
+#[derive(Clone, Copy, Debug)]
+enum Protocol {
+    Http1,
+    Http2,
 }
 
 impl Connector {
@@ -39,7 +46,7 @@ impl Connector {
     pub fn with_tcp(mut tcp: HttpConnector, tls: Option<Tls>) -> Self {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        Self { tcp, path: None, tls, protocol: HTTP2, failure: Failure::default() }
+        Self { tcp, path: None, tls, protocol: Protocol::Http2, failure: Failure::default() }
     }
 
     /// Connects to `address` if it is a Unix socket. Requests then use [`crate::Url::http_url`].
@@ -54,7 +61,7 @@ impl Connector {
     /// Makes handshakes offer HTTP/1.1 instead of HTTP/2.
     #[must_use]
     pub fn http1(self) -> Self {
-        Self { protocol: HTTP1, ..self }
+        Self { protocol: Protocol::Http1, ..self }
     }
 
     /// Returns and clears the last refusal on a connection of this connector or its clones.
@@ -80,7 +87,11 @@ impl Connector {
             refusal("the URL has https://, but TLS is not configured; set the TLS files")
         })?;
         let host = uri.host().unwrap_or_default();
-        tls.connect_for(self.protocol, host, socket).await.map(Stream::Tls)
+        let stream = match self.protocol {
+            Protocol::Http1 => tls.connect_http1(host, socket).await?,
+            Protocol::Http2 => tls.connect(host, socket).await?,
+        };
+        Ok(Stream::Tls(stream))
     }
 
     async fn open_socket(&self, uri: Uri) -> io::Result<TcpStream> {
@@ -117,6 +128,11 @@ impl Service<Uri> for Connector {
         let connector = self.clone();
         Box::pin(async move { connector.connect(uri).await.map(TokioIo::new) })
     }
+}
+
+/// Returns the error of a refused connection, with the kind that [`Tls`] gives to its refusals.
+fn refusal(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// The last refusal since a server last answered on a new connection.
@@ -171,15 +187,12 @@ impl Connection {
         Ok(())
     }
 
-    fn write_with<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        write: impl FnOnce(Pin<&mut dyn AsyncWrite>, &mut Context<'_>) -> T,
-    ) -> T {
-        match &mut self.stream {
-            Stream::Clear(stream) => write(Pin::<&mut TcpStream>::new(stream), context),
-            Stream::Tls(stream) => write(Pin::<&mut TlsStream<_>>::new(stream), context),
-        }
+    fn writer(&mut self) -> Pin<&mut (dyn AsyncWrite + Unpin)> {
+        let writer: &mut (dyn AsyncWrite + Unpin) = match &mut self.stream {
+            Stream::Clear(stream) => stream,
+            Stream::Tls(stream) => stream,
+        };
+        Pin::new(writer)
     }
 }
 
@@ -209,5 +222,59 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    super::write_methods!();
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().writer().poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().writer().poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().writer().poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().writer().poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tls::TlsConfig;
+    use quorate_tls::pki::LIFETIME;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn clear_text_at_a_tls_port_is_explained() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = TlsConfig::self_signed(&folder, &["127.0.0.1"], LIFETIME).unwrap();
+        let tls = Tls::load(config).unwrap();
+
+        let connector = Connector::new(None);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+
+        let mut clear = connector.connect(url.parse().unwrap()).await.unwrap();
+        clear.write_all(b"PRI * HTTP/2.0").await.unwrap();
+        let read = async move { clear.read(&mut [0; 512]).await.unwrap_err() };
+        let (accepted, _) = tokio::join!(tls.accept(listener.accept().await.unwrap().0), read);
+        assert!(accepted.unwrap_err().to_string().contains("clear text"));
+        assert!(connector.take_failure().unwrap().contains("https://"));
+    }
 }

@@ -105,6 +105,8 @@ impl Drop for Permit {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[test]
@@ -117,5 +119,20 @@ mod tests {
             [false, true, true, false, false]
         );
         assert!(limiter.0.lock().signals.is_empty());
+    }
+
+    #[test]
+    fn a_full_limiter_evicts_only_the_oldest_connection() {
+        let limiter = Limiter::new(2);
+        let admit = || limiter.admit_from([127, 0, 0, 1].into());
+        let oldest = admit();
+        drop(admit());
+        let second = admit();
+        assert_eq!(oldest.evicted().now_or_never(), None);
+
+        let permits = [oldest, second, admit()];
+        let runs =
+            permits.map(|permit| permit.run(async { Ok(()) }).now_or_never().unwrap().is_ok());
+        assert_eq!(runs, [false, true, true]);
     }
 }

@@ -12,8 +12,8 @@ use std::{fmt, fs};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
-use super::into_stream;
 use crate::Address;
+use crate::unix::into_stream;
 
 /// The length of the queue of connections that wait to be accepted. The kernel lowers it to
 /// `net.core.somaxconn`. If the queue is full, a new client loses at least a second.

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_net::{Listener, Url};
 use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::{SnapshotPolicy, UpgradePolicy};
-use quorate_tls::{Listener, Tls, Url};
+use quorate_tls::Tls;
 
 use crate::SharedPort;
 use crate::membership::join::Joined;

@@ -58,6 +58,7 @@ pub use node::{COMMAND_BYTES_MAX, MemberInfo, RawNode};
 pub use quorate_log::EntryKind;
 #[cfg(not(feature = "testing"))]
 pub use quorate_log::RealDisk as Storage;
+pub use quorate_net::Listener;
 pub use quorate_raft::{
     Index, LeaseConfig, MemberKind, Membership, NodeId, ReplicationState, RoleName, Term,
     TransferError,
@@ -70,7 +71,7 @@ pub use quorate_replica::{
 };
 #[cfg(feature = "certs")]
 pub use quorate_tls::pki;
-pub use quorate_tls::{Error as TlsError, Listener, Tls, TlsConfig, Version as TlsVersion};
+pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
 pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, TimerDetail};
 #[cfg(feature = "testing")]
 pub use testing::Storage;

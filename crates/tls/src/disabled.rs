@@ -26,12 +26,11 @@ impl Tls {
         match self.0 {}
     }
 
-    pub(super) async fn connect_for<IO>(
-        &self,
-        _: &[u8],
-        _: &str,
-        io: IO,
-    ) -> io::Result<TlsStream<IO>> {
+    pub async fn connect<IO>(&self, _: &str, io: IO) -> io::Result<TlsStream<IO>> {
+        self.accept(io).await
+    }
+
+    pub async fn connect_http1<IO>(&self, _: &str, io: IO) -> io::Result<TlsStream<IO>> {
         self.accept(io).await
     }
 }
@@ -60,14 +59,6 @@ impl<IO> TlsStream<IO> {
     pub fn certificate(&self) -> Option<Arc<Certificate>> {
         match self.0 {}
     }
-
-    fn write_with<T>(
-        &mut self,
-        _: &mut Context<'_>,
-        _: impl FnOnce(Pin<&mut IO>, &mut Context<'_>) -> T,
-    ) -> T {
-        match self.0 {}
-    }
 }
 
 impl<IO> AsyncRead for TlsStream<IO> {
@@ -80,6 +71,16 @@ impl<IO> AsyncRead for TlsStream<IO> {
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for TlsStream<IO> {
-    super::write_methods!();
+impl<IO> AsyncWrite for TlsStream<IO> {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, _: &[u8]) -> Poll<io::Result<usize>> {
+        match self.0 {}
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.0 {}
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.0 {}
+    }
 }

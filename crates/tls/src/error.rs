@@ -1,7 +1,6 @@
 //! Errors of settings and files.
 
 use std::fmt::Display;
-use std::io;
 use std::path::PathBuf;
 
 /// An unusable setting or file.
@@ -32,6 +31,7 @@ impl Error {
 }
 
 /// Returns the error of a connection that one side has refused.
-pub(crate) fn refusal(reason: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, reason.into())
+#[cfg(feature = "tls")]
+pub(crate) fn refusal(reason: impl Into<String>) -> std::io::Error {
+    std::io::Error::new(std::io::ErrorKind::InvalidData, reason.into())
 }

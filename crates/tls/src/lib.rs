@@ -5,19 +5,25 @@
 //! follows their changes, and performs handshakes. `pki` creates certificates.
 //!
 //! The feature `tls` is needed for handshakes, and `certs` for `pki`. Without them, this crate has
-//! only URLs, listeners and connectors for clear text.
+//! only the settings, and types without values that stand in for the rest.
 //!
 //! Sessions are never resumed, so every connection is verified with the current files.
 
 #[cfg(feature = "tls")]
 mod certificate;
 mod config;
+#[cfg(feature = "tls")]
+mod connection;
+#[cfg(not(feature = "tls"))]
+mod disabled;
 mod error;
 #[cfg(feature = "tls")]
 mod files;
-mod net;
+#[cfg(feature = "tls")]
+mod key_exchange;
 #[cfg(feature = "certs")]
 pub mod pki;
+mod protocol;
 #[cfg(feature = "tls")]
 mod reload;
 #[cfg(feature = "tls")]
@@ -32,18 +38,14 @@ mod trust;
 #[cfg(feature = "tls")]
 pub use certificate::{Certificate, EXPIRY_WARNING, Expiry, format_time};
 pub use config::{TlsConfig, Version};
-pub use error::Error;
-pub use net::HANDSHAKE_RECORD;
-pub use net::connector::{Connection, Connector};
+#[cfg(feature = "tls")]
+pub use connection::handshake::HANDSHAKE_TIMEOUT;
+#[cfg(feature = "tls")]
+pub use connection::stream::TlsStream;
 #[cfg(not(feature = "tls"))]
-pub use net::disabled::{Certificate, Tls, TlsStream};
-#[cfg(feature = "tls")]
-pub use net::handshake::HANDSHAKE_TIMEOUT;
-pub use net::limiter::{Limiter, Permit};
-pub use net::listener::{Incoming, Listener, RemoteAddress};
-#[cfg(feature = "tls")]
-pub use net::stream::TlsStream;
-pub use net::url::{Address, Url, is_tls_url};
+pub use disabled::{Certificate, Tls, TlsStream};
+pub use error::Error;
+pub use protocol::{HANDSHAKE_RECORD, TLS_REQUIRED};
 #[cfg(feature = "tls")]
 pub use tls::Tls;
 #[cfg(feature = "tls")]

@@ -11,7 +11,7 @@ use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
 
 use crate::Certificate;
-use crate::net::explain::explain;
+use crate::connection::explain::explain;
 use crate::reload::Material;
 use crate::tls::State;
 use crate::trust::Remote;

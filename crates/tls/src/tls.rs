@@ -15,16 +15,16 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::net::p521::P521;
-use crate::net::server_name::server_provider;
-use crate::net::{HTTP1, HTTP2};
+use crate::connection::server_name::server_provider;
+use crate::connection::{HTTP1, HTTP2};
+use crate::key_exchange::P521;
 use crate::reload::{Material, Reloader};
 use crate::session::Sessions;
 use crate::trust::{ClientVerifier, Remote, ServerVerifier};
 use crate::{Certificate, Error, Expiry, TlsConfig, Version};
 
 /// Loaded TLS settings, for incoming and outgoing connections. Clones share one thread, which
-/// reloads changed files. The methods for handshakes are in `net/handshake.rs`.
+/// reloads changed files. The methods for handshakes are in `connection/handshake.rs`.
 #[derive(Clone)]
 pub struct Tls(pub(crate) Arc<Shared>);
 

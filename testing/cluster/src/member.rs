@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options};
+use quorate_net::Connector;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_tls::{Connector, Tls, TlsConfig};
+use quorate_tls::{Tls, TlsConfig};
 use rustix::process::Signal;
 use tonic::transport::Channel;
 

@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 28] = [
+const ARROWS: [(&str, &[&str]); 30] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -17,21 +17,22 @@ const ARROWS: [(&str, &[&str]); 28] = [
     ("state", &["codec", "raft", "replica", "store", "queue", "auth", "proto"]),
     ("backup", &["codec", "raft", "log", "replica", "state", "proto"]),
     ("tls", &[]),
+    ("net", &["tls"]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica"]),
-    ("node", &["codec", "raft", "log", "replica", "wire", "tls"]),
-    ("http", &["tls"]),
+    ("node", &["codec", "raft", "log", "replica", "wire", "tls", "net"]),
+    ("http", &["tls", "net"]),
     ("command", &[]),
     ("os", &[]),
     (
         "server",
         &[
             "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls",
-            "proto", "command", "os", "backup", "http",
+            "proto", "command", "os", "backup", "http", "net",
         ],
     ),
-    ("client", &["proto", "tls"]),
-    ("config", &["node", "server", "tls"]),
+    ("client", &["proto", "tls", "net"]),
+    ("config", &["node", "server", "tls", "net"]),
     (
         "sim",
         &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "backup", "proto"],
@@ -41,15 +42,16 @@ const ARROWS: [(&str, &[&str]); 28] = [
     ("features", &["*"]),
     ("e2e", &[]),
     ("embedding", &[]),
-    ("cluster", &["client", "proto", "tls"]),
+    ("cluster", &["client", "proto", "tls", "net"]),
     ("playground", &["sim", "raft", "log", "replica", "state", "proto"]),
-    ("faults", &["sim", "proto", "cluster", "tls"]),
+    ("faults", &["sim", "proto", "cluster", "tls", "net"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 13] = [
+const ASYNCHRONOUS: [&str; 14] = [
     "http",
     "tls",
+    "net",
     "node",
     "server",
     "client",

@@ -5,8 +5,8 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
+use quorate_net::{Address, Listener, Url, is_tls_url};
 use quorate_server::{ClientListener, Scope, check_url};
-use quorate_tls::{Address, Listener, Url, is_tls_url};
 
 use crate::{Problem, Problems, Settings};
 

@@ -4,7 +4,8 @@ use std::mem::take;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_tls::{Tls, TlsConfig, Url, Version, is_tls_url};
+use quorate_net::{Url, is_tls_url};
+use quorate_tls::{Tls, TlsConfig, Version};
 
 use super::web_access::items;
 use crate::{Problem, Problems, Settings};

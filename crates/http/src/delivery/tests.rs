@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::{Body, Frame};
-use quorate_tls::RemoteAddress;
+use quorate_net::RemoteAddress;
 
 use super::supervisor::History;
 use super::*;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, Version};
-use quorate_tls::{Certificate, RemoteAddress};
+use quorate_net::RemoteAddress;
+use quorate_tls::Certificate;
 use tokio::sync::watch;
 use tonic::body::Body;
 

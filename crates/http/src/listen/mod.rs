@@ -78,7 +78,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct ClientListener {
     /// The listening socket.
-    pub socket: quorate_tls::Listener,
+    pub socket: quorate_net::Listener,
     /// The requests that the listener serves.
     pub scope: Scope,
     /// True if clients may use TLS, which needs [`Settings::tls`].
@@ -185,7 +185,7 @@ impl Listener {
     /// Accepts connections forever, and serves each in its own task.
     async fn accept_all(
         self: Arc<Self>,
-        socket: quorate_tls::Incoming,
+        socket: quorate_net::Incoming,
         connections: Arc<Connections>,
     ) {
         loop {

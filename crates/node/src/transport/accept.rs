@@ -20,10 +20,9 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use parking_lot::Mutex;
+use quorate_net::{Incoming, Limiter, Listener, Permit, RemoteAddress};
 use quorate_raft::NodeId;
-use quorate_tls::{
-    Certificate, HANDSHAKE_RECORD, Incoming, Limiter, Listener, Permit, RemoteAddress, Tls,
-};
+use quorate_tls::{Certificate, HANDSHAKE_RECORD, Tls};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;

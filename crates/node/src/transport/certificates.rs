@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use quorate_net::Url;
 use quorate_raft::NodeId;
-use quorate_tls::{Certificate, TlsConfig, Url};
+use quorate_tls::{Certificate, TlsConfig};
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use quorate_net::{Connection, Connector, Url, is_tls_url};
 use quorate_raft::{Config, NodeId};
-use quorate_tls::{Connection, Connector, Tls, Url, is_tls_url};
+use quorate_tls::Tls;
 use tokio::io::AsyncWriteExt;
 use tonic::Status;
 use tonic::codegen::http::uri::Scheme;

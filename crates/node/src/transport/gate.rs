@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_net::RemoteAddress;
 use quorate_raft::NodeId;
 use quorate_replica::{HistoryId, RawStateMachine};
-use quorate_tls::RemoteAddress;
 use quorate_wire::Route;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
+use quorate_net::Url;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::{Members, RawStateMachine, Survivor};
-use quorate_tls::Url;
 use quorate_wire::peer::{
     ChangeRequest, ChangeResponse, ListRequest, ListResponse, SurveyRequest, SurveyResponse,
 };

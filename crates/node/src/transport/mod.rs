@@ -59,9 +59,9 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
+use quorate_net::Listener;
 use quorate_raft::{Message as RaftMessage, NodeId};
 use quorate_replica::{Body, ConnectionClass, Greeting, HistoryId, PeerMessage, RawStateMachine};
-use quorate_tls::Listener;
 use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
     RequestVoteRequest, RequestVoteResponse,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_tls::Url;
+use quorate_net::Url;
 use sha1::{Digest, Sha1};
 
 /// The initial membership of a cluster, which is configured identically on all members.

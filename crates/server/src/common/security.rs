@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use quorate_tls::{RemoteAddress, Tls};
+use quorate_net::RemoteAddress;
+use quorate_tls::Tls;
 use tokio::time::Instant;
 
 /// The interval between checks of the certificates.

@@ -13,9 +13,9 @@ use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Body;
 use parking_lot::Mutex;
+use quorate_net::RemoteAddress;
 use quorate_node::Stages;
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_tls::RemoteAddress;
 use tokio::time::Instant;
 
 use crate::metrics::keys::Keys;

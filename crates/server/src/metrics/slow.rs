@@ -11,8 +11,8 @@ use std::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
+use quorate_net::RemoteAddress;
 use quorate_node::Stages;
-use quorate_tls::RemoteAddress;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 

@@ -4,12 +4,13 @@ use std::sync::{Arc, PoisonError};
 
 use quorate_auth::Auth;
 use quorate_http::listen::Scope;
+use quorate_net::Listener;
 use quorate_node::Names;
 use quorate_queue::Topics;
 use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;
 use quorate_store::check::Limits;
-use quorate_tls::{Listener, Tls};
+use quorate_tls::Tls;
 use tokio::task::JoinSet;
 
 use super::host::Host;

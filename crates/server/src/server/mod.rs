@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_http::listen::{self, ClientListener};
+use quorate_net::Listener;
 use quorate_node::{
     Halted, Impairment, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
 };
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
 use quorate_state::tasks::AutoCompaction;
-use quorate_tls::{Listener, Tls};
+use quorate_tls::Tls;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;

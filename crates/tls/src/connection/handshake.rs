@@ -13,12 +13,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::explain::{explain, explain_io};
 use super::socket::Socket;
 use super::stream::Inner;
-use super::{HANDSHAKE_RECORD, HTTP1, HTTP2, TLS_REQUIRED};
+use super::{HTTP1, HTTP2};
 use crate::error::refusal;
 use crate::files::Contents;
 use crate::tls::State;
 use crate::trust::{Remote, parse_chain};
-use crate::{Error, Tls, TlsStream};
+use crate::{Error, HANDSHAKE_RECORD, TLS_REQUIRED, Tls, TlsStream};
 
 /// The limit on the encrypted bytes that wait for a caller that is not reading.
 const SEND_BYTES_MAX: usize = 36 * 1024;
@@ -73,7 +73,7 @@ impl Tls {
     }
 
     /// Performs the client's handshake, and offers the ALPN name `protocol`.
-    pub(super) async fn connect_for<IO: AsyncRead + AsyncWrite + Unpin>(
+    async fn connect_for<IO: AsyncRead + AsyncWrite + Unpin>(
         &self,
         protocol: &[u8],
         host: &str,

@@ -12,7 +12,7 @@ use rustls::crypto::hash::{Context, Hash, HashAlgorithm, Output};
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider, aws_lc_rs};
 use rustls::{SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 
-use super::HANDSHAKE_RECORD;
+use crate::HANDSHAKE_RECORD;
 
 /// The type of the first handshake message.
 const CLIENT_HELLO: usize = 1;

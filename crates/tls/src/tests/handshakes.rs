@@ -4,15 +4,13 @@ use std::fs;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, duplex};
-use tokio::net::TcpListener;
 use tokio::task::yield_now;
 
 use super::{Fixture, assert_refused, connect, load};
 use crate::pki::{Authority, LIFETIME, Port, Subject, Validity};
 use crate::tls::State;
-use crate::{Connector, EXPIRY_WARNING, Limiter, Tls, TlsConfig, Version};
+use crate::{EXPIRY_WARNING, Tls, TlsConfig, Version};
 
 fn past() -> Validity {
     Validity { not_before: SystemTime::UNIX_EPOCH, not_after: SystemTime::now() - LIFETIME }
@@ -211,20 +209,9 @@ async fn a_self_signed_certificate_is_kept_and_identifies_nobody() {
 }
 
 #[tokio::test]
-async fn a_wrong_scheme_is_explained() {
+async fn a_server_without_tls_is_explained() {
     let fixture = Fixture::new();
     let tls = load(&fixture.server());
-    let connector = Connector::new(None);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-
-    let mut clear = connector.connect(url.parse().unwrap()).await.unwrap();
-    clear.write_all(b"PRI * HTTP/2.0").await.unwrap();
-    let read = async move { clear.read(&mut [0; 512]).await.unwrap_err() };
-    let (accepted, _) = tokio::join!(tls.accept(listener.accept().await.unwrap().0), read);
-    assert!(accepted.unwrap_err().to_string().contains("clear text"));
-    assert!(connector.take_failure().unwrap().contains("https://"));
-
     let (near, mut far) = duplex(100_000);
     far.write_all(b"HTTP/1.1 400 Bad Request").await.unwrap();
     assert!(tls.connect("n1", near).await.unwrap_err().to_string().contains("does not use TLS"));
@@ -236,18 +223,4 @@ async fn a_large_handshake_is_refused() {
     let file = fixture.path("root/client.crt");
     fs::write(&file, fs::read(&file).unwrap().repeat(110)).unwrap();
     assert_refused(&fixture.server(), &fixture.client(), ["too large", ""]).await;
-}
-
-#[test]
-fn a_full_limiter_evicts_only_the_oldest_connection() {
-    let limiter = Limiter::new(2);
-    let admit = || limiter.admit_from([127, 0, 0, 1].into());
-    let oldest = admit();
-    drop(admit());
-    let second = admit();
-    assert_eq!(oldest.evicted().now_or_never(), None);
-
-    let permits = [oldest, second, admit()];
-    let runs = permits.map(|permit| permit.run(async { Ok(()) }).now_or_never().unwrap().is_ok());
-    assert_eq!(runs, [false, true, true]);
 }

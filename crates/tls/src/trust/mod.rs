@@ -18,8 +18,8 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
-use crate::net::explain::explain;
-use crate::net::server_name;
+use crate::connection::explain::explain;
+use crate::connection::server_name;
 use crate::{Certificate, TlsConfig};
 
 /// The size of all CA names in a handshake. Java and quorate limit a handshake to 32 KiB.

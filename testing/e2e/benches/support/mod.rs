@@ -27,10 +27,11 @@ use bytes::Bytes;
 use quorate_cluster::Member;
 use quorate_cluster::pki::Pki;
 use quorate_cluster::process::Process;
+use quorate_net::Connector;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
-use quorate_tls::{Connector, Tls};
+use quorate_tls::Tls;
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use fastrand::Rng;
 use quorate_cluster::Server;
 use quorate_cluster::pki::Pki;
-use quorate_tls::Connector;
+use quorate_net::Connector;
 use quorate_tls::pki::LIFETIME;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -9,7 +9,7 @@ use std::{fmt, io};
 use axum::Router;
 use axum::extract::Request;
 use parking_lot::Mutex;
-use quorate_tls::RemoteAddress;
+use quorate_net::RemoteAddress;
 use tokio::runtime::Handle;
 use tonic::Status;
 use tonic::body::Body;

@@ -71,7 +71,7 @@ fn listen_url() -> Result<String, Failure> {
             let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
 
             // A URL without TLS is preferred, because the probe has no client certificate.
-            if let Some(url) = urls.min_by_key(|url| quorate_tls::is_tls_url(url)) {
+            if let Some(url) = urls.min_by_key(|url| quorate_net::is_tls_url(url)) {
                 return Ok(with_loopback(url));
             }
         }

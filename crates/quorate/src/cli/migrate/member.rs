@@ -4,9 +4,10 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use quorate_config::{Configuration, Problem, Settings};
+use quorate_net::{Url, is_tls_url};
 use quorate_server::backup::{Backup, RestoreOptions, restore_member};
 use quorate_server::{Cluster, ServerConfig};
-use quorate_tls::{Tls, Url, is_tls_url};
+use quorate_tls::Tls;
 
 use super::Level::{Differs, Refused, Unchecked};
 use super::data::Running;

@@ -11,7 +11,8 @@ use http::{HeaderMap, HeaderName};
 use quorate_auth::{Access, Error as Denial, Identity};
 use quorate_http::budget::Owner;
 use quorate_http::connections::Connection;
-use quorate_tls::{Certificate, RemoteAddress};
+use quorate_net::RemoteAddress;
+use quorate_tls::Certificate;
 use tokio::sync::OnceCell;
 
 use super::audit::Audit;

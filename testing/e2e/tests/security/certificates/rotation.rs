@@ -7,10 +7,11 @@ use std::{fs, iter};
 
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_net::Connector;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
-use quorate_tls::{Certificate, Connector, Tls, TlsConfig};
+use quorate_tls::{Certificate, Tls, TlsConfig};
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

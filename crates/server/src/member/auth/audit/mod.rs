@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quorate_auth::{Access, Error};
-use quorate_tls::RemoteAddress;
+use quorate_net::RemoteAddress;
 use serde::Serialize;
 
 pub(crate) use self::writer::AuditLog;
