@@ -6,7 +6,8 @@
 //!
 //! **Invariants**
 //! - No input makes a connection or a call hold memory that is not charged to it.
-//! - A client is ended for its slowness only if the table in [`slow_clients`] says so.
+//! - This crate ends a call for its slowness only if the table in [`slow_clients`] says so. Apart
+//!   from that, a connection must send its first request in time, and must answer a PING.
 
 pub mod account;
 pub mod budget;

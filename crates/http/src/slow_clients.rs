@@ -59,7 +59,7 @@ const fn limit(holder: Holder, pressure: Pressure, measure: Measure, seconds: u6
     Limit { holder, pressure, measure, max: Duration::from_secs(seconds) }
 }
 
-/// All limits on slow clients. `docs/using/api.md` describes them for users.
+/// The limits on the calls of slow clients. `docs/using/api.md` describes them for users.
 const LIMITS: [Limit; 9] = [
     limit(Holder::Request, Pressure::CallWaits, Measure::Lag, 5),
     limit(Holder::Response, Pressure::OtherClientWaits, Measure::Lag, 10),

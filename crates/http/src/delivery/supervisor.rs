@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Outgoing;
-use crate::budget::{Budget, Charge};
+use super::{Outgoing, State};
+use crate::budget::Budget;
 use crate::slow_clients::{Delay, Holder, Pressure, time_left};
 
 /// The interval between two checks, while any response holds memory.
@@ -74,8 +74,8 @@ pub(super) struct History {
 struct Observed {
     number: u64,
     outgoing: Arc<Outgoing>,
-    /// The delay, once the client determines the progress.
-    delay: Option<Delay>,
+    /// The shortest pause of any response on its connection.
+    connection_pause: Duration,
 }
 
 impl Deliveries {
@@ -135,17 +135,22 @@ impl Deliveries {
         let mut stalled = 0;
         let mut retaining = 0;
         for (position, response) in responses.iter().enumerate() {
+            // One lock covers the delay and the charge, because a new charge resets the delay.
+            let state = response.outgoing.state.lock();
+            let delay = response.delay(&state, now);
             let retains_too_long = (position < suspects
-                && response.is_overdue(Pressure::RetainsValues))
-                || (position < oldest && response.is_overdue(Pressure::RetainsValuesLongest));
+                && is_overdue(Pressure::RetainsValues, delay))
+                || (position < oldest && is_overdue(Pressure::RetainsValuesLongest, delay));
 
-            if response.holds_charge_too_long() {
+            if holds_charge_too_long(&state, delay) {
                 stalled += 1;
             } else if retains_too_long {
                 retaining += 1;
             } else {
                 continue;
             }
+
+            drop(state);
             response.outgoing.abort(now);
         }
 
@@ -157,23 +162,29 @@ impl Deliveries {
     /// Returns the responses, oldest first, except for those that have just been reset.
     fn observe(&self, now: Instant) -> Vec<Observed> {
         let mut responses = Vec::new();
+        let mut shortest_pauses = BTreeMap::<usize, Duration>::new();
+
         for (number, outgoing) in self.upgrade_all() {
             let state = outgoing.state.lock();
             if state.aborted_at.is_some_and(|time| now - time < RESET_TIMEOUT) {
                 continue;
             }
 
-            // While the handler builds the response, the client is not to blame.
-            let meter = state.meter.filter(|_| state.has_begun);
+            if let (Some(connection), Some(delay)) = (outgoing.connection(), state.delay(now)) {
+                let shortest = shortest_pauses.entry(connection).or_insert(delay.pause);
+                *shortest = delay.pause.min(*shortest);
+            }
+
             drop(state);
-            responses.push(Observed {
-                number,
-                outgoing,
-                delay: meter.map(|meter| meter.delay(now)),
-            });
+            responses.push(Observed { number, outgoing, connection_pause: Duration::MAX });
         }
 
-        share_connection_pauses(&mut responses);
+        for response in &mut responses {
+            let connection = response.outgoing.connection();
+            if let Some(pause) = connection.and_then(|key| shortest_pauses.get(&key)) {
+                response.connection_pause = *pause;
+            }
+        }
         responses
     }
 
@@ -197,48 +208,42 @@ impl Deliveries {
     }
 }
 
-/// Gives each response the shortest pause of any response on its connection.
-fn share_connection_pauses(responses: &mut [Observed]) {
-    let mut shortest = BTreeMap::<usize, Duration>::new();
-    for response in responses.iter() {
-        if let (Some(connection), Some(delay)) = (response.connection(), response.delay) {
-            let pause = shortest.entry(connection).or_insert(delay.pause);
-            *pause = delay.pause.min(*pause);
-        }
+impl Outgoing {
+    /// Returns a number that identifies the response's connection.
+    fn connection(&self) -> Option<usize> {
+        let account = self.account.as_ref()?;
+        Some(std::ptr::from_ref(account.connection()).addr())
     }
+}
 
-    for response in responses {
-        if let (Some(connection), Some(delay)) = (response.connection(), &mut response.delay) {
-            delay.connection_pause = shortest[&connection];
-        }
+impl State {
+    /// Returns the client's delay. While the handler builds the response, the client has none.
+    fn delay(&self, now: Instant) -> Option<Delay> {
+        let meter = self.meter.filter(|_| self.has_begun)?;
+        Some(meter.delay(now))
     }
 }
 
 impl Observed {
-    /// Returns a number that identifies the response's connection.
-    fn connection(&self) -> Option<usize> {
-        let account = self.outgoing.account.as_ref()?;
-        Some(std::ptr::from_ref(account.connection()).addr())
+    /// Returns the delay of this response among the others on its connection.
+    fn delay(&self, state: &State, now: Instant) -> Delay {
+        let own = state.delay(now).unwrap_or_default();
+        Delay { connection_pause: own.pause.min(self.connection_pause), ..own }
     }
+}
 
-    fn is_overdue(&self, pressure: Pressure) -> bool {
-        let delay = self.delay.unwrap_or_default();
-        time_left(Holder::Response, pressure, delay) == Some(Duration::ZERO)
-    }
+fn is_overdue(pressure: Pressure, delay: Delay) -> bool {
+    time_left(Holder::Response, pressure, delay) == Some(Duration::ZERO)
+}
 
-    /// Returns true if the response must give way to others that need the memory of its charge.
-    fn holds_charge_too_long(&self) -> bool {
-        let state = self.outgoing.state.lock();
-        let Some(charge) = state.charge.as_ref().filter(|_| state.has_begun) else { return false };
+/// Returns true if a response must give way to others that need the memory of its charge.
+fn holds_charge_too_long(state: &State, delay: Delay) -> bool {
+    let Some(charge) = state.charge.as_ref().filter(|_| state.has_begun) else { return false };
 
-        // The delay is tested first, because a look at the budget takes its lock.
-        let exceeds = |pressure, is_present: fn(&Charge) -> bool| {
-            self.is_overdue(pressure) && is_present(charge)
-        };
-        exceeds(Pressure::OtherClientWaits, Charge::is_contended_by_others)
-            || exceeds(Pressure::CallWaits, Charge::is_contended)
-            || exceeds(Pressure::OutOfMemory, Charge::is_too_large)
-    }
+    // Each delay is tested first, because a look at the budget takes its lock.
+    (is_overdue(Pressure::OtherClientWaits, delay) && charge.is_contended_by_others())
+        || (is_overdue(Pressure::CallWaits, delay) && charge.is_contended())
+        || (is_overdue(Pressure::OutOfMemory, delay) && charge.is_too_large())
 }
 
 /// A response's entry in [`Deliveries`], which is removed on drop.
