@@ -17,6 +17,11 @@ const LONGEST: Duration = Duration::from_hours(366 * 24);
 
 /// Parses a duration of any length that has units, such as `1m30s`, `1.5h`, `7d` or `2 weeks`.
 pub fn with_units(text: &str) -> Option<Duration> {
+    // The library reads `5M` as five months, but it is more likely a typo for five minutes.
+    if text.contains('M') {
+        return None;
+    }
+
     // Neither grammar contains the other: only Go's has `.5s`, and only the other one has days.
     with_go_units(text).or_else(|| humantime::parse_duration(text).ok())
 }

@@ -449,7 +449,9 @@ fn check_member(observation: &Observation, states: &[&State]) -> Vec<Finding> {
     findings.extend(check_quota(name, &state.status));
 
     for warning in &state.status.quorate_warnings {
-        let is_port = state.status.quorate_exposures.contains(warning);
+        // Release 0.2.0 lacks that list, so its frozen text is the only sign during an upgrade.
+        let is_port =
+            state.status.quorate_exposures.contains(warning) || warning.starts_with("the listener");
         let check = if is_port { Check::Ports } else { Check::Certificates };
         findings.push(Finding::warning(check, format!("{name} reports that {warning}.")));
     }

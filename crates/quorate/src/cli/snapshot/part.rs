@@ -120,7 +120,14 @@ fn remove_abandoned(part: &Path) -> io::Result<()> {
     }
 
     // NFS grants an exclusive lock only to a writer.
-    let file = File::options().write(true).open(part)?;
+    let file = match File::options().write(true).open(part) {
+        Ok(file) => file,
+        // Another user has left it. If that command still runs, it notices the removal at its end.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            return fs::remove_file(part);
+        }
+        Err(error) => return Err(error),
+    };
     lock(&file, part)?;
     fs::remove_file(part)
 }
