@@ -70,8 +70,10 @@ macro_rules! measurement {
             for id in 1..=3 {
                 nodes.push(network.builder(id).$start($machine).await?);
             }
-            let $node = &nodes[leader(&nodes[0]).await?];
-            let $node = $handle;
+            let $node = {
+                let $node = &nodes[leader(&nodes[0]).await?];
+                $handle
+            };
             let mut tasks = JoinSet::new();
             let begun = Instant::now();
             for _ in 0..clients {

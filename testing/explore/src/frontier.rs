@@ -77,7 +77,7 @@ impl Frontier {
             }
             // No member sends to itself, so its own new messages leave it settled.
             slot = (slot + 1) % MEMBERS;
-            settled = settled + 1;
+            settled += 1;
         }
         let closures = done.map(|done| done.expect("each member has run").1);
         Some(Group { history, outputs, closures })

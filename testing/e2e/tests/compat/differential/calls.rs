@@ -24,6 +24,7 @@ macro_rules! calls {
 
         /// A response with its ids and term masked.
         #[derive(Clone, Debug, PartialEq)]
+        #[expect(clippy::large_enum_variant, reason = "a test keeps only a few answers")]
         pub(crate) enum Answer {
             $($name($response),)*
             LeaseKeepAlive(pb::LeaseKeepAliveResponse),
