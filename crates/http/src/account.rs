@@ -173,7 +173,8 @@ impl Account {
         self.state.lock().owner
     }
 
-    /// Charges the call to its checked caller, before its request is read.
+    /// Charges the call to its checked caller, before its request is read. Fails if neither that
+    /// caller's share of the budget nor a spare call can hold it.
     pub fn settle(&self, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
         let mut state = self.state.lock();
         if state.owner == owner && state.lifetime == lifetime {
@@ -190,7 +191,9 @@ impl Account {
             }
         };
 
+        // The new payment replaces the one that was made for the presumed owner.
         state.payment = match (charge, &state.payment) {
+            // The state of an HTTP/1 call is a part of its connection's memory.
             (_, Payment::Connection) => return Ok(()),
             (Some(charge), _) => Payment::charged(charge),
             // A lasting call must not occupy a spare one, which an unlock may need to end it.
@@ -221,7 +224,8 @@ impl Account {
 
         // The bytes that have already arrived stay in memory while the call waits.
         let mut waiting = self.cover();
-        if !waiting.try_resize(received) {
+        let is_covered = waiting.try_resize(received);
+        if !is_covered {
             return Err(Error::Overloaded);
         }
 
@@ -234,6 +238,8 @@ impl Account {
                 Poll::Pending
             }
         });
+
+        // The overflow needs to end only a wait. After a grant, reading the body reports it.
         tokio::select! {
             biased;
             charge = budgets.requests.reserve(owner, bytes) => Ok(charge),
@@ -308,6 +314,7 @@ impl Cover {
         }
         let Some(charge) = &mut self.charge else { return false };
 
+        // As in `Account::settle`, a lasting call has a limit of its own.
         let missing = bytes.saturating_sub(charge.amount());
         if missing == 0 {
             charge.shrink_to(bytes);

@@ -182,6 +182,7 @@ impl Connections {
         let mut open = self.open.lock();
 
         // Evicted connections do not count, because they will soon free their slots.
+        // The last slots serve only probes, so that a full member still answers its health checks.
         let staying = open.connections.len() - open.ending;
         let is_for_probes = staying >= self.probe_threshold;
         let connection = Arc::new(Connection::new(self, address, is_for_probes));
@@ -220,6 +221,7 @@ impl Open {
 
     /// Returns the connections that may be evicted, which are the anonymous and the idle ones.
     fn candidates(&self) -> Vec<Candidate<'_>> {
+        // The largest crowd of anonymous connections is evicted first, so all are counted first.
         let mut crowd_sizes = BTreeMap::<Crowd, usize>::new();
         for connection in self.staying() {
             if connection.is_anonymous() {
@@ -233,6 +235,7 @@ impl Open {
                 // The connection may have become established since it was counted.
                 crowd_sizes.get(&connection.crowd()).copied().unwrap_or(0)
             } else if connection.is_idle() {
+                // An identified connection belongs to no crowd, and is evicted last.
                 0
             } else {
                 continue;

@@ -75,13 +75,16 @@ pub async fn read_message(
     }
 }
 
-/// Reads a whole body of JSON, which may have `limit` bytes.
+/// Reads a whole body of JSON, and charges its memory to `account`. Fails if it exceeds `limit`
+/// bytes, does not fit the budget, or arrives too slowly.
 pub async fn read_json(
     mut body: impl Upload,
     account: &Arc<Account>,
     limit: usize,
 ) -> Result<Vec<u8>, Error> {
     let announced = body.size_hint().exact().map(|bytes| bytes.try_into().unwrap_or(usize::MAX));
+
+    // An announced length rejects a large body before any of it is read.
     let check = |received: &[u8]| {
         let bytes = announced.unwrap_or(received.len());
         if limit < bytes {
@@ -115,7 +118,8 @@ pub async fn discard(body: &mut impl Upload, bytes_max: usize) {
 }
 
 /// Reads a body, and charges `copies` times its size. `check` validates the bytes that have arrived
-/// so far, and returns the maximum length of the body.
+/// so far, and returns the maximum length of the body. If `copies` is 0, the body is already
+/// complete and charged.
 async fn read(
     body: &mut impl Upload,
     account: &Arc<Account>,
@@ -132,8 +136,11 @@ async fn read(
         length_max = check(&start)?;
     }
 
+    // The client has sent a real request, so the deadline for its first call no longer applies.
     account.connection().establish();
-    if start.len() <= PREPAID_REQUEST_BYTES || copies == 0 {
+
+    let is_charged = start.len() <= PREPAID_REQUEST_BYTES || copies == 0;
+    if is_charged {
         return Ok(start);
     }
 
@@ -151,7 +158,8 @@ struct LargeRequest {
 }
 
 impl LargeRequest {
-    /// Waits for the memory of the whole request, and then receives the rest.
+    /// Waits for the memory of the whole request, and then receives the rest. Fails if the sender
+    /// is too slow while others need that memory.
     async fn read_rest(
         self,
         body: &mut impl Upload,
@@ -168,6 +176,8 @@ impl LargeRequest {
         let mut meter = Meter::new(Instant::now());
         loop {
             let delay = meter.delay(Instant::now());
+
+            // Data that has already arrived comes first, so a late poll cannot fail its sender.
             let data = tokio::select! {
                 biased;
                 data = next(body) => data?,

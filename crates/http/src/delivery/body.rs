@@ -85,6 +85,7 @@ impl<B> CallBody<B> {
 
 impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
     /// Waits until the charge covers another piece, and returns the next frame of the inner body.
+    /// The end of a charged response waits until all pieces are written.
     fn poll_inner(
         &mut self,
         context: &mut Context<'_>,
@@ -102,9 +103,12 @@ impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
                 if let Poll::Ready(Some(Ok(frame))) = &polled { frame.data_ref() } else { None };
             let Encoded { piece, is_charged } = self.on_encoded(data.map_or(0, Bytes::len));
 
+            // `into_data` returns any other frame as its error. Such a frame holds the trailers.
             let trailers = match ready!(polled).transpose()?.map(Frame::into_data) {
                 Some(Ok(mut data)) => {
                     self.stage = Stage::Later;
+
+                    // The guard counts the data as unwritten until its last slice is dropped.
                     if let Some(piece) = piece {
                         data = Bytes::from_owner(Guarded(data, piece));
                     }
@@ -118,6 +122,8 @@ impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
             if !is_charged {
                 return Poll::Ready(trailers.map(Ok));
             }
+
+            // Only an open stream can be reset, so the next iteration waits for the pieces.
             self.stage = Stage::End(trailers);
         }
     }
@@ -181,6 +187,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
+    /// Returns the next chunk of the inner body's data, or its trailers.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -201,6 +208,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
             self.rest.split_to(chunk_bytes_max)
         };
 
+        // The deadline applies until the last chunk is written, even after the end of the body.
         if let Some(deadline) = &self.deadline {
             chunk = Bytes::from_owner(Guarded(chunk, deadline.clone()));
         }

@@ -114,7 +114,8 @@ impl Delivery {
         }
 
         let missing = bytes.saturating_sub(charge.amount());
-        if 0 < missing && !charge.try_grow(missing) {
+        let is_covered = missing == 0 || charge.try_grow(missing);
+        if !is_covered {
             return false;
         }
         state.is_released = false;

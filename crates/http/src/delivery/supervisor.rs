@@ -115,8 +115,10 @@ impl Deliveries {
         }
     }
 
-    /// Ends the responses that have exceeded a limit.
+    /// Ends the responses that hold a needed charge for too long, or that may keep too many
+    /// compacted values alive. Records `retained` in `history` for the next check.
     pub(super) fn check(&self, now: Instant, retained: Retained, history: &mut History) {
+        // Only the responses that exist when the retained values grow can hold those values.
         let before = std::mem::replace(&mut history.retained, retained);
         if before.bytes < retained.bytes {
             history.unaffected_from = self.responses.lock().next_number;
@@ -138,18 +140,21 @@ impl Deliveries {
             // One lock covers the delay and the charge, because a new charge resets the delay.
             let state = response.outgoing.state.lock();
             let delay = response.delay(&state, now);
-            let retains_too_long = (position < suspects
-                && is_overdue(Pressure::RetainsValues, delay))
-                || (position < oldest && is_overdue(Pressure::RetainsValuesLongest, delay));
+
+            let is_paused_suspect =
+                position < suspects && is_overdue(Pressure::RetainsValues, delay);
+            let is_oldest_suspect =
+                position < oldest && is_overdue(Pressure::RetainsValuesLongest, delay);
 
             if holds_charge_too_long(&state, delay) {
                 stalled += 1;
-            } else if retains_too_long {
+            } else if is_paused_suspect || is_oldest_suspect {
                 retaining += 1;
             } else {
                 continue;
             }
 
+            // `abort` takes the same lock.
             drop(state);
             response.outgoing.abort(now);
         }
@@ -159,13 +164,15 @@ impl Deliveries {
         }
     }
 
-    /// Returns the responses, oldest first, except for those that have just been reset.
+    /// Returns the responses, oldest first, each with the shortest pause on its connection.
     fn observe(&self, now: Instant) -> Vec<Observed> {
         let mut responses = Vec::new();
         let mut shortest_pauses = BTreeMap::<usize, Duration>::new();
 
         for (number, outgoing) in self.upgrade_all() {
             let state = outgoing.state.lock();
+
+            // A response that has just been reset gets some time to free its memory.
             if state.aborted_at.is_some_and(|time| now - time < RESET_TIMEOUT) {
                 continue;
             }
@@ -179,6 +186,7 @@ impl Deliveries {
             responses.push(Observed { number, outgoing, connection_pause: Duration::MAX });
         }
 
+        // The shortest pause of a connection is known only after all of its responses were seen.
         for response in &mut responses {
             let connection = response.outgoing.connection();
             if let Some(pause) = connection.and_then(|key| shortest_pauses.get(&key)) {

@@ -74,6 +74,8 @@ pub(super) async fn admit(
                 }
             }
         }
+
+        // `h2` still needs the bytes that were consumed in search of a request.
         stream = rewind(stream, received);
     }
 

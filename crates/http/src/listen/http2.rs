@@ -128,13 +128,16 @@ type Unread = Arc<Mutex<Vec<Arc<Account>>>>;
 
 /// The handles to the layers below `h2`, which owns the stream itself.
 pub(super) struct Layers {
+    /// The socket, which reports whether the client reads and sends.
     pub(super) socket: Socket,
-    pub(super) output: Batched,
+    /// The buffer of the writes, which is flushed at the end of each turn.
+    pub(super) batched: Batched,
+    /// The limit on the bytes that are read before the task yields.
     pub(super) turn: Turn,
 }
 
 /// A future that serves a connection until it closes.
-pub(super) struct Served {
+pub(super) struct Http2Connection {
     connection: Connection<AuthorityFilter<Batched>, Chunk>,
     layers: Layers,
     service: Service,
@@ -149,7 +152,8 @@ pub(super) struct Served {
     has_pinged: bool,
 }
 
-impl Served {
+impl Http2Connection {
+    /// Takes over a connection whose handshake has completed, and starts its keep-alive timer.
     pub(super) fn new(
         mut connection: Connection<AuthorityFilter<Batched>, Chunk>,
         layers: Layers,
@@ -197,11 +201,15 @@ impl Served {
         let state_bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES };
         let bytes = state_bytes + head_bytes(&request);
         let Some(account) = accounts.open(handler.presumed_owner(client), bytes) else {
+            // The rejection has no account, but its stream still counts for the table.
             self.unread_refusals += 1;
 
             let mut response = handler.refuse(&request.map(drop));
             grpc_message::unescape(response.headers_mut());
-            sender.send_response(response, true).ok();
+
+            // Sending fails only if the stream or the connection has already ended.
+            let ends_stream = true;
+            sender.send_response(response, ends_stream).ok();
             return;
         };
 
@@ -214,6 +222,7 @@ impl Served {
         let exchange =
             Exchange { sender, account: account.clone(), unread, is_grpc, is_complete: false };
 
+        // The handle lets the server reset the stream. The account is new, so it has none yet.
         let task = tokio::spawn(exchange.run(response, collector));
         account.task.set(task.abort_handle()).ok();
     }
@@ -236,6 +245,8 @@ impl Served {
     }
 
     /// Sends a PING to a silent client. Completes if that client stays silent.
+    ///
+    /// Each check also shuts the connection down if others need the memory of its table.
     fn poll_dead(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // The loop polls the timer again after its reset, which registers the waker.
         loop {
@@ -271,13 +282,15 @@ impl Served {
     }
 }
 
-impl Future for Served {
+impl Future for Http2Connection {
     type Output = Result<(), StdError>;
 
     /// Runs one turn: receives a bounded number of frames, starts the new calls, and writes.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        if this.poll_dead(context).is_ready() {
+
+        let is_dead = this.poll_dead(context).is_ready();
+        if is_dead {
             return Poll::Ready(Ok(()));
         }
 
@@ -291,7 +304,7 @@ impl Future for Served {
         }
 
         // If the socket is full, this registers the waker, and a later turn writes the rest.
-        if let Poll::Ready(Err(error)) = this.layers.output.poll_send(context) {
+        if let Poll::Ready(Err(error)) = this.layers.batched.poll_send(context) {
             return Poll::Ready(Err(error.into()));
         }
 
@@ -300,6 +313,8 @@ impl Future for Served {
             *this.unread.lock() = Vec::new();
             this.unread_refusals = 0;
         }
+
+        // `poll_accept` and the keep-alive timer have registered the waker.
         Poll::Pending
     }
 }
@@ -392,7 +407,7 @@ impl Exchange {
     }
 
     /// Passes `h2` only as much as the client's window admits. The rest stays in this task, which
-    /// can still be cancelled.
+    /// can still be cancelled. Returns `None` if the stream has been reset or closed.
     async fn send_data(
         &self,
         stream: &mut SendStream<Chunk>,
@@ -408,6 +423,7 @@ impl Exchange {
                 capacity = granted.ok()?;
             }
 
+            // The chunk keeps the call charged for as long as `h2` holds its data.
             let data = rest.split_to(capacity.min(rest.len()));
             let chunk = Chunk { data, _account: self.account.clone() };
             let ends_stream = is_last && rest.is_empty();

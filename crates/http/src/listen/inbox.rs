@@ -54,6 +54,7 @@ pub(super) fn open(
         is_drained: false,
     }));
 
+    // Only the handler's body owns the inbox, so dropping that body frees the unread data.
     let collector = Collector { inbox: Arc::downgrade(&inbox) };
     let body = Body::new(Reader { inbox, length });
     Opened { request: Request::from_parts(head, body), collector }
@@ -182,8 +183,10 @@ impl Collector {
                 reader.wake();
             }
 
+            // `None` is the end of the body, for which the reader was woken too.
             let Some(data) = data else { return };
-            if !inbox.try_append(&data) {
+            let is_appended = inbox.try_append(&data);
+            if !is_appended {
                 inbox.on_overflow();
 
                 // A handler that waits for memory registers no waker for an overflow.

@@ -41,7 +41,7 @@ use self::batch::Batched;
 use self::drain::Admitted;
 pub use self::handler::{Client, Event, Handler, ResponseFuture, Via, WebSocket, is_grpc};
 use self::handshake::Acceptor;
-use self::http2::{Layers, Served, StreamTable};
+use self::http2::{Http2Connection, Layers, StreamTable};
 use self::socket::Socket;
 use self::websocket::Upgrade;
 use crate::Error;
@@ -138,6 +138,7 @@ pub fn serve(
     http1.header_read_timeout(FIRST_CALL_MAX);
     http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
 
+    // The future keeps this receiver, so a shutdown waits until the listener has stopped accepting.
     let mut is_stopping = handler.stopping();
     let listener = Listener {
         handler,
@@ -221,6 +222,7 @@ impl Listener {
 
     /// Serves a connection from its first byte to its end.
     async fn serve(self: Arc<Self>, socket: Socket, mut client: Client, mut slot: Slot) {
+        // If the client disconnects or its slot ends first, no request exists that needs a reply.
         let opening = slot.unless_ended(self.wait_for_opening(&socket, &mut client)).await;
         if let Some(Ok(())) = opening {
             // The client is not to blame for the time that it waited for the handshake threads.
@@ -262,6 +264,8 @@ impl Listener {
 
     /// Serves a connection whose first bytes have arrived, until either side closes it.
     async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot) {
+        // Each step may fail, or lose its slot. No request has been accepted yet, so the connection
+        // just closes. `open` reports a failed TLS handshake, and the caller reports an eviction.
         let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
         let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
 
@@ -324,24 +328,33 @@ impl Listener {
         mut signals: EndSignals<'_, impl Future<Output = ()>>,
     ) {
         let slot = signals.slot;
-        let output = Batched::new(stream);
-        let filter = AuthorityFilter::new(output.clone()).establishing(slot.connection().clone());
+
+        // `h2` reads through the filter, and writes in batches. It owns both layers, so handles are
+        // kept to flush each batch, and to begin each turn: a bounded amount of reading.
+        let batched = Batched::new(stream);
+        let filter = AuthorityFilter::new(batched.clone()).establishing(slot.connection().clone());
         let turn = filter.turn();
 
-        let opened = tokio::select! {
+        // If both are ready, the handshake wins. The client then receives GOAWAY, instead of
+        // losing its connection without notice.
+        let handshake = tokio::select! {
             biased;
-            opened = slot.unless_ended(self.http2.handshake(filter)) => opened,
+            handshake = slot.unless_ended(self.http2.handshake(filter)) => handshake,
             () = &mut signals.dismissed => None,
         };
-        let Some(Ok(connection)) = opened else { return };
 
-        let layers = Layers { socket: socket.clone(), output, turn };
+        // `None` means that the server ends the connection, and an error that the client has left
+        // or broken the protocol. In both cases, no call exists yet that needs a graceful end.
+        let Some(Ok(h2_connection)) = handshake else { return };
+
+        let layers = Layers { socket: socket.clone(), batched, turn };
         let table = StreamTable::new(self.tables.clone());
-        let mut served = Served::new(connection, layers, service, table);
+        let mut connection = Http2Connection::new(h2_connection, layers, service, table);
 
-        let has_closed = until_end(signals, &mut served, Served::shut_down).await;
+        let has_closed = until_end(signals, &mut connection, Http2Connection::shut_down).await;
         if !has_closed {
-            served.close();
+            // A last GOAWAY lets the client send its unaccepted calls to another member.
+            connection.close();
         }
     }
 
@@ -353,15 +366,17 @@ impl Listener {
         service: Service,
         signals: EndSignals<'_, impl Future<Output = ()>>,
     ) {
+        // A request that opens a WebSocket stores its session in `upgrade`. That session runs in
+        // this task after hyper has finished, so the same signals end it.
         let service = Arc::new(service);
         let upgrade = Upgrade::default();
-        let handler = service_fn(|request| service.respond_http1(request, &upgrade));
-        let connection = self.http1.serve_connection(TokioIo::new(stream), handler);
-        let mut served = upgrade.after(Box::pin(connection.with_upgrades()));
+        let respond = service_fn(|request| service.respond_http1(request, &upgrade));
+        let connection = self.http1.serve_connection(TokioIo::new(stream), respond);
+        let mut serving = upgrade.after(Box::pin(connection.with_upgrades()));
 
-        let ended = until_end(signals, &mut served, |served| {
+        let ended = until_end(signals, &mut serving, |serving| {
             // After an upgrade, hyper no longer has the connection.
-            if let Some(connection) = &mut served.connection {
+            if let Some(connection) = &mut serving.connection {
                 connection.as_mut().graceful_shutdown();
             }
         });
@@ -407,10 +422,11 @@ struct EndSignals<'a, D> {
 /// Serves a connection until the client closes it or the server evicts or dismisses it. Its
 /// active calls may then still finish. Returns false if the connection has not closed by itself.
 ///
-/// `shut_down` begins a graceful shutdown, and may be called more than once.
+/// `serving` drives the connection. `shut_down` begins its graceful shutdown, and may be called
+/// more than once.
 async fn until_end<S: Future<Output = Result<(), E>> + Unpin, E: Display>(
     signals: EndSignals<'_, impl Future<Output = ()>>,
-    served: &mut S,
+    serving: &mut S,
     shut_down: impl Fn(&mut S),
 ) -> bool {
     let EndSignals { slot, outdated, mut dismissed } = signals;
@@ -419,11 +435,11 @@ async fn until_end<S: Future<Output = Result<(), E>> + Unpin, E: Display>(
     let mut outdated = outdated.fuse();
     loop {
         tokio::select! {
-            result = &mut *served => {
+            result = &mut *serving => {
                 log_failure(result);
                 return true;
             }
-            () = &mut outdated => shut_down(served),
+            () = &mut outdated => shut_down(serving),
             () = &mut dismissed => break,
             () = slot.end() => break,
         }
@@ -437,8 +453,9 @@ async fn until_end<S: Future<Output = Result<(), E>> + Unpin, E: Display>(
 
     // The grace period repeats as long as the connection has calls that may finish.
     loop {
-        shut_down(served);
-        if let Ok(result) = timeout(GRACE_PERIOD, &mut *served).await {
+        shut_down(serving);
+        let outcome = timeout(GRACE_PERIOD, &mut *serving).await;
+        if let Ok(result) = outcome {
             log_failure(result);
             return true;
         }

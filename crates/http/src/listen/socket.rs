@@ -136,6 +136,7 @@ fn would_block<T>(result: &io::Result<T>) -> bool {
 }
 
 impl AsyncRead for Socket {
+    /// Reads the available bytes, and records for the keep-alive check that the client is active.
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -160,6 +161,8 @@ impl AsyncRead for Socket {
             if is_short {
                 return Poll::Ready(Ok(()));
             }
+
+            // After `WouldBlock`, the next iteration registers the waker.
             if !would_block(&read) {
                 return Poll::Ready(read);
             }

@@ -262,6 +262,8 @@ impl<S: AsyncRead + Unpin> AuthorityFilter<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
+    /// Reads filtered frames. Earlier bytes come first: the filtered ones, then the retained ones,
+    /// and only then new ones from the stream.
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -289,6 +291,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
             let start = buffer.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
             let arrived = &mut buffer.filled_mut()[start..];
+
+            // The end of the stream passes unchanged.
             if arrived.is_empty() {
                 return Poll::Ready(Ok(()));
             }
@@ -471,6 +475,7 @@ fn filter_block(table: &mut Table, frames: &[u8]) -> Option<Vec<u8>> {
     let block = match filtered {
         Ok(None) => return None,
         Ok(Some(block)) => block,
+        // The table may now differ from the client's, so `h2` must close the connection.
         Err(Malformed) => INVALID.to_vec(),
     };
 

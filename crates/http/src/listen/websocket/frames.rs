@@ -62,6 +62,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             // One read can contain hundreds of frames, so yield to other clients.
             consume_budget().await;
 
+            // A data frame is returned in pieces, before the next header is read.
             if self.left > 0 {
                 return self.read_piece().await.map(Received::Data);
             }
@@ -77,6 +78,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                     let payload = self.read_control_payload(is_final).await?;
                     match kind {
                         Control::Ping => return Ok(Received::Ping(payload)),
+                        // An unsolicited pong needs no response (RFC 6455, 5.5.3).
                         Control::Pong => {}
                         Control::Close | Control::Reserved(_) => return Err(CloseCode::Normal),
                     }

@@ -203,6 +203,7 @@ async fn serve(
     let sink = BodySink { sender: Some(sender), is_stream, has_request: &has_request };
     let mut receiving = pin!(receive_messages(&mut reader, &writer, sink));
 
+    // The handler serves the socket as one request, whose body consists of the client's messages.
     let responding = async {
         let request = head.map(|_| channel_body(receiver));
         let Ok(response) = service.respond(request).await;
@@ -215,6 +216,8 @@ async fn serve(
         if has_request.load(Ordering::Relaxed) { pending().await } else { CloseCode::Away }
     };
 
+    // `receiving` comes first, because it ends with a Close frame, which no line may follow.
+    // A call that has ended keeps its own code, even if the member has begun to drain.
     let code = tokio::select! {
         biased;
         () = &mut receiving => return,
