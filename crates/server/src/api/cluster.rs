@@ -155,7 +155,7 @@ async fn commit(call: &Call, change: Change) -> Result<(), Error> {
     result.map_err(|error| of_change(&error, is_removal))
 }
 
-/// Applies the server's own rules for a change. The node checks all others.
+/// Applies the server's own rules for an addition or a promotion. The node checks all others.
 async fn check_change(member: &LocalMember, change: &Change) -> Result<(), Error> {
     match change {
         Change::Add { promote, .. } => {

@@ -50,10 +50,12 @@ pub(crate) async fn try_lock(
     value: Bytes,
     wait: Duration,
 ) -> Result<Option<Observation>, Error> {
+    // Only a call that may wait is charged as a waiter.
     let has_wait = wait > Duration::ZERO;
     let _charge =
         if has_wait { Some(call.charge_waiter(locks::waiter_bytes(name))?) } else { None };
 
+    // The lease may have a claim from an earlier call, whose position this call resumes.
     let claim = match locks::find(call, name, lease).await? {
         Some(claim) => claim,
         None => locks::enqueue(call, name, lease, value, None).await?,

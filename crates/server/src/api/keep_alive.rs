@@ -36,6 +36,7 @@ pub(crate) fn stream<E: From<Error> + Send + Unpin + 'static>(
         responses: vec::IntoIter::default(),
     };
 
+    // An idle stream checks no permissions, so the loss of the user must interrupt it.
     let call = call.detach();
     let interruption = Box::pin(async move {
         tokio::select! {
@@ -111,6 +112,8 @@ impl<E> KeepAlives<E> {
 impl<E: From<Error> + Unpin> Stream for KeepAlives<E> {
     type Item = Result<LeaseKeepAliveResponse, E>;
 
+    /// Returns the responses of the last batch, and then reads and renews the next batch. If the
+    /// stream of requests fails, its error follows the responses to all earlier requests.
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(response) = self.responses.next() {
@@ -127,6 +130,7 @@ impl<E: From<Error> + Unpin> Stream for KeepAlives<E> {
             // Without a batch, every request so far has been answered.
             let Some(batch) = &mut self.batch else {
                 if self.requests.is_some() {
+                    // The batch is empty, so `poll_requests` found no request and left the waker.
                     return Poll::Pending;
                 }
                 return Poll::Ready(self.failure.take().map(Err));
@@ -137,6 +141,8 @@ impl<E: From<Error> + Unpin> Stream for KeepAlives<E> {
 
             let Renewals { responses, expiring } = result?;
             self.responses = responses.into_iter();
+
+            // An expiring lease has no response yet, so the next batch retries it.
             self.queued.extend(expiring);
         }
     }

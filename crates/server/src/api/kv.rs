@@ -161,6 +161,8 @@ pub(crate) async fn range_stream(
     }
 
     call.await_read(staleness, request.serializable).await?;
+
+    // The cursor consumes the request, but the checks of the chunks still need its range.
     let key = request.key.clone();
     let range_end = request.range_end.clone();
     call.authorize_read(Access::Read(&key, &range_end)).await?;

@@ -23,6 +23,9 @@ use crate::member::timers::RETRY_PAUSE;
 use crate::member::{Call, LocalMember};
 use crate::metrics::slow::Part;
 
+/// The remaining time that etcd reports for a lease that does not exist.
+const TTL_NOT_FOUND: i64 = -1;
+
 /// The maximum number of leases in one access check, which blocks its thread.
 const CHECKED_LEASES_MAX: usize = 64;
 
@@ -137,7 +140,8 @@ pub(crate) async fn try_keep_alive(call: &Call, ids: &[i64]) -> Result<Renewals,
 
     // The revision is read first, so a renewed lease had not ended at that revision.
     let header = call.member.current_header();
-    let timers = query(call, ids, true).await?;
+    let renews = true;
+    let timers = query(call, ids, renews).await?;
 
     let mut responses = Vec::with_capacity(ids.len());
     let mut expiring = Vec::new();
@@ -152,7 +156,8 @@ pub(crate) async fn try_keep_alive(call: &Call, ids: &[i64]) -> Result<Renewals,
     Ok(Renewals { responses, expiring })
 }
 
-/// Returns the remaining time of a lease, which is -1 if the lease does not exist.
+/// Returns the granted and the remaining time of a lease, and its keys if they are requested. For
+/// a lease that does not exist, the remaining time is [`TTL_NOT_FOUND`].
 pub(crate) async fn time_to_live(
     call: &Call,
     LeaseTimeToLiveRequest { id, keys: wants_keys }: LeaseTimeToLiveRequest,
@@ -163,7 +168,8 @@ pub(crate) async fn time_to_live(
     }
     call.authorize_read(Access::AnyUser).await?;
 
-    let timers = query(call, &[id], false).await?;
+    let renews = false;
+    let timers = query(call, &[id], renews).await?;
     let TimerState { mut granted_ttl, mut ttl, .. } = timers[0];
     let exists = granted_ttl > 0;
 
@@ -174,7 +180,7 @@ pub(crate) async fn time_to_live(
         } else {
             // The lease has ended since the leader answered.
             granted_ttl = 0;
-            ttl = -1;
+            ttl = TTL_NOT_FOUND;
         }
     }
 

@@ -153,6 +153,8 @@ struct ClaimTask {
 }
 
 impl ClaimTask {
+    /// Puts the claim and reports the outcome. Then waits for the end of the call, and withdraws
+    /// the claim unless the call keeps it.
     async fn run(self) {
         let Self { call, name, lease, value, mut charge, mut reply, kept } = self;
 
@@ -169,6 +171,8 @@ impl ClaimTask {
 
         // The proposal has consumed the value, so the wait needs no memory for it.
         charge.shrink_to(waiter_bytes(&name));
+
+        // If the call has left, `kept` reports that as well.
         reply.send(enqueued.clone()).ok();
 
         let is_abandoned = kept.await.is_err();
@@ -176,6 +180,7 @@ impl ClaimTask {
             return;
         }
 
+        // A failed put has returned no claim that could be withdrawn.
         let Ok(claim) = enqueued else { return };
         if let Err(error) = withdraw(&call, claim).await {
             tracing::debug!(%error, "an abandoned claim remains until its lease ends");

@@ -112,6 +112,7 @@ pub(crate) async fn take_wait(
             Err(error) => return Err(error),
         };
 
+        // This take has used the wake-up, so it must not pass to another request.
         if let Some(previous) = woken_by.take() {
             previous.finish();
         }
@@ -119,6 +120,7 @@ pub(crate) async fn take_wait(
             return Ok(taken);
         }
 
+        // The topic is empty. A wake-up leads to another take, and all other events end the call.
         tokio::select! {
             woken = timeout_at(deadline, waiter.woken()) => match woken {
                 Ok(()) => woken_by = Some(waiter),

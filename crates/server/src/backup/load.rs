@@ -120,6 +120,7 @@ impl Backup {
         }
     }
 
+    /// Reads a backup in quorate's own format, and verifies its version, metadata and checksum.
     fn read_native(mut file: impl Read + Seek) -> Result<Self, Problem> {
         let Lengths { backup_bytes, snapshot_bytes } = Lengths::read(&mut file)?;
         let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, file));
@@ -131,10 +132,13 @@ impl Backup {
             .map_err(|error| Problem::content(format!("invalid metadata: {error}")))?;
         let version = supported_version(&meta)?;
 
+        // Unlike a checkpoint, a backup contains its deltas, so it needs no other files.
+        let deltas = Vec::new();
+        let loaded =
+            snapshot::read(&mut source, deltas, load_store).map_err(Problem::of_content)?;
+
         let mut store = Store::new();
         let mut topics = Topics::new();
-        let loaded =
-            snapshot::read(&mut source, Vec::new(), load_store).map_err(Problem::of_content)?;
         store.replace(loaded.store);
         topics.replace(loaded.topics);
         check_metadata(&meta, &store, &topics)?;

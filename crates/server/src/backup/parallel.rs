@@ -11,7 +11,8 @@ use quorate_store::Delta;
 /// The number of batches by which a delta's decoder may be ahead of the merge.
 const BATCHES_AHEAD: usize = 2;
 
-/// Loads the store. Each delta is read, verified and decoded on its own thread.
+/// Loads the store by merging `deltas` and `last`, the newest part of the snapshot. Each delta is
+/// read, verified and decoded on its own thread.
 pub(crate) fn load_store(
     deltas: Vec<DeltaReader>,
     last: &mut dyn Read,

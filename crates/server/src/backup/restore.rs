@@ -137,6 +137,7 @@ pub(super) fn write_member(
     let member = cluster.require(name)?;
     ensure_empty(data_dir)?;
 
+    // The revision is raised either here, or by the running cluster. A bump of 0 keeps the history.
     let bump = options.immediate_bump(&backup);
     if bump != 0 {
         backup.store.advance(bump)?;
@@ -161,6 +162,8 @@ pub(super) fn write_member(
     let body = machine.snapshot();
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
+
+    // The files are written to a staging directory, so a failure leaves no partial member.
     let write_files = |staging: &Path| {
         bootstrap(&RealDisk::at(staging)?, identity, members, body)?;
         if checks_settings {

@@ -16,6 +16,7 @@ const ALARM: &str = "quorate-alarm";
 const DRAINING: &str = "quorate-draining";
 
 impl From<Error> for Status {
+    /// Converts an error into the code, the text and the metadata that a gRPC client receives.
     fn from(error: Error) -> Self {
         let status = |code| Self::new(code, error.to_string());
         let of_kind = |kind: ErrorKind| status(Code::from_i32(kind.code().number()));

@@ -12,15 +12,18 @@ const SUM_BYTES: usize = 32;
 /// Appends a part of a string's content, with the escapes of `serde_json`. The part may begin or
 /// end inside a character.
 pub(crate) fn push_escaped(json: &mut Vec<u8>, mut text: &[u8]) {
+    const BACKSPACE: u8 = 0x08;
+    const FORM_FEED: u8 = 0x0c;
     const HEX: &[u8; 16] = b"0123456789abcdef";
 
+    // JSON requires an escape only for control characters, the quote and the backslash.
     while let Some(end) = text.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
         json.extend_from_slice(&text[..end]);
 
         match text[end] {
             byte @ (b'"' | b'\\') => json.extend_from_slice(&[b'\\', byte]),
-            0x08 => json.extend_from_slice(b"\\b"),
-            0x0c => json.extend_from_slice(b"\\f"),
+            BACKSPACE => json.extend_from_slice(b"\\b"),
+            FORM_FEED => json.extend_from_slice(b"\\f"),
             b'\n' => json.extend_from_slice(b"\\n"),
             b'\r' => json.extend_from_slice(b"\\r"),
             b'\t' => json.extend_from_slice(b"\\t"),

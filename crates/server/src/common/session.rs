@@ -46,7 +46,8 @@ fn invalid(problem: &str) -> Error {
     Error::Invalid(format!("quorate: {REQUEST}: {problem}"))
 }
 
-/// Parses a value of [`REQUEST`]. The error describes its first problem.
+/// Parses a value of [`REQUEST`], which has the form `client-sequence[-acknowledged[-since]]`.
+/// The error describes its first problem.
 fn read(value: &[u8]) -> Result<RequestHeader, &'static str> {
     let mut parts = value.split(|byte| *byte == b'-');
 

@@ -80,6 +80,7 @@ impl<'de> Visitor<'de> for Object<'_> {
         Err(E::invalid_type(Unexpected::Other("string"), &self))
     }
 
+    /// Encodes a JSON object as the fields of a message. Fails if it sets two fields of a `oneof`.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         // The fields are kept by number, so the last value of a repeated name wins.
         let mut fields = BTreeMap::new();
@@ -212,6 +213,7 @@ fn encode_scalar(field: &FieldDescriptor, json: &str, out: &mut Vec<u8>) -> Resu
             let value = parse_enum(&descriptor, json).ok_or_else(|| enum_names(&descriptor))?;
             int32::encode(tag, &value, out);
         }
+        // The caller turns this into "FIELD must be omitted".
         _ => return Err("omitted".to_owned()),
     }
 

@@ -148,6 +148,7 @@ impl Gateway {
             converted.await.map_err(|_| Status::from(Error::Stopped))?
         });
 
+        // The task is lost only if the runtime shuts down, or after a panic.
         match task.join_next().await {
             Some(Ok(result)) => result,
             Some(Err(_)) | None => Err(Error::Stopped.into()),

@@ -88,6 +88,7 @@ pub(super) async fn stream(
     let cover = account.cover();
     let mut requests = Requests { gateway, input, body, unread: Bytes::new(), cover, account };
 
+    // The first request is read before the call begins, so that its error can fail the call.
     let first = requests.next().await?;
     let others = stream::try_unfold(requests, |mut requests| async move {
         match requests.next().await {
@@ -182,7 +183,9 @@ impl Requests {
             if text.len() > bytes_max {
                 return Err(Error::MessageTooLarge { bytes: text.len(), limit: bytes_max }.into());
             }
-            if !cover.try_resize(text.capacity()) {
+
+            let is_covered = cover.try_resize(text.capacity());
+            if !is_covered {
                 return Err(Error::StreamOverloaded.into());
             }
 

@@ -105,6 +105,7 @@ impl Responses {
 
         let Some(length) = self.read_prefix().await? else { return Ok(None) };
 
+        // Twice the length is only an estimate of the JSON. The buffer grows if it needs more.
         let mut json = Vec::with_capacity(length.saturating_mul(2).min(PREPAID_BYTES));
         if self.method.is_server_streaming() {
             json.extend_from_slice(br#"{"result":"#);
@@ -112,6 +113,7 @@ impl Responses {
         self.unfinished = Some(Converter::new(self.method.output(), length, &mut json));
         self.convert(&mut json, self.piece_bytes()).await?;
 
+        // Some clients parse each chunk as one message, so their lines are not split if they fit.
         let needs_whole_line =
             self.has_whole_lines && self.unfinished.is_some() && length < CHUNK_BYTES_MAX;
         if needs_whole_line {
@@ -197,6 +199,7 @@ impl Responses {
         let mut converter = self.unfinished.take().ok_or(Error::Mismatch)?;
 
         while !converter.is_finished() {
+            // The next piece resumes the conversion here.
             if json.len() >= bytes_max {
                 self.unfinished = Some(converter);
                 return Ok(());
@@ -205,6 +208,8 @@ impl Responses {
             // The frames of a long message are always ready, so yield to other clients.
             consume_budget().await;
             let has_more = self.fill().await?;
+
+            // The body has ended within a message, whose prefix announced more bytes.
             if !has_more {
                 return Err(Error::Mismatch.into());
             }

@@ -199,7 +199,8 @@ impl Converter {
         Some(true)
     }
 
-    /// Writes a value that consists of `number`, or begins one whose length is `number`.
+    /// Writes a value that consists of `number`, or begins one whose length is `number`. Returns
+    /// `None` if the number is invalid for that kind, or the kind is unsupported.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a test checks that no other type is used")]
     fn begin_value(&mut self, kind: Kind, number: u64, json: &mut Vec<u8>) -> Option<()> {
         match kind {

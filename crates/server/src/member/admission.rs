@@ -189,7 +189,8 @@ fn share(amount: u64, whole: u64) -> usize {
     usize::try_from(share).unwrap_or(usize::MAX)
 }
 
-/// Waits until the caller may propose an entry. Dropping the future costs nothing.
+/// Waits until the caller may propose an entry, checks the quota, and records the verdict in the
+/// entry. Dropping the future costs nothing.
 ///
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted without room in the quota, and apply rejects it if it is new.
@@ -245,12 +246,13 @@ async fn wait(
     }
 
     loop {
-        let turn = member.resources.budgets.responses.reserve(owner, demand.reply);
-        let reply = member.while_it_may_fit(demand.reply, turn).await?;
+        let reservation = member.resources.budgets.responses.reserve(owner, demand.reply);
+        let reply = member.while_it_may_fit(demand.reply, reservation).await?;
         let share = member.resources.admission.budget.reserve(owner, demand.share).await;
 
         let current = Demand::of(member, entry)?;
         if demand.covers(current) {
+            // A prepaid reply needs no charge.
             let reply = if demand.reply > 0 { Some(reply) } else { None };
             return Ok(Charges { _share: share, reply });
         }

@@ -250,6 +250,7 @@ async fn watch_driver<M: RawStateMachine<Reply: Send + 'static> + Send + 'static
     availability: &watch::Sender<Availability>,
     election_timeout: Duration,
 ) {
+    // A stuck driver cannot report the number of voters, so the last known number is kept.
     let mut voters = 0;
     loop {
         // The timeouts are counted, so that a pause of the whole process is only one of them.
@@ -265,6 +266,7 @@ async fn watch_driver<M: RawStateMachine<Reply: Send + 'static> + Send + 'static
             }
         };
 
+        // The query fails only if the node has stopped.
         let Ok(membership) = membership else { return };
         voters = membership.incoming.len();
 

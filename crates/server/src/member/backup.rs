@@ -111,16 +111,17 @@ impl BackupState {
         };
 
         let url = config.map(|config| config.location.url());
-        let folder = progress.and_then(|progress| progress.archive.as_ref());
+        let archive_folder = progress.and_then(|progress| progress.archive.as_ref());
+        let retention = record.map(|record| Duration::from_secs(record.retention));
         Some(BackupStatus {
             url: url.map(str::to_owned),
             is_encrypted: config.is_some_and(|config| config.key.is_secret()),
             is_uploader: progress.is_some(),
-            archive: url.zip(folder).map(|(url, folder)| format!("{url}/{folder}")),
+            archive: url.zip(archive_folder).map(|(url, folder)| format!("{url}/{folder}")),
             age_ms: progress.map(|progress| millis(progress.age(self.now()))),
             first_revision: period.map(|period| period.first_revision),
             revision: period.map(|period| period.last_revision),
-            retention_ms: record.map(|record| record.retention.saturating_mul(1000)),
+            retention_ms: retention.map(millis),
             checkpoint_age_ms: progress.and_then(|progress| progress.checkpoint_age).map(millis),
             problems: problems.iter().map(|problem| problem.name()).collect(),
             error,

@@ -119,7 +119,7 @@ impl LocalMember {
     }
 
     /// Repeats an attempt while the node rejects it as overloaded. The caller sets the timeout.
-    async fn until_accepted<T, F: Future<Output = Result<T, NodeError>>>(
+    pub(crate) async fn until_accepted<T, F: Future<Output = Result<T, NodeError>>>(
         attempt: impl Fn() -> F,
     ) -> Result<T, NodeError> {
         loop {

@@ -45,7 +45,8 @@ impl Call {
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
 
-    /// Authorizes the caller, and proposes the entry on its behalf.
+    /// Authorizes the caller, and proposes the entry on its behalf. If apply denies an anonymous
+    /// entry, authorizes and proposes it once more.
     async fn propose_for_caller(
         &self,
         mut entry: Entry,
@@ -78,11 +79,13 @@ impl Call {
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
         let proposed = async {
+            // A starting member first compares the clocks, and raises a restored revision.
             if !self.member.lifecycle.accepts_writes.initialized() {
                 // The box keeps the future of every other write small.
                 Box::pin(self.member.lifecycle.accepts_writes.wait()).await;
             }
 
+            // If the caller leaves, the proposal continues, so the guard keeps its charges.
             let charges = admission::admit(self, entry).await?;
             let pending = self.member.resources.admission.guard(charges);
             let reply = self.member.submit(entry, cancellation, &self.measurements).await;
@@ -117,6 +120,7 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
         measurements: &Measurements,
     ) -> Result<Reply, Error> {
+        // The caller has left during the admission, so the entry need not be proposed.
         if cancellation.is_some_and(Cancellation::initialized) {
             return Err(Error::TimedOut);
         }
@@ -124,6 +128,7 @@ impl LocalMember {
         // The time is unknown below cluster version 0.3, whose entries have none.
         entry.time = self.clock.now().map(|time| time.as_secs());
 
+        // The node consumes the body, so each attempt encodes the entry again.
         let entry = &*entry;
         let propose = || {
             let body = entry.encode();

@@ -96,7 +96,8 @@ impl Call {
         self.range_in(&self.member.data.reader, request)
     }
 
-    /// Like [`Self::range`], with the limits of `reader`.
+    /// Reads a range from the local state, with the limits of `reader`. Also checks the caller's
+    /// permission, charges the memory of the response, and records the metrics.
     pub(crate) async fn range_in(
         &self,
         reader: &Reader,
@@ -134,7 +135,9 @@ impl Call {
 
         // The data may be newer than the permissions of the first check.
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
-        self.record_load(false, response.as_ref().map_or(0, bytes_of));
+
+        let is_write = false;
+        self.record_load(is_write, response.as_ref().map_or(0, bytes_of));
         Ok(response?)
     }
 

@@ -94,6 +94,7 @@ impl LeaseTimers {
                 states = self.query_leader(current, queries) => states,
                 changed = leadership.changed() => match changed {
                     Ok(()) => continue,
+                    // The node has stopped.
                     Err(_) => return,
                 },
             };

@@ -159,10 +159,12 @@ impl Watch {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Notification, Revoked>> {
+        // One check can end several watchers, and each poll reports one of them.
         if let Some(revoked) = self.revoked.pop() {
             return Poll::Ready(Err(revoked));
         }
 
+        // An idle stream must also wake up if the permissions change.
         let next = self.poll_unchecked(context);
         if next.is_pending() {
             self.poll_auth_changes(context);
@@ -176,8 +178,11 @@ impl Watch {
             return Poll::Ready(Ok(notification));
         }
 
+        // Either the store had nothing, or the events of a revoked watcher were dropped.
         match self.revoked.pop() {
             Some(revoked) => Poll::Ready(Err(revoked)),
+            // Dropped events imply a revoked watcher. The store was therefore pending, and both
+            // polls above have registered the waker.
             None => Poll::Pending,
         }
     }

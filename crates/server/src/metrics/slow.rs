@@ -146,6 +146,7 @@ impl Trace {
         }
         let Some(suppressed) = self.log.limiter.lock().admit(now) else { return };
 
+        // The time after the last measured part belongs to the reply.
         let Parts { leader, log, apply, ended } = self.parts;
         let reply = ended.map_or(Duration::ZERO, |ended| now - ended);
         let other = total.saturating_sub(leader + log + apply + reply);

@@ -28,6 +28,8 @@ pub(super) fn audit<B>(call: &Call, response: &Response<B>) {
     call.caller.audit(|audit| audit.finish(Outcome::of(response).name()));
 }
 
+/// Fails unless the call's rule allows its caller. A member that may not know the users yet
+/// catches up first, because it would otherwise serve the call as if users were disabled.
 async fn apply_rule(call: &Call) -> Result<(), Error> {
     let rule = call.caller.rule();
     let auth = &call.member.access.auth;
@@ -38,12 +40,15 @@ async fn apply_rule(call: &Call) -> Result<(), Error> {
     if call.member.is_awaiting_users() && !accepts_old_users {
         call.catch_up().await?;
     }
+
+    // Catching up may have enabled the users, so this is read again.
     if !auth.is_enabled() {
         return Ok(());
     }
 
     let access = match rule {
         Rule::Public | Rule::Login => return Ok(()),
+        // As in etcd, each watcher is checked later, and rejected separately.
         Rule::Watchers => return call.identify().await,
         Rule::Optional => Access::Public,
         Rule::Diagnostic | Rule::User | Rule::Deny => Access::AnyUser,
@@ -51,6 +56,7 @@ async fn apply_rule(call: &Call) -> Result<(), Error> {
     };
     call.authorize(access).await?;
 
+    // The denial follows the check, so a caller with invalid credentials receives that error.
     if rule == Rule::Deny {
         return Err(call.caller.denial(Denial::PermissionDenied));
     }

@@ -100,6 +100,7 @@ impl Cors {
             }
         };
 
+        // A handler that has set an index of its own keeps it.
         let index = HeaderValue::from(self.member.node.status().applied_index);
         let headers = response.headers_mut();
         headers.entry(session::INDEX).or_insert(index);
@@ -185,6 +186,7 @@ fn check<B>(
         return Ok(());
     }
 
+    // The host comes first. After DNS rebinding, a foreign page appears to have our own origin.
     check_host(request, is_own)?;
     if is_allowed {
         return Ok(());

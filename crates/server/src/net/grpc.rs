@@ -51,11 +51,12 @@ async fn run(
 
     // The future is pinned here, so that `serve` holds no second copy of it.
     let admitted_call = pin!(async {
+        // The caller is checked before the body is read, so that its memory is charged to the user.
         admit(call, method).await?;
         check_encoding(request.headers())?;
 
         let bytes_max = sizes::message(method.size, member.settings.request_bytes_max);
-        let adapter = if method.has_request_stream() {
+        let response = if method.has_request_stream() {
             grpc::serve_stream(call, request, bytes_max)
         } else {
             let (head, body) = request.into_parts();
@@ -63,7 +64,7 @@ async fn run(
             member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + message.len()) as u64);
             grpc::serve(call, Request::from_parts(head, message))
         };
-        adapter.await
+        response.await
     });
 
     member.serve(needs, admitted_call).await?

@@ -40,6 +40,7 @@ impl Route {
             }
         }
 
+        // The name of a route has the form `VERB PATH`. Any other row describes no endpoint.
         for row in routes::TABLE {
             if let Some((verb, path)) = row.name.split_once(' ') {
                 all.push(Self::http(verb, path));

@@ -1,8 +1,8 @@
 //! The way of a request from its socket to its protocol's adapter.
 //!
-//! A listener of `quorate_http` accepts connections, and passes each request to the [`router`]. The router
-//! finds its protocol. [`grpc`] and [`http`] then apply the limits and check the headers ([`cors`],
-//! [`authenticate`]), before any body is read.
+//! A listener of `quorate_http` accepts connections, and passes each request to the [`router`]. The
+//! router finds its protocol. [`grpc`] and [`http`] then apply the limits and check the headers
+//! ([`cors`], [`authenticate`]), before any body is read.
 
 mod authenticate;
 pub(crate) mod cors;

@@ -89,13 +89,14 @@ impl Router {
         is_served && self.cors.allows(request)
     }
 
-    /// Serves one request of a connection.
+    /// Serves one request of a connection, through gRPC, the gateway or the HTTP routes.
     pub(super) fn respond(
         self: &Arc<Self>,
         mut request: Request<Body>,
         client: &Client,
         account: &Arc<Account>,
     ) -> ResponseFuture {
+        // A rejection is a call too, so that its connection stays active until it is written.
         let active = client.connection.begin_call(Outgoing::new(account));
         if let Some(rejection) = self.screen(&mut request, client) {
             return reject(rejection, active);
@@ -112,6 +113,7 @@ impl Router {
             return self.serve_grpc(request, arrival, active);
         }
 
+        // The check against DNS rebinding needs to know whether the client is local.
         request.extensions_mut().insert(client.via);
         let request = request.map(axum::body::Body::new);
         match gateway {
@@ -123,7 +125,8 @@ impl Router {
     }
 
     /// Applies the rules of the listener, and returns the error for a request that breaks them.
-    /// Also marks the request for the checks of web pages.
+    /// Also marks the request for the checks of web pages. If users are disabled, marks the
+    /// connection as identified.
     fn screen(&self, request: &mut Request<Body>, client: &Client) -> Option<Rejection> {
         let is_grpc = is_grpc(request);
         if let Some(advice) = wrong_listener(client.scope, request) {
@@ -161,6 +164,7 @@ impl Router {
         self.gateway.as_ref().filter(|_| is_gateway_path(request.uri().path()))
     }
 
+    /// Serves a gRPC call, unless its method is unknown or its connection is only for probes.
     fn serve_grpc(
         &self,
         request: Request<Body>,
@@ -168,12 +172,15 @@ impl Router {
         active: ActiveCall,
     ) -> ResponseFuture {
         let path = request.uri().path();
+
+        // A health check is a probe, so it is served even on the connections reserved for probes.
         if service_of(path) == HEALTH {
             return self.serve_health(request, &arrival.account, active);
         }
         if active.is_for_probes() {
             return reject(Rejection::Grpc(Error::TooManyRequests.into()), active);
         }
+
         let Some(method) = Method::find(path) else {
             return reject(Rejection::Grpc(unknown_path(path)), active);
         };
@@ -216,9 +223,12 @@ impl Router {
             return reject(Rejection::Http(ApiError::too_many_requests()), active);
         }
 
-        let measurements = Measurements::new(!is_probe);
+        let is_prompt = !is_probe;
+        let measurements = Measurements::new(is_prompt);
         let slow_log = &self.member.telemetry.slow_log;
         let trace = measurements.begin_trace(slow_log, &request, arrival.source.address);
+
+        // The caller is checked later, once the route and thus its rule are known.
         request.extensions_mut().insert(Unchecked { arrival, measurements });
 
         let mut routes = self.http.clone();
@@ -237,6 +247,7 @@ impl Router {
         })
     }
 
+    /// Serves a request of the JSON gateway, unless it comes from a disallowed web page.
     async fn serve_gateway(
         self: Arc<Self>,
         gateway: Gateway,
@@ -244,6 +255,7 @@ impl Router {
         arrival: Arrival,
         active: ActiveCall,
     ) -> Result<Response<Body>, Infallible> {
+        // The last slots of the connection table are reserved for probes.
         if active.is_for_probes() {
             let response = gateway::rejection(None, &Error::TooManyRequests.into());
             return Ok(keep_active(response, active));
@@ -283,6 +295,7 @@ impl Router {
         // The call has its own copy, and may last for a long time.
         drop(credentials);
 
+        // An unknown path is checked too, because the gateway reads its body before it replies.
         let admitted = match route {
             Some(route) => grpc::admit(&call, route.method).await,
             None => authenticate::check(&call).await.map_err(Status::from),
@@ -290,6 +303,8 @@ impl Router {
         if let Err(status) = admitted {
             let response = gateway::rejection(route, &status);
             authenticate::audit(&call, &status.into_http::<()>());
+
+            // An unread body would close the connection.
             skip_body(&self.member, request).await;
             return response;
         }

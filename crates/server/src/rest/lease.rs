@@ -118,7 +118,7 @@ struct Params {
     keys: bool,
 }
 
-/// Handles `GET /lease/ID`.
+/// Handles `GET /lease/ID`, and returns the remaining time of the lease, and optionally its keys.
 pub(super) async fn show(call: Call, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
     let Params { keys } = query(&uri)?;

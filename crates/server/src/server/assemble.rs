@@ -53,7 +53,7 @@ pub(super) async fn start_member(
 
     // The node owns the state machine, so all handles to it are created first.
     let EmptyState { machine, data, access } = EmptyState::new(config, memory, store, audit_log);
-    let metrics = machine.compaction.metrics.clone();
+    let compaction_metrics = machine.compaction.metrics.clone();
     let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
     let applied = machine.applied.clone();
 
@@ -72,7 +72,7 @@ pub(super) async fn start_member(
         access,
         security,
         resources: Resources::new(memory),
-        telemetry: Telemetry::new(metrics, config.slow_request_threshold),
+        telemetry: Telemetry::new(compaction_metrics, config.slow_request_threshold),
         lifecycle: Lifecycle::default(),
         lease_timers,
         backup,
@@ -91,6 +91,7 @@ struct EmptyState {
 }
 
 impl EmptyState {
+    /// Builds the state machine around `store`, with the handles through which requests read it.
     fn new(
         config: &ServerConfig,
         memory: Memory,
@@ -100,6 +101,7 @@ impl EmptyState {
         let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
         let reader = reader.with_read_pairs_max(memory.pairs_max());
 
+        // Apply wakes the waiting takes and updates the tokens through these observers.
         let waiters = Arc::new(Waiters::default());
         let topics = Topics::new().with_observer(waiters.clone());
         let topics_reader = topics.reader();

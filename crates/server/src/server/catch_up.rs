@@ -10,51 +10,63 @@ use tokio::time::sleep;
 
 use super::first_start::{self, FirstStart};
 use crate::Password;
+use crate::common::Error;
 use crate::member::auth::login;
 use crate::member::{Call, LocalMember};
 
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the member has caught up, and then publishes its attributes if they changed. The
-/// task ends early if the member stops.
+/// Opens the member to clients, and then publishes its attributes if they changed. The task ends
+/// early if the member stops.
 pub(super) async fn run(
     member: Arc<LocalMember>,
     attributes: Publish,
     root_password: Option<Password>,
     first_start: Option<FirstStart>,
 ) {
-    if member.node.linearize().await.is_err() {
-        return;
+    let Ok(()) = open_to_clients(&member, root_password, first_start).await else { return };
+
+    if !is_published(&member, &attributes) {
+        let Ok(()) = publish(&member, attributes).await else { return };
     }
+    tracing::info!("{}", quorate_node::log_texts::PUBLISHED);
+}
+
+/// Catches up with the cluster, and completes a restore and the creation of root. Signals first
+/// that the member accepts writes, and then that it serves clients.
+async fn open_to_clients(
+    member: &Arc<LocalMember>,
+    root_password: Option<Password>,
+    first_start: Option<FirstStart>,
+) -> Result<(), Error> {
+    // The following steps read the local state, which must therefore be current. Clients that are
+    // already waiting may fill the queue of reads, which must not end the start.
+    LocalMember::until_accepted(|| member.node.linearize()).await?;
 
     // A write needs the cluster's time and, after a restore, a revision that no client has seen.
     member.compare_clocks().await;
     let revision_max = first_start.as_ref().and_then(FirstStart::revision_max);
-    if !first_start::bump_revision(&member, revision_max).await {
-        return;
-    }
+    first_start::bump_revision(member, revision_max).await?;
     member.lifecycle.accepts_writes.set(()).ok();
 
+    // Scripts rely on the vote of a member that answers, and may then stop another one.
     if member.node.status().awaits_vote {
         tracing::info!("waiting to become a voter before serving clients");
         member.until_vote_counts().await;
     }
+
     if let Some(first_start) = first_start {
-        first_start.finish(&member).await;
+        first_start.finish(member).await;
     }
 
     // Clients wait for `caught_up`, so none is served before users are enabled.
-    if let Some(password) = root_password
-        && !login::bootstrap(&Call::of_member(&member), password).await
-    {
-        return;
+    if let Some(password) = root_password {
+        login::bootstrap(&Call::of_member(member), password).await?;
     }
     member.lifecycle.caught_up.set(()).ok();
 
-    if is_published(&member, &attributes) || publish(&member, attributes).await {
-        tracing::info!("{}", quorate_node::log_texts::PUBLISHED);
-    }
+    Ok(())
 }
 
 /// Returns true if the cluster already knows exactly these attributes of the member.
@@ -63,15 +75,15 @@ fn is_published(member: &LocalMember, attributes: &Publish) -> bool {
     known.get(&attributes.id) == Some(attributes)
 }
 
-/// Proposes the attributes until they are applied. Returns false if the member stops first.
-async fn publish(member: &LocalMember, attributes: Publish) -> bool {
+/// Proposes the attributes until they are applied. Fails only if the member stops first.
+async fn publish(member: &LocalMember, attributes: Publish) -> Result<(), Error> {
     loop {
         let time = member.clock.now().map(|time| time.as_secs());
         let entry = Entry { time, ..Entry::new(attributes.clone()) }.encode();
 
         match member.node.propose(entry).await {
-            Ok(_) => return true,
-            Err(NodeError::Stopped) => return false,
+            Ok(_) => return Ok(()),
+            Err(NodeError::Stopped) => return Err(Error::Stopped),
             Err(error) => tracing::warn!(%error, "failed to publish this member's client URLs"),
         }
 

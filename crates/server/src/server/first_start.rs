@@ -268,12 +268,15 @@ fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
     }
 }
 
-/// Raises the revision of a restored cluster, before any client can see the old one. Returns false
-/// if the member stops first.
-pub(super) async fn bump_revision(member: &LocalMember, revision_max: Option<i64>) -> bool {
+/// Raises the revision of a restored cluster, before any client can see the old one. Fails if the
+/// member stops first.
+pub(super) async fn bump_revision(
+    member: &LocalMember,
+    revision_max: Option<i64>,
+) -> Result<(), Error> {
     for attempt in 0.. {
-        let awaits_bump = member.node.stale_read(|machine| machine.state.awaits_bump()).await;
-        let Ok(awaits_bump) = awaits_bump else { return false };
+        let read = || member.node.stale_read(|machine| machine.state.awaits_bump());
+        let awaits_bump = LocalMember::until_accepted(read).await?;
         if !awaits_bump {
             break;
         }
@@ -285,12 +288,14 @@ pub(super) async fn bump_revision(member: &LocalMember, revision_max: Option<i64
             continue;
         }
 
-        if propose_bump(member, revision_max).await.is_err() {
+        // A failed proposal may still be applied, so the next attempt reads the state again.
+        let proposed = propose_bump(member, revision_max).await;
+        if proposed.is_err() {
             sleep(BUMP_PAUSE).await;
         }
     }
 
-    true
+    Ok(())
 }
 
 /// Proposes to raise the revision, and logs the result if the proposal is applied.

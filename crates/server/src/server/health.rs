@@ -9,6 +9,9 @@ use tonic_health::server::HealthReporter;
 use crate::member::LocalMember;
 use crate::member::availability::{LEADERLESS, STOPPING};
 
+/// The service name by which gRPC's health protocol refers to the whole server.
+const WHOLE_SERVER: &str = "";
+
 /// Reports each change of the availability to the log and to the gRPC health service.
 ///
 /// Clients choose their member by that service, so it fails only while the member drains.
@@ -23,7 +26,7 @@ pub(super) async fn report(member: Arc<LocalMember>, health: HealthReporter) {
         if now.is_draining() != before.is_draining() {
             let status =
                 if now.is_draining() { ServingStatus::NotServing } else { ServingStatus::Serving };
-            health.set_service_status("", status).await;
+            health.set_service_status(WHOLE_SERVER, status).await;
         }
 
         if now != before && is_worth_logging(&member, now) {
@@ -31,9 +34,7 @@ pub(super) async fn report(member: Arc<LocalMember>, health: HealthReporter) {
         }
 
         before = now;
-        if changes.changed().await.is_err() {
-            return;
-        }
+        let Ok(()) = changes.changed().await else { return };
     }
 }
 

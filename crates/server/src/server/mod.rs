@@ -272,18 +272,18 @@ impl Server {
     fn start_listeners(&mut self, config: ServerConfig, host: &Host) -> Result<(), ServerError> {
         let member = &self.member;
 
-        let published = member.lifecycle.availability.clone();
+        let current = member.lifecycle.availability.clone();
         let election_timeout = member.settings.election_timeout;
-        self.tasks.spawn(availability::track(member.node.clone(), published, election_timeout));
+        self.tasks.spawn(availability::track(member.node.clone(), current, election_timeout));
 
         let (reporter, _) = tonic_health::server::health_reporter();
         self.tasks.spawn(health::report(member.clone(), reporter.clone()));
 
-        let mut access = config.web_access;
+        let mut web_access = config.web_access;
         for url in &config.advertise_client_urls {
-            access.add_url(url);
+            web_access.add_url(url);
         }
-        let router = Router::new(member, reporter, access, config.enable_gateway);
+        let router = Router::new(member, reporter, web_access, config.enable_gateway);
         let handler = Arc::new(ClientHandler { router });
 
         let settings = listen::Settings {
@@ -314,7 +314,7 @@ impl Server {
         let ready = async {
             self.member.lifecycle.caught_up.wait().await;
             self.member.until(|current| current.impairment() != Some(Impairment::CatchingUp)).await;
-            self.member.node.linearize().await.is_ok()
+            LocalMember::until_accepted(|| self.member.node.linearize()).await.is_ok()
         };
 
         tokio::select! {

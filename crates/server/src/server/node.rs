@@ -14,7 +14,8 @@ use crate::common::data_dir::{self, files};
 use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::limits::memory::Memory;
 
-/// Creates the data directory. If it holds etcd's data, imports that.
+/// Creates the data directory, and finishes an installation of files that a crash has interrupted.
+/// If the directory holds etcd's data, imports that.
 pub(super) async fn prepare_data_dir(config: &ServerConfig) -> Result<(), ServerError> {
     if data_dir::is_vacant(&config.data_dir) {
         // A refused start must leave no directory, because scripts take one for data.
@@ -44,7 +45,8 @@ pub(super) async fn prepare_data_dir(config: &ServerConfig) -> Result<(), Server
     Ok(())
 }
 
-/// Returns the settings of the node, and moves the peer listeners into them.
+/// Finds the member's identity, which may need a call to the cluster. Returns the settings of the
+/// node, and moves the peer listeners into them.
 pub(super) async fn node_config(
     config: &mut ServerConfig,
     names: Names,

@@ -84,6 +84,7 @@ async fn health_failure(member: &LocalMember, uri: &Uri) -> Option<String> {
         return Some(reason);
     }
 
+    // A linearizable read proves that a quorum is reachable. It comes last, because it may wait.
     if let Err(error) = member.linearize().await {
         return Some(error.to_string());
     }
@@ -151,7 +152,8 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
     run_probe(&shared.member, &uri, "readyz", &READY).await
 }
 
-/// Runs the check that the path names, or else all checks that are not excluded.
+/// Runs the check that the path names, or else all checks that are not excluded. Also counts each
+/// outcome in the metrics.
 async fn run_probe(
     member: &LocalMember,
     uri: &Uri,

@@ -251,7 +251,7 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
     page.gauge("etcd_server_quota_backend_bytes", "The quota.", member.data.quota.limit());
 }
 
-/// Adds the size and the revisions of the store.
+/// Adds the size and the revisions of the store, and its numbers of keys and leases.
 fn add_store(page: &mut Page, member: &LocalMember) {
     let store = member.data.reader.status();
 

@@ -69,11 +69,14 @@ fn involves_users(detail: &EntryDetail) -> bool {
 
 /// Removes the parts of one status that the caller may not see, and returns their number.
 fn remove_private(call: &Call, status: &mut Value) -> usize {
-    // A member that is behind cannot decide who may see newer data.
+    // A member that is behind cannot decide who may see newer data. A missing revision is `None`,
+    // which compares as the oldest.
     let is_current = status["auth_revision"].as_u64() <= call.member.access.auth_revision();
     let may_see = |access: Access<'_>| is_current && call.is_allowed(access);
 
     let mut removed = 0;
+
+    // The log entries name keys and users, so only an administrator may see them.
     if let Some(Value::Array(entries)) = status.get_mut("log") {
         removed += entries.extract_if(.., |_| !may_see(Access::Admin)).count();
     }

@@ -39,11 +39,12 @@ struct Page {
 }
 
 impl Scrapes {
-    /// Returns a shared page, or the result of `render`.
+    /// Returns a shared page, or the result of `render`. Waits for a rendering that is under way.
     pub(crate) async fn page(
         &self,
         render: impl FnOnce() -> Result<String, String> + Send + 'static,
     ) -> Result<Bytes, String> {
+        // The time is taken before the wait, so that a page begun meanwhile can answer this scrape.
         let arrived = Instant::now();
         let mut latest = self.latest.clone().lock_owned().await;
         if let Some(page) = &*latest

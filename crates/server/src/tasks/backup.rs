@@ -183,15 +183,18 @@ impl Runner<'_> {
                 }
             };
 
+            // The work never completes, so only a change of the leadership ends it.
             tokio::select! {
                 _ = work => {}
                 changed = leadership.wait_for(|now| now.leader_term() != term) => {
+                    // The channel closes when the node stops.
                     if changed.is_err() {
                         return;
                     }
                 }
             }
 
+            // Only the uploader has a progress, and this member may no longer be the uploader.
             self.member.backup.progress.send_replace(None);
         }
     }
@@ -416,6 +419,7 @@ impl quorate_backup::Member for Leader<'_> {
         }
     }
 
+    /// Logs an event of the uploader.
     fn notice(&self, notice: Notice) {
         match notice {
             Notice::Opened(url) => tracing::info!(url, "uploading the backup"),

@@ -19,7 +19,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Runs until the task is aborted. `resident_bytes` measures the memory of this member.
+/// Samples the memory until the task is aborted. If memory is short, defragments the state, limits
+/// large responses, lowers the quota, and warns. `resident_bytes` measures this member's memory.
 pub(crate) async fn run(
     member: Arc<LocalMember>,
     memory: Memory,
@@ -42,6 +43,7 @@ pub(crate) async fn run(
             }
         }
 
+        // The check skips a round in which the memory or the size of the state is unknown.
         let Some(resident) = resident_bytes() else { continue };
         let Some(sample) = take_sample(&member, resident) else { continue };
         check.on_sample(start.elapsed(), sample);

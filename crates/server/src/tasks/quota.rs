@@ -54,8 +54,11 @@ async fn check_learner(member: &LocalMember) {
             continue;
         }
 
+        // A replay passes old states, so the judgement depends on whether the member has caught up.
         let read = timeout(LEARNER_READ_TIMEOUT, member.node.linearize()).await;
         let is_current = matches!(read, Ok(Ok(())));
+
+        // The list is unavailable only if the node has stopped.
         let Ok(members) = member.node.members().await else { return };
 
         let fit = judge_learner(member, &members, is_current);
@@ -89,7 +92,8 @@ enum Fit {
     TooSmall,
 }
 
-/// Judges a member. `is_current` is true if a read has just confirmed that it has caught up.
+/// Judges whether a member without a vote can hold the cluster's data. `is_current` is true if a
+/// read has just confirmed that it has caught up.
 fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool) -> Fit {
     // The cluster already respects the quota of a voter that only replaces its disk.
     if members.iter().any(|info| info.id == member.identity.id && info.is_voter) {
@@ -104,7 +108,8 @@ fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool)
 
     // A replay of the log passes old states, which may be larger than the present one. Such a state
     // matters only if it exhausts the memory.
-    if !is_current || usage.freed < member.data.reader.compacted() {
+    let has_unfreed_history = || usage.freed < member.data.reader.compacted();
+    if !is_current || has_unfreed_history() {
         let in_memory = Usage { limit: member.data.quota.ceiling.load(Ordering::Relaxed), ..usage };
         return if in_memory.is_far_exceeded() { Fit::TooSmall } else { Fit::Unknown };
     }

@@ -102,6 +102,8 @@ pub(crate) async fn run(member: Arc<LocalMember>, data_dir: PathBuf) {
 /// Proposes the hash in `file` until the cluster accepts or rejects it, and then removes the file.
 async fn complete(member: &LocalMember, file: &Path) -> io::Result<()> {
     let password_hash = PasswordHash::from_bcrypt(&fs::read(file)?);
+
+    // A malformed hash is parsed as the default one, which matches no password.
     if password_hash == PasswordHash::default() {
         return Err(io::Error::other("the file contains no password hash"));
     }
@@ -114,6 +116,7 @@ async fn complete(member: &LocalMember, file: &Path) -> io::Result<()> {
             reply @ (Ok(()) | Err(Error::Auth(_))) => break reply,
             // The file remains, so the next start repeats the reset.
             Err(Error::Stopped) => return Ok(()),
+            // Any other error leaves the reset undecided, so it is proposed again.
             Err(_) => tokio::time::sleep(member.settings.election_timeout).await,
         }
     };

@@ -21,29 +21,35 @@ use crate::member::LocalMember;
 /// The time between two updates of the voters' quotas.
 const QUOTAS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the expiry of leases, the redelivery, the quota's check, the automatic compaction and the
-/// comparison of the clocks.
-pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCompaction>) {
+/// Runs the expiry of leases, the redelivery, the quota's check and the automatic compaction. Also
+/// keeps the list of the voters' quotas current, and compares the clocks.
+pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<AutoCompaction>) {
     let member = &*member;
-    let no_signal = &Notify::new();
 
+    // Nothing notifies this signal. Its tasks wake up only at a deadline or with a new leadership.
+    let no_signal = &Notify::new();
     let expiry = run(member, LeaseExpiry::default(), no_signal);
-    let redelivery = run(member, Redelivery::default(), &member.data.waiters.deliveries);
-    let quota = async {
-        member.lifecycle.caught_up.wait().await;
-        let check =
-            QuotaCheck::new(member.identity.id, member.settings.election_timeout, compaction);
-        run(member, check, &member.data.quota.exceeded).await;
-    };
     let compaction = async {
-        let Some(mode) = compaction else { return };
+        let Some(mode) = compaction_mode else { return };
         run(member, Compaction::new(mode), no_signal).await;
+    };
+
+    // Each delivery wakes this task, because it may bring an earlier deadline.
+    let redelivery = run(member, Redelivery::default(), &member.data.waiters.deliveries);
+
+    let quota_check = async {
+        // A replay of the log passes old states, whose size must not change an alarm.
+        member.lifecycle.caught_up.wait().await;
+
+        let election_timeout = member.settings.election_timeout;
+        let check = QuotaCheck::new(member.identity.id, election_timeout, compaction_mode);
+        run(member, check, &member.data.quota.exceeded).await;
     };
 
     tokio::join!(
         expiry,
         redelivery,
-        quota,
+        quota_check,
         compaction,
         follow_quotas(member),
         member.follow_clocks()
@@ -122,6 +128,8 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
                 Some(deadline) => deadline.saturating_sub(timers.now()),
                 None => Duration::MAX,
             };
+
+            // The task is woken in the same way by the signal and by the deadline.
             timeout(pause, wake.notified()).await.ok();
             Ok(Event::Woken)
         }

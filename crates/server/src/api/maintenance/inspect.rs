@@ -40,6 +40,9 @@ const REVISIONS_MAX: usize = 10_000;
 /// The size of the names at which a page of children ends.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// The number of levels between a prefix and its children.
+const CHILD_DEPTH: usize = 1;
+
 /// The memory of a row without its name.
 const ROW_BYTES: usize = 128;
 
@@ -55,7 +58,8 @@ pub(crate) async fn list(call: &Call, request: ListRequest) -> Result<ListRespon
     read(call, &prefix, move |view, ranges| children(view, ranges, &request, limit)).await
 }
 
-/// Returns one page with at most `limit` children of the requested prefix.
+/// Returns one page with at most `limit` children of the requested prefix. The page covers only
+/// the keys in `ranges`, and begins after the child `request.after`.
 fn children(
     view: &View,
     ranges: &[KeyRange],
@@ -73,6 +77,7 @@ fn children(
             key_after_child(&request.after, prefix_len).max(range.start.clone())
         };
 
+        // Each step skips all keys of one child.
         while let Some(pair) = view.first(&next_key, &range.end) {
             let child = child_at(view, pair, prefix_len, &range.end)?;
             next_key = key_after_child(&child.name, prefix_len);
@@ -100,7 +105,8 @@ fn child_at(
     prefix_len: usize,
     range_end: &Bytes,
 ) -> Result<Child, quorate_store::Error> {
-    let Some(name_len) = level_end(&first.key, prefix_len, 1) else {
+    let Some(name_len) = level_end(&first.key, prefix_len, CHILD_DEPTH) else {
+        // No `/` follows the prefix, so the child is a single key.
         return Ok(Child {
             name: Bytes::copy_from_slice(&first.key),
             value_bytes: first.value.len() as u64,
@@ -110,15 +116,15 @@ fn child_at(
     };
 
     let name = Bytes::copy_from_slice(&first.key[..name_len]);
-    let count = RangeRequest {
+    let count_request = RangeRequest {
         key: first.key,
         range_end: lower_end(key_after_child(&name, prefix_len), range_end.clone()),
         count_only: true,
         ..Default::default()
     };
 
-    let keys = view.range(&count)?.count.unsigned_abs();
-    Ok(Child { name, keys, ..Child::default() })
+    let key_count = view.range(&count_request)?.count.unsigned_abs();
+    Ok(Child { name, keys: key_count, ..Child::default() })
 }
 
 /// Returns the lowest key after a child. If the child is a level, this skips all of its keys.
@@ -129,14 +135,15 @@ fn key_after_child(name: &[u8], prefix_len: usize) -> Bytes {
     if is_level { prefix_range(name).end } else { [name, &[0]].concat().into() }
 }
 
-/// Sums the keys and their bytes for each prefix.
+/// Groups the readable keys below a prefix by their first `depth` levels. Returns the keys and
+/// bytes of the largest groups, and the total.
 pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageResponse, Error> {
     let limit = row_limit(request.limit, ROWS_DEFAULT)?;
     let depth = request.depth.max(1) as usize;
     let prefix_len = request.prefix.len();
     let total_name = request.prefix.slice(..prefix_len.min(NAME_BYTES_MAX));
 
-    let sum = move |view: &View, ranges: &[KeyRange]| {
+    let sum_groups = move |view: &View, ranges: &[KeyRange]| {
         let mut largest = Largest { limit, ..Largest::default() };
 
         for range in ranges {
@@ -151,7 +158,7 @@ pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageRes
         Ok(largest.finish(view.revision(), total_name))
     };
 
-    read(call, &request.prefix, sum).await
+    read(call, &request.prefix, sum_groups).await
 }
 
 /// The size of a group of keys.
@@ -279,7 +286,8 @@ struct LockList {
 }
 
 impl LockList {
-    /// Adds a key to its lock, if it is a claim.
+    /// Adds a key to its lock, if it is a claim. To bound the memory, skips long names, and keeps
+    /// only the first locks, their oldest claims, and the beginning of each value.
     fn add(&mut self, summary: &KeySummary<'_>) {
         let Some(value) = summary.value else { return };
         let Some(name) = lock_name(summary.key, summary.lease) else { return };
@@ -319,7 +327,8 @@ fn lock_name(key: &[u8], lease: i64) -> Option<&[u8]> {
     key.strip_suffix(&suffix[..])
 }
 
-/// Returns the recent load on this member.
+/// Returns the recent load on this member for the prefixes that the caller may read. Root also
+/// receives the load of each client and user, and the slowest watchers.
 pub(crate) async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
     call.catch_up().await?;
     call.authorize_read(Access::AnyUser).await?;
@@ -375,7 +384,8 @@ pub(crate) async fn times(call: &Call, request: TimesRequest) -> Result<TimesRes
     Ok(call.member.in_time(convert).await??)
 }
 
-/// Answers a request for times. In both messages, 0 stands for an absent or unknown value.
+/// Converts the requested revisions into times, and the requested time into a revision. In both
+/// messages, 0 stands for an absent or unknown value.
 fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> TimesResponse {
     let times = state.times();
     let store = state.store().status();
@@ -392,7 +402,8 @@ fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> 
         response.unix_ms.push(seconds.unwrap_or(0).saturating_mul(MILLIS_PER_SECOND));
     }
 
-    if request.unix_ms == 0 {
+    let wants_revision = request.unix_ms != 0;
+    if !wants_revision {
         return response;
     }
 
@@ -414,7 +425,9 @@ async fn read<T: Message + 'static>(
     prefix: &[u8],
     read: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
 ) -> Result<T, Error> {
-    call.await_read(None, false).await?;
+    let staleness = None;
+    let is_serializable = false;
+    call.await_read(staleness, is_serializable).await?;
     call.authorize_read(Access::AnyUser).await?;
     let ranges = readable_ranges(call, prefix);
 
@@ -441,6 +454,8 @@ async fn read<T: Message + 'static>(
     }
 
     let response = result?;
+
+    // The size of the response is now known, so the rest of the charge is released.
     delivery.shrink_to(ROW_BYTES * ROWS_MAX + 2 * response.encoded_len());
     Ok(response)
 }

@@ -32,6 +32,7 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
         call.catch_up().await?;
     }
 
+    // A stale member reports 0 for the numbers that it does not know yet.
     let is_stale = !member.lifecycle.has_caught_up();
     let node = member.node.status();
     let revision = if is_stale { 0 } else { member.data.reader.revision() };
@@ -119,6 +120,7 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
             let text = "quorate: the alarm CORRUPT is not supported; stop the member instead";
             return Err(Error::Unsupported(text.into()));
         }
+        // No alarm of these types is ever active, so there is nothing to list or to change.
         (_, AlarmType::None | AlarmType::Corrupt) => Vec::new(),
     };
 
@@ -258,12 +260,18 @@ pub(crate) async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Er
 }
 
 /// Hashes the local state up to a revision, as etcd does, so that members can be compared.
+/// Revision 0 selects the current one. Only an administrator may call this.
 pub(crate) async fn hash_kv(
     call: &Call,
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Error> {
     let member = &call.member;
+
+    // The permit precedes the view, so that a waiting call does not keep an old state in memory.
     let permit = member.resources.scans.permit().await;
+
+    // A member that replays its log has old data and old users, so it first catches up. The check
+    // follows the view, so that the permissions are at least as new as the hashed data.
     call.catch_up().await?;
     let view = member.data.reader.view();
     call.authorize_read(Access::Admin).await?;
@@ -286,10 +294,12 @@ pub(crate) async fn hash_kv(
     // Joining the task can fail only while the process exits.
     let hash = hashing.await.map_err(|_| Error::Stopped)??;
 
-    let hash_revision = if revision == 0 { current_revision } else { revision };
+    let wants_current = revision == 0;
+    let hash_revision = if wants_current { current_revision } else { revision };
     let header = Some(member.header(current_revision));
     let response = HashKvResponse { header, hash, compact_revision, hash_revision };
 
+    // A later call needs this value once its revision is compacted.
     member.data.hashes.remember(response);
     Ok(response)
 }

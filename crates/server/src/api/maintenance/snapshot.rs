@@ -116,6 +116,8 @@ async fn start(
     let compacted = content.store.view().status().compacted;
     let header = if format.has_header() { Some(member.header(revision)) } else { None };
 
+    // The chunks pass from the writer's thread through the download's task to the response. Either
+    // of the two may end last, so they share the permit.
     let permit = Arc::new(permit);
     let download = Download { member: member.clone(), format, compacted, permit: permit.clone() };
     let written = spawn_writer(content, info, format, permit);
@@ -158,6 +160,7 @@ fn spawn_writer(
             tracing::warn!(%error, "snapshot download aborted: the backup cannot be written");
         }
 
+        // The thread holds the permit, because the scan may outlast the download.
         drop(permit);
     });
 
@@ -265,6 +268,7 @@ async fn forward(
             }
             // The writer has finished or failed.
             Ok(None) => return,
+            // The writer is slow. An empty chunk shows the client that the download is alive.
             Err(_) if format.has_heartbeats() => {
                 Chunk { bytes: Bytes::new(), remaining_bytes, is_last: false }
             }
@@ -276,7 +280,8 @@ async fn forward(
 
         tokio::select! {
             sent = sender.send(chunk) => {
-                if sent.is_err() {
+                let has_client_left = sent.is_err();
+                if has_client_left {
                     return;
                 }
             }

@@ -71,14 +71,15 @@ impl Directory {
         let Some(folder) = self.open_folder(folder)? else { return Ok(Vec::new()) };
 
         let mut entries = Vec::new();
-        for (count, entry) in Dir::read_from(&folder)?.enumerate() {
-            if LISTING_MAX < count {
+        for (position, entry) in Dir::read_from(&folder)?.enumerate() {
+            if LISTING_MAX < position {
                 return Err(io::Error::other(format!(
                     "it has over {LISTING_MAX} entries; remove the files that are no part of the \
                      backup"
                 )));
             }
 
+            // The archive writes only names in UTF-8, so any other file is no part of it.
             let entry = entry?;
             let Ok(name) = entry.file_name().to_str() else { continue };
             if matches!(name, "." | "..") {

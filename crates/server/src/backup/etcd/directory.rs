@@ -81,21 +81,23 @@ pub(crate) fn import_directory(
 ) -> Result<Option<Cluster>, ImportError> {
     // The open file holds the lock, which keeps etcd out until the import has ended.
     let Some(file) = lock_database(data_dir)? else { return Ok(None) };
-    let database = files(data_dir);
+    let database_path = files(data_dir);
 
     let wal = read_wal(data_dir, wal_dir)?;
     let metadata =
-        Metadata::read(&file, &wal).map_err(|problem| BackupError::new(&database, problem))?;
+        Metadata::read(&file, &wal).map_err(|problem| BackupError::new(&database_path, problem))?;
     let name = check_importable(data_dir, &wal, &metadata)?.name.clone();
 
     // The database in a data directory has no checksum.
-    let backup = Backup::read(&database, &file, HashCheck::Skip)?;
+    let backup = Backup::read(&database_path, &file, HashCheck::Skip)?;
     for warning in &backup.warnings {
         tracing::warn!("{warning}");
     }
 
-    // If the restore had a list, the operator has chosen the members, so the settings may differ.
+    // etcd stores only the ids that it has derived from the token, so the token is unknown.
     let cluster = Cluster { id: wal.cluster, token: 0, members: metadata.members };
+
+    // If the restore had a list, the operator has chosen the members, so the settings may differ.
     let checks_settings = !wal.has_run() && cluster.list() == DEFAULT_CLUSTER;
 
     // An import keeps the revision and the history.
@@ -161,8 +163,11 @@ struct Metadata {
 }
 
 impl Metadata {
+    /// Reads the database's applied index, and the descriptions of the members in `wal`.
     fn read(file: &File, wal: &Wal) -> Result<Self, Problem> {
         let mut reader = Reader::open(file, file.metadata()?.len())?;
+
+        // Without a valid index, the database counts as behind every write in the log.
         let meta = reader.pairs(bucket::META)?;
         let applied_index =
             meta.get(field::CONSISTENT_INDEX).and_then(|value| decode_number(value)).unwrap_or(0);
@@ -176,6 +181,8 @@ impl Metadata {
                 Some(stored) if wal.has_run() => stored,
                 Some(_) | None => logged,
             };
+
+            // A member without a valid description is left out, which `check_importable` rejects.
             if let Ok(Description { name, peer_urls }) = serde_json::from_slice(json) {
                 members.push(InitialMember { id, name, peer_urls });
             }

@@ -31,7 +31,8 @@ pub(crate) fn read(file: impl Read + Seek, check: HashCheck) -> Result<Backup, P
     read_with(file, check, None)
 }
 
-/// Reads a file. With `estimate`, it only measures the keys and leases, and leaves the store empty.
+/// Reads a snapshot of etcd, and verifies its checksum if `check` requires that. With `estimate`,
+/// it only measures the keys and leases, and leaves the store empty.
 pub(crate) fn read_with(
     mut file: impl Read + Seek,
     check: HashCheck,
@@ -44,7 +45,10 @@ pub(crate) fn read_with(
     if check == HashCheck::Verify && has_sum {
         file.rewind()?;
         let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, &mut file));
-        hashing.verify(database_bytes, database_bytes)?;
+
+        // Nothing is hashed yet, and the checksum directly follows the database.
+        let unread = database_bytes;
+        hashing.verify(unread, database_bytes)?;
     }
 
     // A truncated file lacks its checksum too. Opening it first reports the truncation instead.
@@ -59,6 +63,8 @@ pub(crate) fn read_with(
     let author = database.read_author()?;
     let store = database.read_store(&meta, estimate)?;
     let topics = database.read_topics()?;
+
+    // This comes last, because only now have all known buckets been read.
     database.check_unread()?;
 
     Ok(Backup {
@@ -157,7 +163,7 @@ impl<R: Read + Seek> Database<R> {
     }
 
     /// Loads the leases and the keys. With `estimate`, only measures them, and returns an empty
-    /// store.
+    /// store. Adds a warning for each reason why HashKV will differ from etcd's.
     fn read_store(
         &mut self,
         meta: &BTreeMap<Bytes, Bytes>,
@@ -231,6 +237,7 @@ impl<R: Read + Seek> Database<R> {
             Ok(())
         })?;
 
+        // Only quorate writes this bucket, and only if topics have been used.
         let mut topics = Topics::new();
         if bytes.is_empty() {
             return Ok(topics);

@@ -68,7 +68,10 @@ impl Wal {
             last_write: scan.snapshot.index,
             has_v2_keys: scan.has_v2_keys,
         };
-        if scan.snapshot.index != 0 {
+
+        // The index 0 marks a log that has had no snapshot yet.
+        let has_snapshot = scan.snapshot.index != 0;
+        if has_snapshot {
             wal.load_snapshot(scan.snapshot, snap_dir)?;
         }
 
@@ -120,12 +123,14 @@ impl Wal {
         match effect {
             Effect::None => {}
             Effect::Write => self.last_write = index,
+            // An uncommitted change may still be replaced, so the members are uncertain.
             Effect::Change(_) if commit_index < index => self.is_changing = true,
             Effect::Change(Change { kind: REMOVE, member, .. }) => {
                 self.members.remove(&member);
             }
             // The database has the result, which differs if etcd has rejected the update.
             Effect::Change(Change { kind: UPDATE, .. }) => self.last_write = index,
+            // The remaining kinds add a voter or a learner.
             Effect::Change(Change { member, description, .. }) => {
                 self.members.insert(member, description);
             }

@@ -118,13 +118,20 @@ where
     type Data = Bytes;
     type Error = Status;
 
+    /// Encodes the messages that are ready, and returns the next frame, or finally the trailers.
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
         let Self { encoder, messages, state } = self.get_mut();
 
         // A stream that is always ready must still leave its thread to other tasks.
-        let turn = ready!(poll_proceed(context));
+        let task_budget = ready!(poll_proceed(context));
 
-        while encoder.fill(context) && matches!(state, State::Open) {
+        loop {
+            // The pending message is continued even if the stream has ended.
+            let accepts_message = encoder.fill(context);
+            if !accepts_message || !matches!(state, State::Open) {
+                break;
+            }
+
             match messages.poll_next_unpin(context) {
                 Poll::Ready(Some(message)) => {
                     let pushed = message.and_then(|message| encoder.push_message(message));
@@ -137,8 +144,9 @@ where
             }
         }
 
+        // If no frame is ready, either `fill` or the stream of messages has registered the waker.
         let frame = ready!(encoder.next_frame(state));
-        turn.made_progress();
+        task_budget.made_progress();
         Poll::Ready(frame)
     }
 
@@ -178,7 +186,7 @@ pub(super) struct Encoder {
     piece: Vec<u8>,
     pending: Option<Box<Pending>>,
     /// The wait for the memory of the pending or the next message.
-    turn: Option<BoxFuture<'static, ()>>,
+    reservation: Option<BoxFuture<'static, ()>>,
     /// True if the call has reserved memory for a message that it has not taken yet.
     is_ahead: bool,
     /// True if the charge ends with the current message.
@@ -200,7 +208,7 @@ impl Encoder {
             delivery,
             piece: Vec::new(),
             pending: None,
-            turn: None,
+            reservation: None,
             is_ahead: false,
             releases: false,
         }
@@ -247,8 +255,9 @@ impl Encoder {
             return;
         }
 
+        // Any other message is encoded in pieces by `fill`, once its memory is reserved.
         let Division { parts, own_bytes } = content.split(length);
-        self.turn = self.reserve_or_wait(own_bytes + flight_bytes, is_small);
+        self.reservation = self.reserve_or_wait(own_bytes + flight_bytes, is_small);
         self.pending = Some(Box::new(Pending { length: Some(prefix), part: Bytes::new(), parts }));
     }
 
@@ -270,12 +279,12 @@ impl Encoder {
 
     /// Continues the pending message. Returns true if it is complete, and the piece has room.
     pub(super) fn fill(&mut self, context: &mut Context<'_>) -> bool {
-        if let Some(turn) = &mut self.turn {
+        if let Some(reservation) = &mut self.reservation {
             // The current piece leaves first, because its charge must end before the next begins.
-            if !self.piece.is_empty() || turn.poll_unpin(context).is_pending() {
+            if !self.piece.is_empty() || reservation.poll_unpin(context).is_pending() {
                 return false;
             }
-            self.turn = None;
+            self.reservation = None;
         }
 
         if let Some(pending) = &mut self.pending {
@@ -301,7 +310,8 @@ impl Encoder {
 
         self.is_ahead = true;
         let fits = self.delivery.try_reserve(AHEAD_BYTES);
-        self.turn = if fits { None } else { Some(self.delivery.reserve(AHEAD_BYTES).boxed()) };
+        self.reservation =
+            if fits { None } else { Some(self.delivery.reserve(AHEAD_BYTES).boxed()) };
         fits
     }
 
@@ -335,6 +345,7 @@ impl Encoder {
 impl Pending {
     /// Copies parts until the piece is full. Returns true at the end of the message.
     fn fill(&mut self, piece: &mut Vec<u8>) -> bool {
+        // The message begins with the prefix, which holds its length.
         if let Some(length) = self.length.take() {
             let message_bytes = PREFIX_BYTES + length as usize;
             let free_bytes = PIECE_BYTES.saturating_sub(piece.len());

@@ -61,7 +61,8 @@ impl Responses {
 }
 
 impl Queued {
-    /// Shortens a response that needs fragments to the first one, and returns the rest.
+    /// Shortens a response that needs fragments to the first one, and returns the rest. Returns
+    /// `None` if the response stays whole.
     fn split_fragment(&mut self, bytes_max: usize) -> Option<Self> {
         if !self.allows_fragments || self.length < bytes_max {
             return None;

@@ -99,8 +99,11 @@ async fn verify(call: &Call, user: &str, password: &str) -> Result<Identity, Err
     let client = call.caller.address();
     let guess = Guess { user: user.into(), password: password.into(), hash, client };
     let AccessControl { tokens, passwords, .. } = &call.member.access;
-    if tokens.has_provider() && passwords.verify(guess).await? {
-        return Ok(Identity { user: user.into(), revision });
+    if tokens.has_provider() {
+        let is_correct = passwords.verify(guess).await?;
+        if is_correct {
+            return Ok(Identity { user: user.into(), revision });
+        }
     }
 
     // The audit log records the denial, even if the client receives another error.
@@ -144,12 +147,12 @@ impl StoredPassword {
 }
 
 /// Creates root and enables users, unless the cluster ever had a user or a role. One log entry does
-/// both, so all members may try at once. Returns false if the member stops first.
-pub(crate) async fn bootstrap(call: &Call, password: Password) -> bool {
+/// both, so all members may try at once. Fails only if the member stops first.
+pub(crate) async fn bootstrap(call: &Call, password: Password) -> Result<(), Error> {
     while call.member.access.auth.view().is_untouched() {
         let Err(error) = propose_root(call, &password).await else { break };
         if call.member.node.halted().is_some() {
-            return false;
+            return Err(Error::Stopped);
         }
 
         tracing::warn!(%error, "failed to create the user root; retrying");
@@ -162,7 +165,7 @@ pub(crate) async fn bootstrap(call: &Call, password: Password) -> bool {
              to a cluster that never had users; run `quorate auth enable`"
         );
     }
-    true
+    Ok(())
 }
 
 /// Hashes root's password, and proposes the entry that creates root and enables users.

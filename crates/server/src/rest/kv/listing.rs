@@ -51,7 +51,7 @@ struct Params {
     count_only: bool,
 }
 
-/// Handles `GET /kv`.
+/// Handles `GET /kv`, and returns one page of the keys with a prefix.
 pub(crate) async fn list(call: Call, uri: Uri) -> Reply {
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;

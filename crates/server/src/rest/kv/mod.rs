@@ -111,8 +111,9 @@ pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiErro
     encoding.bytes(&value)
 }
 
-/// Handles `PUT /kv/K`.
+/// Handles `PUT /kv/K`. A precondition, an expiry or a fencing token turns it into a transaction.
 pub(super) async fn write(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
+    // Parsing the body consumes the request, so the options are read first.
     let condition = Condition::of(request.headers())?;
     let expiry = Expiry::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
@@ -160,7 +161,7 @@ pub(super) async fn read(call: Call, PathTail(key): PathTail, request: Request) 
     Ok(with_etag(body.line(&call), pair.mod_revision))
 }
 
-/// Handles `DELETE /kv/K`.
+/// Handles `DELETE /kv/K`. Fails if the key is missing, or a precondition or fencing token fails.
 pub(super) async fn delete(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let session = request::idempotency::session(request.headers())?;
     let condition = Condition::of(request.headers())?;
@@ -172,6 +173,7 @@ pub(super) async fn delete(call: Call, PathTail(key): PathTail, request: Request
     let removed = match condition {
         None => delete_range(&call, session, fence, delete).await?,
         Some(condition) => {
+            // One transaction checks the precondition and deletes, so no write can come between.
             let key = delete.key.clone();
             let change = request_op::Request::RequestDeleteRange(delete);
             let txn = change_if(condition, key.clone(), change);
@@ -309,6 +311,7 @@ async fn transact(
     expiry: Expiry,
     mut txn: TxnRequest,
 ) -> Result<Transacted, ApiError> {
+    // The token is compared inside the transaction, so the lock cannot be lost before the write.
     if let Some(fence) = &fence {
         fence.guard(&mut txn);
     }
@@ -329,6 +332,7 @@ async fn transact(
         }
     };
 
+    // A stale token is an error. The caller handles a failure of its own conditions.
     if let Some(fence) = &fence {
         fence.check(&transacted.reply)?;
     }

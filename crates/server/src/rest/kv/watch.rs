@@ -96,7 +96,7 @@ impl From<Error> for Line {
 const COMPACTED: &str =
     "the requested revision is compacted; read the keys again and watch from their revision";
 
-/// Handles `GET /watch`.
+/// Handles `GET /watch`, and streams the changes below a prefix as lines of JSON.
 pub(crate) async fn stream(call: Call, uri: Uri) -> Reply {
     // A watch lasts as long as its client wants, so it is never a slow request.
     call.measurements.on_waiting();
@@ -185,11 +185,15 @@ impl Stream {
             // All lines are encoded, so their charge can end once the client has read them.
             self.delivery.release();
 
+            // A draining member ends the watch, so that its client moves to another member. The
+            // clone is needed because `write_next` borrows all of `self`.
             let member = self.member.clone();
             let written = tokio::select! {
                 written = self.write_next() => written,
                 error = member.drained() => Err(error.into()),
             };
+
+            // The status was sent long ago, so an error becomes the last line of the body.
             if let Err(last_line) = written {
                 self.write(&last_line);
                 self.is_ending = true;

@@ -69,6 +69,9 @@ impl Bucket {
         let root = Path::parse(path).map_err(|error| Error::new(format!("its path: {error}")))?;
 
         let settings = Settings::new(bucket, variables)?;
+
+        // The advice is appended to later errors. Missing credentials are no error yet, because
+        // the host may have an instance role.
         let advice = if settings.has_credentials() {
             ""
         } else {
@@ -92,7 +95,7 @@ impl Bucket {
 
         let mut entries = Vec::new();
         let mut page_token = None;
-        for pages in 1.. {
+        for pages_read in 1.. {
             let page = self.list_page(&folder, &prefix, page_token).await?;
             for subfolder in &page.result.common_prefixes {
                 entries.extend(entry_below(&prefix, subfolder, None));
@@ -103,10 +106,11 @@ impl Bucket {
 
             // The server is untrusted, and may offer further pages for ever.
             let pages_max = SPARE_PAGES + entries.len() / ENTRIES_PER_PAGE_MIN;
-            if LISTING_MAX < entries.len() || pages_max < pages {
+            if LISTING_MAX < entries.len() || pages_max < pages_read {
                 break;
             }
 
+            // The last page has no token, or an empty one.
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(entries);

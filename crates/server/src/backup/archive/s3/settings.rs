@@ -61,7 +61,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Checks the variables. An error names the invalid one.
+    /// Checks the variables, and derives the endpoint, the credentials and the TLS settings from
+    /// them. An error names the invalid variable.
     pub(super) fn new(bucket: &str, mut variables: Variables) -> Result<Self, Error> {
         // With an empty endpoint, the backup would go to Amazon instead of the intended server.
         variables.retain(|name, value| !value.is_empty() || ENDPOINTS.contains(&name.as_str()));
@@ -161,6 +162,7 @@ fn parse_name(name: &str) -> Option<Name> {
 
 /// Checks one variable. The error continues its name, and never shows its value.
 fn check(name: &str, value: &str) -> Result<(), &'static str> {
+    // The library does not know this variable, and never receives its value.
     let Some(known) = parse_name(name) else { return Ok(()) };
 
     // Our connector replaces the library's HTTP client. It always allows HTTP, and can skip the
@@ -223,6 +225,7 @@ fn parse_url(text: &str) -> Option<Url> {
 
 /// Returns the server's URL in the form that the library needs.
 fn endpoint(bucket: &str, variables: &Variables) -> Result<Option<String>, Error> {
+    // `check` has already rejected an invalid URL, so only unset variables are skipped.
     let first_set = ENDPOINTS.iter().find_map(|name| {
         let url = parse_url(variables.get(*name)?)?;
         Some((name, url))

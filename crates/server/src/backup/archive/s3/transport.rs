@@ -147,9 +147,11 @@ impl Transport {
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
+    /// Sends a request once, with limits on its time and on the size of its response. Records the
+    /// outcome in the request's [`LastAttempt`], if it has one.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let object_bytes = request.extensions().get().map(|BytesMax(bytes)| *bytes);
-        let last = request.extensions().get::<LastAttempt>().cloned().unwrap_or_default();
+        let last_attempt = request.extensions().get::<LastAttempt>().cloned().unwrap_or_default();
         let client = self.client(request.uri().host().unwrap_or_default()).map_err(http_error)?;
 
         // The deadline covers the transfers in both directions.
@@ -162,13 +164,14 @@ impl HttpService for Transport {
             Ok(response) => response,
             Err(error) => {
                 let error = http_error(error);
-                last.set(Attempt::of_failure(&error));
+                last_attempt.set(Attempt::of_failure(&error));
                 return Err(error);
             }
         };
 
+        // Even the request for a small object may receive a longer error.
         let bytes_max = object_bytes.unwrap_or(0).max(RESPONSE_BYTES_MAX);
-        Ok(restrict(response.into(), bytes_max, &last).await)
+        Ok(restrict(response.into(), bytes_max, &last_attempt).await)
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Reader<R> {
 }
 
 impl<R: Read + Seek> Reader<R> {
-    /// Opens the database in the first `bytes` bytes of `file`.
+    /// Opens the database in the first `bytes` bytes of `file`, and reads its list of buckets.
     pub(crate) fn open(file: R, bytes: u64) -> Result<Self, Problem> {
         let mut reader =
             Self { file, offset: 0, page_bytes: 0, is_read: Vec::new(), buckets: BTreeMap::new() };
@@ -50,6 +50,7 @@ impl<R: Read + Seek> Reader<R> {
         reader.is_read = vec![false; pages];
         reader.page_bytes = meta.page_bytes;
 
+        // The root tree maps the name of each bucket to that bucket.
         let root = reader.read_page(meta.root)?;
         let mut buckets = BTreeMap::new();
         reader.walk(&root, BUCKET, |name, bucket| {

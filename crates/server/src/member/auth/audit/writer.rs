@@ -132,8 +132,10 @@ impl Writer {
         }
     }
 
-    /// Writes one batch. Returns false once all handles are dropped.
+    /// Waits for one batch and writes it, with a line that counts the newly lost lines. Returns
+    /// false once all handles are dropped.
     fn step(&mut self) -> bool {
+        // The wait is limited, so that an idle log also reports its losses.
         let first = self.items.recv_timeout(REPORT_INTERVAL);
         let is_open = !matches!(first, Err(RecvTimeoutError::Disconnected));
         let mut batch = self.collect_batch(first.ok());

@@ -101,7 +101,8 @@ impl Jwt {
         self.verified.read().get(&hash(token)).cloned()
     }
 
-    /// Returns the claims of a valid token, and caches them.
+    /// Returns the claims of a valid token, and caches them. Returns `None` if the token is
+    /// malformed, forged or not current, or if it names another signing method.
     pub(crate) fn verify(&self, token: &str, now: SystemTime) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
@@ -122,6 +123,7 @@ impl Jwt {
             return None;
         }
 
+        // Clearing a full cache is safe, because its tokens can be verified again.
         let mut verified = self.verified.write();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
