@@ -400,8 +400,8 @@ fn check_member(member: &InitialMember, earlier: &[InitialMember]) -> Result<(),
     Ok(())
 }
 
-/// Sets the cluster of a member that joins, or that has joined earlier. Such a member cannot derive
-/// the cluster id from its settings.
+/// Decides whether this member founds a cluster. If it joins, or has joined earlier, sets its
+/// cluster id, which it cannot derive from its settings. `addresses` are its configured contacts.
 async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(), StartError> {
     // An earlier run may have saved the URLs of a cluster that this member must rejoin.
     let mut contacts = rejoin_urls(&config.data_dir);
@@ -416,6 +416,7 @@ async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(
         return Ok(());
     }
 
+    // Only a member without a stored identity must ask its contacts.
     if let Some(stored) = stored {
         config.cluster = stored.cluster;
     } else {

@@ -52,6 +52,7 @@ pub(crate) fn authorize(
     let lease_key = |lease, from: &[u8]| store.reader().lease_key_from(lease, from);
 
     match &entry.principal {
+        // Only a user's own entries may reach a session while access control is enabled.
         Principal::System => Decision { denial: None, session: None },
         Principal::Anonymous => {
             let denial = view.check(None, entry.access(), lease_key).err();

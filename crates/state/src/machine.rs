@@ -228,7 +228,8 @@ impl ServerState {
             return self.run_entry(command, entry);
         }
 
-        // Most entries share the mark of their second, and need not read the store's status.
+        // A mark records the time of a run of revisions. Most entries share the mark of their
+        // second, and need not read the store's status.
         let id = EntryId::new(command.term, command.index);
         let read_revision = || self.data.store.status().revision;
         let needs_mark = self.times.on_command(id, entry.time, read_revision);
@@ -239,7 +240,7 @@ impl ServerState {
         let revision_before = self.store().status().revision;
         let reply = self.run_entry(command, entry);
 
-        // A mark dates a revision, so an entry that has created none gets no mark.
+        // An entry that has created no revision gets no mark.
         let status = self.store().status();
         if revision_before < status.revision {
             self.times.add_mark(revision_before + 1, status.compacted);
@@ -247,7 +248,8 @@ impl ServerState {
         reply
     }
 
-    /// Checks the access, the session and the alarms, and executes the operation.
+    /// Checks the access, the session and the alarms, and executes the operation. Returns the reply
+    /// if this member wants it.
     fn run_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
         let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
@@ -257,6 +259,7 @@ impl ServerState {
             sessions.trim(trim.bytes_max);
         }
 
+        // `pairs_max` limits the key-value pairs in the reply. An unwanted reply needs none.
         let is_reply_wanted = command.reply_mode == ReplyMode::Reply;
         let Some(header) = session else {
             let execution = Execution {
@@ -268,7 +271,8 @@ impl ServerState {
             return is_reply_wanted.then_some(reply);
         };
 
-        // Every member builds the reply, because a retry may reach any of them.
+        // Every member builds the reply, because a retry may reach any of them. If it is only
+        // saved, it ends at a size that the session would not save anyway.
         let execution = Execution {
             term: command.term,
             reply_mode: ReplyMode::Reply,
@@ -310,7 +314,8 @@ impl ServerState {
                 topics: &topics,
                 proposers,
             };
-            head.write(out, Vec::new(), keys)
+            let no_deltas = Vec::new();
+            head.write(out, no_deltas, keys)
         }))
     }
 }
@@ -500,9 +505,11 @@ impl RawStateMachine for ServerState {
         self.capture(Box::new(move |out| store.write_to(out)))
     }
 
+    /// Captures the store's revisions as the history, and everything else as the head. The durable
+    /// deltas end at the revision `stored`.
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let stored = stored.cast_signed();
-        let store = self.data.store.checkpoint(stored);
+        let stored_revision = stored.cast_signed();
+        let store = self.data.store.checkpoint(stored_revision);
 
         // The head has the leases and the compacted revision, which change without a new revision.
         let store_head = store.head();
@@ -517,7 +524,7 @@ impl RawStateMachine for ServerState {
             base,
             revision: store.view().revision().cast_unsigned(),
             bytes: store.bytes_estimate(),
-            can_continue: store.can_continue(stored),
+            can_continue: store.can_continue(stored_revision),
             encode: Box::new(|earlier, after| store.into_delta(earlier, after.cast_signed())),
         };
 

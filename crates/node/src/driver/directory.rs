@@ -39,7 +39,7 @@ impl IdentityFile {
         let mut known_segments = BTreeSet::new();
 
         loop {
-            // A hung disk must not block the driver.
+            // A hung disk must not block the driver. If the task fails, the default proves no loss.
             let inspected = identity.clone();
             let found = spawn_blocking(move || inspected.inspect()).await.unwrap_or_default();
             if found.is_identity_gone {

@@ -271,6 +271,7 @@ impl<M: Machine> Runner<M> {
                 self.metrics.checkpoint_commits.record(last_step_begun.elapsed());
                 self.metrics.snapshot_syncs.record(last_step_begun.elapsed());
             }
+            // A download consists of several jobs, so its duration is measured from the first one.
             SnapshotDone::Begun(_) => *self.download_begun.lock() = begun,
             SnapshotDone::Finished(Ok(_)) => {
                 self.metrics.download_syncs.record(begun.elapsed());

@@ -475,8 +475,8 @@ impl<M: Machine> Driver<M> {
 
         // During this leader's own change, a list may still show the earlier membership. Before its
         // election, the check must not wait, because nothing is applied yet.
-        let since = raft.membership_index();
-        let is_changing = raft.is_leader() && self.replica.applied().index < since;
+        let membership_index = raft.membership_index();
+        let is_changing = raft.is_leader() && self.replica.applied().index < membership_index;
         if is_changing {
             return;
         }
@@ -484,10 +484,12 @@ impl<M: Machine> Driver<M> {
         let local = self.transport.local().clone();
         let inbox = self.shared.inbox.clone();
         self.membership.check = Some(tokio::spawn(async move {
+            // One list suffices. The index lets the replica ignore it if the membership has changed
+            // in the meantime.
             for peer in peers {
                 let listed = transport::members::list_at(&local, peer.id, &peer.urls).await;
                 if let Ok(current) = listed {
-                    inbox.push(Event::Listed(since, Box::new(current)));
+                    inbox.push(Event::Listed(membership_index, Box::new(current)));
                     return;
                 }
             }

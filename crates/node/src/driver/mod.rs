@@ -156,6 +156,8 @@ impl<M: Machine> Driver<M> {
         let mut event = pin!(self.shared.inbox.wait());
         let has_event = event.as_mut().now_or_never().is_some();
         if !has_event {
+            // The event is polled first, because a poll of the timer may move it, which costs
+            // system calls.
             let expired = poll_fn(|context| poll_timer(timer.as_mut(), due, context));
             tokio::select! {
                 biased;
@@ -189,7 +191,8 @@ impl<M: Machine> Driver<M> {
             .min(self.stop_at.unwrap_or(Instant::NEVER))
     }
 
-    /// Handles the queued events and executes their effects.
+    /// Handles the queued events, passes their proposals and reads to the replica in batches, and
+    /// fires its timers. Then executes the effects. An error is fatal for the member.
     fn round(&mut self) -> Result<NextRound, Failure> {
         let mut events = mem::take(&mut self.events);
         let timelines = self.shared.inbox.take(&mut events);
@@ -210,12 +213,17 @@ impl<M: Machine> Driver<M> {
             return Ok(NextRound::Never);
         }
 
+        // A command can be abandoned only after its proposal, which gives it a sequence number.
         self.propose(now);
         self.abandon();
+
+        // A timeline measures the stages of a batch, which is identified by its last command.
         let next_sequence = self.pending.next_sequence();
         if first_sequence < next_sequence {
-            self.timelines.writes.add(next_sequence - 1, timelines.writes);
+            let last_sequence = next_sequence - 1;
+            self.timelines.writes.add(last_sequence, timelines.writes);
         }
+
         self.read(now, timelines.reads);
 
         self.promote_learners(now);
@@ -487,6 +495,9 @@ impl<M: Machine> Driver<M> {
         for (sequence, reply) in replies {
             self.pending.reply(sequence, reply, &mut self.answers);
         }
+
+        // An installed snapshot may contain these commands, so their outcome is unknown. The
+        // replies come first, because some of these commands have one.
         if let Some(through) = unanswered {
             self.pending.fail_unknown(through, &mut self.answers);
         }

@@ -33,6 +33,7 @@ impl<M: Machine> Driver<M> {
             reader.reject(Error::Stopped, &mut self.answers);
         }
 
+        // The last batch also ends the task of the outbox.
         self.answers.is_last = true;
         self.shared.outbox.deliver(&mut self.answers);
 

@@ -251,6 +251,7 @@ impl<M: Machine> Driver<M> {
         Ok(driver)
     }
 
+    /// Assembles the driver around an opened replica, with no pending requests.
     fn new(
         config: NodeConfig,
         shared: Shared<M>,
@@ -311,13 +312,15 @@ impl<M: Machine> OpenedReplica<M> {
         peers: &Peers,
     ) -> Result<Self, StartError> {
         let clock = Clock::start();
-        let directory = match identity(&disk) {
+        let directory_id = match identity(&disk) {
             Ok(Some(stored)) => stored.directory,
             Ok(None) => new_directory_id(),
             Err(error) => return Err(StartError::Open(error.into())),
         };
 
-        let setup = setup(config, directory);
+        let setup = setup(config, directory_id);
+
+        // The members' metadata from the startup configuration may be missing from the log.
         let mut initial_contexts = setup.founders.contexts.clone();
         initial_contexts.extend(setup.bootstrap.contexts.clone());
 
@@ -425,10 +428,13 @@ fn warn_if_exposed(data_dir: &Path) {
     }
 }
 
-/// Returns the replica's settings for this run of the member. `directory` is the id of the data
-/// directory.
-fn setup(config: &NodeConfig, directory: u64) -> Setup {
-    let identity = Identity { cluster: config.cluster, member: config.member.value(), directory };
+/// Returns the replica's settings for this run of the member.
+fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
+    let identity = Identity {
+        cluster: config.cluster,
+        member: config.member.value(),
+        directory: directory_id,
+    };
 
     // If the member neither joins nor founds, its membership comes from the log or the leader.
     let mut founders = Members::default();

@@ -248,6 +248,7 @@ impl Plan {
 
     /// Turns a learner into a voter. Fails while the member has two data directories.
     fn promote(&mut self, members: &Members, member: NodeId) -> Result<(), ChangeError> {
+        // A member has one id for each of its data directories.
         let ids: Vec<_> = ids_of(&members.membership, member).collect();
         let id = match ids[..] {
             [] => return Err(ChangeError::not_found(member)),
@@ -399,6 +400,7 @@ fn target_of(
             target.voters.extend(voting);
             target.learners.extend(others);
         } else if !others.is_empty() {
+            // The member is a learner, so this is its promotion.
             target.voters.extend(others);
         } else {
             // The member is unknown. The core rejects it, because it is not a learner.

@@ -29,6 +29,7 @@ pub(crate) async fn check<M: Machine>(local: LocalIdentity, known: Members, inbo
         requests.spawn(ask(local.clone(), voter, urls));
     }
 
+    // A voter that does not answer, or that still lists this member, confirms nothing.
     let mut reasons = BTreeMap::new();
     while let Some(answer) = requests.join_next().await {
         if let Ok(Some(Confirmation { voter, reason })) = answer {

@@ -41,6 +41,7 @@ pub struct ForceError {
 }
 
 impl ForceError {
+    /// Returns the reason why the other member takes precedence, and the fix for the operator.
     fn explanation(&self) -> String {
         let Self { precedence, other, other_last, own_last } = self;
         let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
@@ -87,12 +88,12 @@ pub(crate) async fn survey<M: Machine>(
 
     let survey = Survey { config, local, own, ends_at: Instant::now() + duration };
     let urls = survey.urls();
-    let answers = tokio::select! {
-        answers = try_join_all(urls.iter().map(|url| survey.ask(url))) => answers,
+    let comparisons = tokio::select! {
+        comparisons = try_join_all(urls.iter().map(|url| survey.ask(url))) => comparisons,
         never = answer(&inbox, own) => match never {},
     };
 
-    answers?;
+    comparisons?;
     Ok(())
 }
 
@@ -157,6 +158,7 @@ impl Survey<'_> {
             return result;
         }
 
+        // The time is up. Forcing is meant for lost members, so a silent one only causes a warning.
         if !has_answered {
             tracing::warn!(reason, "cannot compare the log of {url}; it may have newer writes");
         }

@@ -151,7 +151,7 @@ fn write_data_dir(
     let target = RealDisk::at(data_dir)?;
     let _lock = target.lock()?;
 
-    // An interrupted restore may have left its files.
+    // An interrupted restore may have left its files. Usually there are none, which is no error.
     let staging_dir = data_dir.join(STAGING);
     fs::remove_dir_all(&staging_dir).ok();
     let staging = RealDisk::at(&staging_dir)?;
@@ -167,6 +167,7 @@ fn write_data_dir(
     // The directory is vacant until it has the identity, so that file moves last.
     names.sort_by_key(|name| name == IDENTITY_FILE);
 
+    // A sync after each move keeps that order across a crash.
     for name in names {
         fs::rename(staging_dir.join(&name), data_dir.join(&name))?;
         target.sync_dir()?;

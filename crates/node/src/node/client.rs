@@ -125,6 +125,7 @@ impl<M: StateMachine> Client<M> {
                 Ok(Err(SessionError::Reused { .. })) => return Err(Error::KeyReused),
                 Ok(Err(_)) => return Err(Error::Unknown),
 
+                // A retry is safe, because the session applies the command at most once.
                 Err(Error::Unknown) => may_be_applied = true,
                 Err(Error::Rejected(EnqueueError::Overloaded)) => {}
                 // Returning a rejection would promise that the command is never applied.

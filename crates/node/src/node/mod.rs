@@ -121,6 +121,7 @@ where
     }
 
     /// Creates the state that the handles share with the driver, and lets `start` run that driver.
+    /// The last argument of `start` is the channel for the driver's stop reason.
     pub(crate) async fn with_driver<F: Future<Output = Result<LocalIdentity, StartError>>>(
         config: NodeConfig,
         machine: M,
@@ -144,9 +145,9 @@ where
         // The handles keep only receivers, so that these channels close when the driver exits.
         let leadership = shared.leadership.subscribe();
         let availability = shared.availability.subscribe();
-        let (halt, halted) = watch::channel(None);
+        let (halted_sender, halted) = watch::channel(None);
 
-        let local = start(config, machine, shared, halt).await?;
+        let local = start(config, machine, shared, halted_sender).await?;
 
         let inner =
             Inner { inbox, status, metrics, peers, halted, leadership, availability, local };
@@ -196,6 +197,7 @@ where
         let (ticket, _stopwatch) = self.inner.inbox.propose_timed(command, waiter, report).unzip();
         let mut proposal = Proposal::new(&self.inner.inbox, ticket, reply);
 
+        // The reply is polled first, because an answered command need not be abandoned.
         tokio::select! {
             biased;
             reply = &mut proposal => return attempt.end(reply),
@@ -304,6 +306,7 @@ where
             report(stages);
         });
 
+        // The channel closes without an answer if the driver has stopped.
         let result = confirmed.await.unwrap_or(Err(Error::Stopped));
         attempt.end(result)
     }

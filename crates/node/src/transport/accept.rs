@@ -83,7 +83,8 @@ impl Acceptor {
         Ok(Self { handshakes, thread: Some(AcceptThread { stop, handle }) })
     }
 
-    /// Returns the connections of `listener` that have passed the first stage.
+    /// Starts accepting at `listener`, and returns the connections that have passed the first
+    /// stage, which detects the protocol and completes any handshake.
     pub(super) fn listen(
         &self,
         listener: Listener,
@@ -147,6 +148,7 @@ impl Handshakes {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
+        // The guard of a runtime must not live across an await, so each poll enters it anew.
         let driver = self.driver.clone();
         let work = async move {
             let mut work = pin!(work);
@@ -193,11 +195,13 @@ impl FirstStage {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     self.rejections.log(None, &error.to_string());
+                    // Without free file descriptors, an immediate retry would only spin.
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
 
+            // At the limit, the limiter evicts an older handshake, whose `permit.run` then fails.
             let stage = self.clone();
             let permit = handshakes.admit_from(address.ip());
             tokio::spawn(async move {
@@ -214,13 +218,16 @@ impl FirstStage {
     /// Detects the protocol from the first byte, and completes any handshake. The connection then
     /// enters the second stage.
     async fn pass(&self, stream: TcpStream, address: RemoteAddress) -> io::Result<()> {
-        // Probes of the port send nothing, and need no log message.
+        // A timeout, an error or an end before the first byte needs no log message, because probes
+        // of the port send nothing.
         let mut first = [0];
         let Ok(Ok(1)) = timeout(STAGE_TIMEOUT, stream.peek(&mut first)).await else {
             return Ok(());
         };
 
         let mut stream = self.register_with_driver(stream)?;
+
+        // A guest is a peer without TLS settings, which presents an invitation from this member.
         let mut caller = Caller::at(address);
         if first == [INVITED] {
             caller.guest = self.read_invitation(&mut stream).await?;

@@ -143,6 +143,8 @@ impl Dial {
     async fn open(self, uri: Uri) -> io::Result<TokioIo<Connection>> {
         let Self { dialer, peer, connector, preface } = self;
 
+        // Without TLS settings, this member calls a TLS port in clear text. The preface holds the
+        // peer's invitation, which replaces the handshake.
         if let Some(preface) = preface {
             let uri = in_clear_text(uri)?;
             let mut connection = connector.connect(uri).await?;

@@ -153,8 +153,10 @@ impl<M: Machine> Gate<M> {
         metadata: &MetadataMap,
         caller: &Arc<Caller>,
     ) -> Result<Option<Admitted>, Status> {
+        // Joining, removed and surviving members need these methods, so the caller needs no id.
         if matches!(method, "Members/List" | "Members/Survey") {
-            let urls = identity::advertised_urls(metadata, NodeId::ZERO);
+            let unknown_id = NodeId::ZERO;
+            let urls = identity::advertised_urls(metadata, unknown_id);
             self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
             return Ok(None);
         }
@@ -170,6 +172,7 @@ impl<M: Machine> Gate<M> {
             return Err(Status::permission_denied(Denial::NotAMember(route.from).to_string()));
         }
 
+        // The limits of an unidentified connection end only after all checks have passed.
         caller.lift_limits();
         let is_confirmed = Arc::new(AtomicBool::new(is_confirmed));
         Ok(Some(Admitted { route, urls, is_confirmed, caller: caller.clone() }))
@@ -291,6 +294,7 @@ impl<M: Machine> Gate<M> {
             match self.current_members(&known).await {
                 Listing::Members(current) => self.check_member(caller, from, &current).await?,
                 Listing::Unavailable { leaders } => {
+                    // A slow reply must never admit a caller, so even a possible leader counts.
                     if has_other_leader(&leaders, from, &known) {
                         return Err(denial);
                     }
@@ -302,6 +306,7 @@ impl<M: Machine> Gate<M> {
             }
         }
 
+        // A concurrent call on this connection may have stored its proof first.
         caller.member.set(from).ok();
         Ok(true)
     }
@@ -375,7 +380,8 @@ impl<M: Machine> Gate<M> {
         listing
     }
 
-    /// Returns the first member list that a quorum confirms, at this member or at a `known` one.
+    /// Returns the first member list that a quorum confirms, at this member or at a `known` one. If
+    /// there is none, returns the leaders that those members may have.
     async fn fetch_members(&self, known: &PeerUrls) -> Listing {
         let mut requests = JoinSet::new();
 
@@ -398,7 +404,7 @@ impl<M: Machine> Gate<M> {
             let leader = match answer {
                 Ok(Ok(members)) => return Listing::Members(peer_urls(&members)),
                 Ok(Err(failure)) => members::possible_leader(&failure),
-                // The task has failed, so its member may have any leader.
+                // The task has failed, so its member may have any leader, which `ZERO` stands for.
                 Err(_) => Some(NodeId::ZERO),
             };
             leaders.extend(leader);
@@ -445,6 +451,7 @@ impl<M: Machine> Gated<M> {
         let Self { gate, mut routes } = self;
         let (mut head, body) = request.into_parts();
 
+        // Such a request is no gRPC call. It may come from a member of etcd, which is reported.
         if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
             gate.on_foreign_request(&head.headers, &caller).await;
 
@@ -467,6 +474,7 @@ impl<M: Machine> Gated<M> {
             }
         };
 
+        // The service reads the caller's checked identity from the extensions.
         head.headers = metadata.into_headers();
         if let Some(admitted) = admitted {
             head.extensions.insert(admitted);

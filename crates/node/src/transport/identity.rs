@@ -262,6 +262,7 @@ pub(super) fn admit(
     let cluster = required_number(metadata, CLUSTER)?;
     let to = NodeId::new(required_number(metadata, TO)?);
 
+    // The cluster comes first, because member ids and removals mean nothing in another one.
     if cluster != local.cluster {
         return Err(wrong_cluster(metadata, cluster, local));
     }
@@ -322,36 +323,40 @@ fn wrong_cluster(metadata: &MetadataMap, cluster: u64, local: &LocalIdentity) ->
     other_cluster(text, own_history)
 }
 
-/// Returns the likely reason why the `caller`'s cluster id differs. `theirs` lists its founders.
-fn explain_cluster_mismatch(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
+/// Returns the likely reason why the caller's cluster id differs from this member's.
+fn explain_cluster_mismatch(
+    caller_cluster: u64,
+    caller_founders: Option<&str>,
+    local: &LocalIdentity,
+) -> String {
     let LocalIdentity { cluster, founded, member, founders, .. } = local;
 
     // Only a forced new cluster has another id than it was founded with.
-    if caller == *founded {
+    if caller_cluster == *founded {
         let member = member.value();
         return format!(
             "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
-             the caller's cluster {caller:x} was started with --force-new-cluster: both clusters \
-             keep running, each with its own data. Keep one of them ('When a majority is lost' in \
-             docs/operating/backup.md)"
+             the caller's cluster {caller_cluster:x} was started with --force-new-cluster: both \
+             clusters keep running, each with its own data. Keep one of them ('When a majority is \
+             lost' in docs/operating/backup.md)"
         );
     }
 
-    let theirs = theirs.unwrap_or("unknown members");
-    if theirs == &**founders {
+    let caller_founders = caller_founders.unwrap_or("unknown members");
+    if caller_founders == &**founders {
         return format!(
-            "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id, \
-             although both list the same members: --initial-cluster-token differs, or one of the \
-             two has the data of another cluster, such as a restored backup"
+            "cluster id {caller_cluster:x} of the caller is not {cluster:x}, the receiver's \
+             cluster id, although both list the same members: --initial-cluster-token differs, or \
+             one of the two has the data of another cluster, such as a restored backup"
         );
     }
 
     format!(
-        "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id: the \
-         caller's --initial-cluster lists {theirs}, and the receiver's lists {founders}. \
-         --initial-cluster and --initial-cluster-token must be the same on all members that found \
-         a cluster. To add a member to a running cluster, start it with '--initial-cluster-state \
-         existing'"
+        "cluster id {caller_cluster:x} of the caller is not {cluster:x}, the receiver's cluster \
+         id: the caller's --initial-cluster lists {caller_founders}, and the receiver's lists \
+         {founders}. --initial-cluster and --initial-cluster-token must be the same on all members \
+         that found a cluster. To add a member to a running cluster, start it with \
+         '--initial-cluster-state existing'"
     )
 }
 

@@ -309,6 +309,8 @@ impl PeerState {
 
         let outbound = self.outbound.lock();
         let inbound = self.replies.lock();
+
+        // A founder requests votes before it knows its peers' directory ids.
         if is_for_any_directory && let Some(outbound) = &*outbound {
             to = outbound.peer;
         }
@@ -320,6 +322,7 @@ impl PeerState {
         };
         let replies = Some(inbound.of(class)).filter(|replies| replies.caller == to);
 
+        // A request uses a stream that this member has opened, and a reply uses one of the peer's.
         match outgoing {
             Outgoing::Append(frame) => try_send(&requests?.append, frame),
             Outgoing::Vote(frame) => try_send(&requests?.vote, frame),

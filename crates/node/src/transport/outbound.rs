@@ -158,6 +158,8 @@ impl<M: Machine> Link<M> {
         let control = streams.control.requests.channel.clone();
         let data = streams.data.requests.channel.clone();
         let offer = |channel, class| self.offer_tunnels(&url, greeting, channel, class);
+
+        // The messages are polled first. The offers never finish, and are dropped with the streams.
         let ended = tokio::select! {
             biased;
             ended = self.serve(streams) => ended,
@@ -168,6 +170,7 @@ impl<M: Machine> Link<M> {
         // An invitation must end with the connection that delivered it.
         drop(invitation);
 
+        // If a TLS failure has ended either connection, it is reported instead of the call's error.
         let ended = dials.control.explain(dials.data.explain(ended));
         self.report("lost the connection to a peer", &url, &ended);
     }
@@ -178,8 +181,9 @@ impl<M: Machine> Link<M> {
         let mut backoff = BACKOFF_MIN;
 
         loop {
-            // The driver may change the URLs between two attempts.
             let began = Instant::now();
+
+            // The driver may change the URLs between two attempts.
             let urls = self.local.dialer.select(&self.state.urls.lock());
             let url = &urls[attempt % urls.len()];
             attempt += 1;

@@ -270,6 +270,7 @@ impl Parts {
             TOPICS => self.topics = read_topics(section)?,
             DELTA => self.buffer_delta(section)?,
             KEYS => {
+                // All deltas precede the keys, so the store can be loaded now.
                 let deltas = std::mem::take(&mut self.deltas);
                 self.store = Some(load_store(deltas, section)?);
             }

@@ -26,6 +26,8 @@ pub struct LeaseExpiry {
 }
 
 impl Task for LeaseExpiry {
+    /// Confirms a new leadership with a linearizable read, and then checks the timers. A follower
+    /// only sleeps.
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
         let Context { clock, lessor, leader_term, .. } = *context;
         if self.term != leader_term {

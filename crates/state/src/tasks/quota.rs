@@ -248,6 +248,7 @@ impl QuotaCheck {
         let usage = context.usage;
         self.live_peak = self.live_peak.clamp(usage.live(), usage.used());
 
+        // The writes stop waiting for a compaction once it frees memory, or once the data fits.
         if let Some(wait) = self.waiting {
             let has_freed_more = wait.freed < usage.freed;
             if has_freed_more || !usage.is_exceeded() {

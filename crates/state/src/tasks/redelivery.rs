@@ -45,6 +45,8 @@ struct Timer {
 }
 
 impl Task for Redelivery {
+    /// Updates the timers. A leader then proposes the redelivery of the expired deliveries, or
+    /// sleeps until the next deadline.
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
         // A follower keeps timers too, because it may become the leader.
         self.start_timers(context.topics, context.clock);

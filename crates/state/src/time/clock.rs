@@ -117,10 +117,12 @@ impl Clock {
         let inherited = peers.iter().find_map(|peer| Some(Offset::of(peer.shared?, peer.at)));
         let next = agreed.or(self.shared).or(inherited);
 
+        // If the cluster's time is still unknown, the deviation is measured against a peer's clock.
         let only_peer = peers.first().map(|peer| Offset::of(peer.wall, peer.at));
         let reference = next.or(only_peer).unwrap_or(wall);
         self.deviation_ms = wall.0.saturating_sub(reference.0);
 
+        // A leader adopts a jump only after the log has recorded it.
         if let (Some(old), Some(new)) = (self.baseline, next)
             && is_leader
             && !old.agrees_with(new)
@@ -131,6 +133,9 @@ impl Clock {
         }
 
         self.shared = next;
+
+        // A single member keeps its baseline, because many small steps could otherwise add up
+        // unrecorded.
         if 1 < members || self.baseline.is_none() {
             self.baseline = next;
         }

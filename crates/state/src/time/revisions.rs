@@ -90,6 +90,7 @@ impl Times {
         let start = self.marks.first().map_or(current, |mark| mark.revision - 1);
         let mut search = Search::new(time, &self.steps, Scale::Revision, start.cast_unsigned());
 
+        // A mark has the times of all revisions up to the next mark.
         for (position, mark) in self.marks.iter().enumerate() {
             let end = self.marks.get(position + 1).map_or(current, |next| next.revision - 1);
             let revisions = mark.revision.cast_unsigned()..=end.cast_unsigned();
@@ -267,6 +268,7 @@ impl Times {
         Self::decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, invalid))
     }
 
+    /// Decodes the output of [`Self::write`]. Returns `None` if it is invalid.
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         let steps = ClockSteps::decode(&mut bytes)?;
         let timeline = Timeline { latest: take_varint(&mut bytes)? };

@@ -22,6 +22,12 @@ const PROBATION: u64 = 3600;
 /// The maximum number of jumps. Above it, the oldest one is dropped.
 const JUMPS_MAX: usize = 64;
 
+/// The end of a doubt that applies to every recorded time.
+const FOREVER: u64 = u64::MAX;
+
+/// The shift of a jump into the past whose size is unknown. It reaches back from any time to 1970.
+const SHIFT_UNBOUNDED: i128 = -(u64::MAX as i128);
+
 /// The time of the latest entry that had one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timeline {
@@ -139,6 +145,8 @@ impl ClockSteps {
         self.jumps.last().map_or(0, |jump| jump.revision)
     }
 
+    /// Returns the ranges of writes whose recorded times may be wrong because of the jumps, each
+    /// with its possible error. `scale` selects indexes or revisions as their positions.
     fn doubts(&self, scale: Scale) -> Vec<Doubt> {
         let position = |jump: Jump| match scale {
             Scale::Index => jump.index,
@@ -155,16 +163,17 @@ impl ClockSteps {
             };
             for undone in lasting.drain(first..) {
                 let positions = position(undone).saturating_add(1)..=position(jump);
+                // If the first jump was not measured, its correction shows the size of the error.
                 let shift = if undone.is_measured { -undone.shift() } else { jump.shift() };
-                doubts.push(Doubt { positions, shift, until: u64::MAX });
+                doubts.push(Doubt { positions, shift, until: FOREVER });
             }
         }
 
         // Any other jump either corrected the earlier times, or made the later ones wrong.
         for jump in lasting {
             let earlier = 0..=position(jump);
-            let shift = if jump.is_measured { jump.shift() } else { -i128::from(u64::MAX) };
-            doubts.push(Doubt { positions: earlier, shift, until: u64::MAX });
+            let shift = if jump.is_measured { jump.shift() } else { SHIFT_UNBOUNDED };
+            doubts.push(Doubt { positions: earlier, shift, until: FOREVER });
 
             let later = position(jump).saturating_add(1)..=u64::MAX;
             let until = jump.to.saturating_add(PROBATION);

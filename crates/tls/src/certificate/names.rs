@@ -194,7 +194,7 @@ pub(super) fn mailbox(address: &str) -> Option<Mailbox<'_>> {
     if has_valid_atoms && is_hostname(domain) { Some(Mailbox { local, domain }) } else { None }
 }
 
-/// Returns the host of a valid URI. It is empty if the URI has none.
+/// Returns the host of a URI, which is empty if the URI has none. Returns `None` if it is invalid.
 pub(super) fn uri_host(uri: &str) -> Option<&str> {
     if uri.bytes().any(|byte| byte.is_ascii_control()) || !has_valid_escapes(uri) {
         return None;
@@ -204,6 +204,7 @@ pub(super) fn uri_host(uri: &str) -> Option<&str> {
     let after_slashes = strip_scheme(uri)?.strip_prefix("//").unwrap_or_default();
     let authority = after_slashes.split(URI_DELIMITERS).next()?;
 
+    // An authority has the form `user@host:port`, where the user and the port are optional.
     let address = match authority.split_once('@') {
         Some((user, address)) if is_word(user, "-._~:") => address,
         Some(_) => return None,

@@ -111,10 +111,13 @@ impl Tls {
             refusal("a TLS server needs a certificate; set a certificate file and a key file")
         })?;
 
+        // The first byte belongs to the handshake, so the socket returns it once more.
         let socket = Socket::accepted(io, vec![first_byte]);
         let handshake = TlsAcceptor::from(config)
             .accept_with(socket, |connection| connection.set_buffer_limit(Some(SEND_BYTES_MAX)));
 
+        // `into_fallible` returns the socket after a failure. It lingers, because a reset of the
+        // connection could hide the alert from the client.
         match timeout_at(deadline, handshake.into_fallible()).await.map_err(|_| timed_out())? {
             Ok(stream) => self.open(stream.into(), state, Remote::Client),
             Err((error, socket)) => {

@@ -79,9 +79,12 @@ impl<IO: AsyncRead + Unpin> Socket<IO> {
         ready!(Pin::new(&mut self.io).poll_read(context, target))?;
         let received = &mut target.filled_mut()[start..];
 
+        // During a server's handshake, this filter hides the server name from rustls.
         if let Some(records) = &mut self.records {
             records.swap(received);
         }
+
+        // A handshake has a limit. Afterwards, a full read suggests that more bytes are waiting.
         match &mut self.handshake_bytes {
             Some(remaining) => *remaining = remaining.saturating_sub(received.len()),
             None => self.is_busy = target.remaining() == 0,

@@ -83,6 +83,7 @@ impl Directory {
             return Err(Error::file(&directory.path, problem));
         }
 
+        // The CAs are in numbered folders, for their rotation. `current` names the one that signs.
         disk::create_filled(&directory.ca(), |ca| {
             disk::create_folder(&ca.join(ISSUED))?;
             disk::create_folder(&ca.join(REVOKED))?;
@@ -274,6 +275,7 @@ impl Directory {
             return disk::create_filled(&folder, fill);
         }
 
+        // A name can be used again only after a revocation. An unreadable certificate proves none.
         let has_revoked_certificate = subjects.iter().any(|subject| {
             let existing = self.listing(name, subject.usage.cert_file(&folder));
             existing.is_ok_and(|listing| listing.is_revoked)

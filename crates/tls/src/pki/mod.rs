@@ -91,6 +91,7 @@ impl Subject {
         Self { member_name: Some(name.into()), usage: Usage::Peer, ..Self::server(name, hosts) }
     }
 
+    /// Returns the contents of a leaf certificate for this subject. Fails if a name is invalid.
     fn params(&self, validity: Validity) -> Result<CertificateParams, Error> {
         let mut params = params(&self.common_name, validity)?;
 
@@ -111,6 +112,7 @@ impl Subject {
         params.extended_key_usages = match self.usage {
             Usage::Client => vec![ClientAuth],
             Usage::Server => vec![ServerAuth],
+            // A member both accepts and dials its peers with this certificate.
             Usage::Peer => vec![ServerAuth, ClientAuth],
         };
         Ok(params)

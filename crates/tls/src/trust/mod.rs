@@ -111,6 +111,8 @@ pub(crate) struct ServerVerifier {
 }
 
 impl ServerCertVerifier for ServerVerifier {
+    /// Verifies the server's chain, and that its leaf is valid for the dialled host. That host is
+    /// `self.host`, so the name from rustls is unused.
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

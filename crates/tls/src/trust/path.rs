@@ -46,7 +46,8 @@ pub(super) fn verify(
     Err(error)
 }
 
-/// Returns all paths in which each issuer's name is the subject of the next certificate.
+/// Returns all paths from `leaf` to a root, in which each issuer is the subject of the next
+/// certificate. Checks no signatures. Fails above [`CANDIDATES_MAX`] possible issuers.
 fn paths<'a>(
     leaf: &'a Certificate,
     intermediates: &'a [Arc<Certificate>],
@@ -104,7 +105,8 @@ fn is_repeated(issuer: &Certificate, path: &[&Certificate]) -> bool {
     false
 }
 
-/// Verifies a path from its root downwards, so that a forged path costs only one signature.
+/// Verifies a path, which begins with the leaf. The checks run from the root downwards, so that a
+/// forged path costs only one signature.
 fn verify_path(path: &[&Certificate], remote: Remote, now: SystemTime) -> Result<(), Error> {
     for index in (1..path.len()).rev() {
         let issuer = path[index];
@@ -118,6 +120,8 @@ fn verify_path(path: &[&Certificate], remote: Remote, now: SystemTime) -> Result
         if !is_authority || !issued.signature.is_by(&issuer.key, algorithms().all) {
             return Err(CertificateError::UnknownIssuer.into());
         }
+
+        // The signature proves that this is the real issuer, so its defect is worth reporting.
         verify_link(issuer, remote, now)?;
 
         let intermediates_below = index - 1;

@@ -105,6 +105,7 @@ impl<M: Machine> RaftService<M> {
         let state = self.gate.states.admit(caller).ok_or_else(too_many_peers)?;
         *state.advertised_urls.lock() = admitted.urls.clone();
 
+        // The queue is registered before any message is read, so that each reply finds it.
         let class = identity::connection_class(request.metadata());
         let (sender, replies) = mpsc::channel(QUEUE_MAX);
         let queue = ReplyQueue::register(state.clone(), class, caller, sender_of, sender);
@@ -218,9 +219,12 @@ async fn receive<Frame: Incoming + Message, M: Machine>(
                 return;
             }
         };
+
+        // `decode` has already logged and counted a malformed frame.
         let Ok(message) = state.decode(frame, admitted.route) else { return };
 
-        // The gate may confirm the caller while the stream runs.
+        // A caller whose membership is unconfirmed may only lead and campaign, so its other
+        // messages are dropped. The gate may confirm it while the stream runs.
         let is_confirmed = admitted.is_confirmed.load(Ordering::Relaxed);
         if is_confirmed || !needs_member(&message.body) {
             inbox.push(Event::Message(message));
