@@ -98,13 +98,18 @@ impl Severity {
     }
 }
 
+/// Runs the command, flushes the log, and prints the error that has ended the command, if any.
 fn main() -> ExitCode {
+    // `quorate lock` starts its command through this program, which then needs no setup.
     if let Some(code) = cli::launch_if_requested() {
         return code;
     }
 
+    // The allocator must be configured before any thread starts.
     allocator::configure();
     let result = run();
+
+    // Threads write the log, so its queued lines would be lost at the exit.
     log_output::flush();
 
     match result {
@@ -158,8 +163,8 @@ fn run() -> Result<ExitCode> {
         Invocation::Other(line) => line,
     };
 
-    let program = help::lay_out(without_empty_variables(Arguments::command()));
-    let matches = program.try_get_matches_from(line).map_err(help::suggest)?;
+    let parser = help::lay_out(without_empty_variables(Arguments::command()));
+    let matches = parser.try_get_matches_from(line).map_err(help::suggest)?;
     let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut Arguments::command()))?;
 
@@ -327,6 +332,7 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     };
 
     runtime.block_on(async {
+        // Tokio registers signal handlers only inside a runtime.
         supervisor::ignore_harmless_signals()?;
         command.await
     })?;

@@ -80,25 +80,29 @@ impl Planned {
         Ok(Self { plan, has_etcd_defaults })
     }
 
-    /// Runs the member until a shutdown signal arrives.
+    /// Starts the member, announces its readiness, and runs it until it halts or a shutdown signal
+    /// arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let Self { mut plan, has_etcd_defaults } = self;
         plan.bind()?;
         let config = plan.load()?;
         warn_of_risky_settings(&config);
 
-        let files = data_dir::files(&config.data_dir);
+        let files_dir = data_dir::files(&config.data_dir);
         let summary = Summary::new(&config, has_etcd_defaults);
-        let server = Server::start(config, Host::detect(1)?).await?;
+        let members_in_process = 1;
+        let server = Server::start(config, Host::detect(members_in_process)?).await?;
 
-        // A forced new cluster makes the data of a removed member valid again.
-        fs::remove_file(files.join(REMOVED_FILE)).ok();
+        // A forced new cluster makes the data of a removed member valid again. Usually the file
+        // does not exist, so the error is ignored.
+        fs::remove_file(files_dir.join(REMOVED_FILE)).ok();
         summary.log_started(&server);
 
         // This future never completes, so only a halt or a signal ends the `select!`.
         let was_ready = Cell::new(false);
         let announce_readiness = async {
-            if server.ready().await {
+            let is_ready = server.ready().await;
+            if is_ready {
                 was_ready.set(true);
                 summary.log_ready();
                 supervisor::notify("READY=1");
@@ -108,7 +112,7 @@ impl Planned {
 
         tokio::select! {
             () = announce_readiness => {}
-            halted = server.stopped() => return on_halted(&halted, &files, was_ready.get()),
+            halted = server.stopped() => return on_halted(&halted, &files_dir, was_ready.get()),
             signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
         }
 

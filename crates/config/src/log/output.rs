@@ -109,12 +109,14 @@ fn count_loss(unreported: &AtomicU64) {
     LOST_LOG_LINES.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Writes the queued lines to `target`, for as long as the process runs.
+/// Writes the queued lines to `target`, for as long as the process runs. It counts lost lines in
+/// `unreported`, and logs their number once a write succeeds again.
 fn write_lines(items: &Receiver<Item>, mut target: impl Write, unreported: &AtomicU64) {
     let mut is_torn = false;
     for item in items {
         let mut line = match item {
             Item::Line(line) => line,
+            // `flush` waits until this sender is dropped.
             Item::Flush(sender) => {
                 drop(sender);
                 continue;

@@ -23,8 +23,8 @@ impl Identity {
         listen_urls: &[String],
         is_first_start: bool,
     ) -> Result<Self, Problem> {
-        let given = settings.initial_advertise_peer_urls.as_deref();
-        let mut peer_urls = match given {
+        let given_urls = settings.initial_advertise_peer_urls.as_deref();
+        let mut peer_urls = match given_urls {
             Some(list) => checked_urls("initial-advertise-peer-urls", list)?,
             None => listen_urls.to_vec(),
         };
@@ -39,7 +39,9 @@ impl Identity {
 
         // The server rejects a name that is not listed, if the start needs the list.
         if let Some(listed) = cluster.member(name) {
-            if settings.has_etcd_defaults && given.is_none() {
+            // With etcd's defaults, the list replaces an omitted flag. Otherwise the two must
+            // agree, but only at the first start: later starts use the stored members.
+            if settings.has_etcd_defaults && given_urls.is_none() {
                 peer_urls.clone_from(&listed.peer_urls);
             } else if is_first_start {
                 check_advertised(name, &listed.peer_urls, &peer_urls)?;

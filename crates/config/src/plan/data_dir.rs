@@ -40,6 +40,7 @@ impl Directories {
             return Err(Problem::new("data-dir", cause, "choose another path"));
         }
 
+        // A member keeps its files in a subdirectory, so it would overlook these and start empty.
         if !quorate_node::is_vacant(&self.data) {
             let cause = format!("{path} has a member's files at its top level");
             let remedy =
@@ -47,6 +48,7 @@ impl Directories {
             return Err(Problem::new("data-dir", cause, remedy));
         }
 
+        // The default differs with and without `serve`, so a changed command could miss the data.
         if let Some(other) = &self.other_default
             && is_vacant(&self.data)
             && !is_vacant(other)

@@ -111,6 +111,7 @@ pub(super) fn backup(settings: &Settings, problems: &mut Problems) -> Option<Bac
         }
     };
 
+    // Both values are checked before either can fail, so that one run reports both problems.
     let location =
         Location::parse(url).map_err(|error| Problem::from_error(error).at_flag("backup-url"));
     let location = problems.check(location);

@@ -77,6 +77,7 @@ impl Urls {
             None => client.clone(),
         };
 
+        // A fault ends the function only here, so that one run reports the problems of all lists.
         Some(Self {
             client: client?,
             peer: peer?,
@@ -176,14 +177,14 @@ pub(super) fn bind_clients(
     let mut listeners = Vec::new();
     let mut unbound: Vec<_> = urls.iter().map(String::as_str).collect();
     while let Some(&first) = unbound.first() {
-        let shared: Vec<_> =
+        let same_address: Vec<_> =
             unbound.extract_if(.., |url| address(*url) == address(first)).collect();
 
         listeners.push(ClientListener {
             socket: bind(flag, first)?,
             scope,
-            accepts_tls: shared.iter().any(|url| is_tls_url(url)),
-            accepts_clear_text: shared.iter().any(|url| !is_tls_url(url)),
+            accepts_tls: same_address.iter().any(|url| is_tls_url(url)),
+            accepts_clear_text: same_address.iter().any(|url| !is_tls_url(url)),
         });
     }
 

@@ -75,6 +75,7 @@ impl Plan {
             Some(urls) => problems.check(Identity::new(settings, name, &urls.peer, is_first_start)),
             None => None,
         };
+        // An invalid directory may look empty, which would add a misleading second problem.
         if has_valid_directory && is_first_start {
             problems.check(check_first_start(settings, identity.as_ref(), &directories.data));
         }

@@ -11,6 +11,7 @@ use super::web_access::items;
 use crate::{Problem, Problems, Settings};
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
+const SELF_SIGNED_YEARS_DEFAULT: u32 = 1;
 const SELF_SIGNED_YEARS_MAX: u32 = 1000;
 
 /// The callers of a port.
@@ -102,6 +103,7 @@ impl Port {
         let folder = settings.certs.as_deref().map(TlsConfig::peer_port_folder);
         let base = with_protocol(folder.unwrap_or_default(), settings, problems);
 
+        // A setting for a single file takes precedence over the folder's file.
         let config = TlsConfig {
             cert_file: settings.peer_cert_file.clone().or(base.cert_file),
             key_file: settings.peer_key_file.clone().or(base.key_file),
@@ -311,7 +313,7 @@ impl SelfSigned {
             return Ok(None);
         }
 
-        let years = settings.self_signed_cert_validity.unwrap_or(1);
+        let years = settings.self_signed_cert_validity.unwrap_or(SELF_SIGNED_YEARS_DEFAULT);
         if !(1..=SELF_SIGNED_YEARS_MAX).contains(&years) {
             return Err(Problem::new(
                 "self-signed-cert-validity",
@@ -320,6 +322,7 @@ impl SelfSigned {
             ));
         }
 
+        // The URLs were validated earlier, so none is omitted here.
         let all_urls = urls.listen.iter().chain(urls.advertised);
         let parsed = all_urls.filter_map(|url| Url::parse(url).ok());
         let mut hosts: Vec<_> = parsed.map(|url| url.host().to_owned()).collect();

@@ -172,7 +172,8 @@ impl Security {
         Ok(tls)
     }
 
-    /// Reads the keys for tokens, and root's password.
+    /// Returns the settings for authentication, and reads the keys for tokens and root's password.
+    /// A faulty value is recorded in `problems`, and replaced by its default.
     fn load_auth(&self, problems: &mut Problems) -> AuthConfig {
         let settings = &self.settings;
 

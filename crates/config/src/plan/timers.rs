@@ -123,7 +123,8 @@ impl Timers {
         Ok(Duration::from_millis(heartbeat))
     }
 
-    /// Returns the given upper bound for an election timeout of `election` milliseconds.
+    /// Validates and returns the upper bound, if one is set, for an election timeout of `election`
+    /// milliseconds.
     fn election_timeout_max(&self, election: u64) -> Result<Option<Duration>, Problem> {
         let dashes = self.dashes;
         let Some(max) = self.election_timeout_max else { return Ok(None) };
@@ -151,7 +152,8 @@ impl Timers {
         Ok(Some(Duration::from_millis(max)))
     }
 
-    /// Returns the lease configuration, if leases are enabled.
+    /// Returns the lease configuration, if leases are enabled. Fails if the clock drift is too
+    /// large, or is set without leases.
     fn lease(&self) -> Result<Option<LeaseConfig>, Problem> {
         let dashes = self.dashes;
 

@@ -39,6 +39,7 @@ impl Invocation {
                 return Err(Problem::general(cause, "run that command with etcd's binary"));
             }
             Some(name) => name == "serve",
+            // Under the name `etcd`, the program starts a member even without flags, as etcd does.
             None => line.has_member_flag || Path::new(&program).ends_with("etcd"),
         };
         if !starts_member {
@@ -78,7 +79,8 @@ pub struct CommandLine {
 }
 
 impl CommandLine {
-    /// Reads the flags of etcd and those of `serve`.
+    /// Reads the flags of etcd and those of `serve`, and the subcommand. Unknown arguments are
+    /// collected in `others`.
     pub(super) fn read(arguments: &[OsString]) -> Self {
         let serve = serve_command();
         let mut line = Self::default();
@@ -100,6 +102,7 @@ impl CommandLine {
                 line.others.push(argument.clone());
             } else {
                 line.subcommand = Some(argument.clone());
+                // The remaining arguments belong to another command, and are left to clap.
                 if argument != "serve" {
                     break;
                 }
@@ -117,15 +120,15 @@ impl CommandLine {
         serve: &clap::Command,
     ) {
         let name = flag.name;
-        let own = own_flag(serve, name);
-        let is_switch = match (flags::find(name), own) {
+        let serve_flag = own_flag(serve, name);
+        let is_switch = match (flags::find(name), serve_flag) {
             (Some((flag, _)), _) => flag.kind == Kind::Switch,
-            (None, Some(own)) => own.is_require_equals_set(),
+            (None, Some(serve_flag)) => serve_flag.is_require_equals_set(),
             (None, None) => return self.add_other_flag(name),
         };
 
         // The client commands also accept the log's flags and --certs before their name.
-        let is_shared = name == "certs" || own.is_some_and(clap::Arg::is_global_set);
+        let is_shared = name == "certs" || serve_flag.is_some_and(clap::Arg::is_global_set);
         self.has_member_flag |= !is_shared;
 
         let value = match flag.value {

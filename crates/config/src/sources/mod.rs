@@ -127,6 +127,7 @@ impl Configuration {
         let Translation { settings, has_etcd_defaults, wal_dir, warnings, problems } =
             Translation::new(line, environment, &variables, process)?;
 
+        // The sources are chained in rising order of precedence.
         let defaults = if has_etcd_defaults { etcd::defaults() } else { Vec::new() };
         let given = keep_last(defaults.into_iter().chain(variables).chain(settings));
 
@@ -135,11 +136,13 @@ impl Configuration {
         configuration.flags.settings.etcd_wal_dir = wal_dir;
         configuration.apply(&given);
         configuration.check_member_has_file();
+
+        // quorate's file cannot configure the log, so its problems do not count as early ones.
         configuration.has_early_problem = !configuration.problems.is_empty();
 
-        if let Some(path) = configuration.flags.config.clone()
-            && let Err(problems) = configuration.add_file(&path, &given)
-        {
+        let Some(path) = configuration.flags.config.clone() else { return Ok(configuration) };
+        let added = configuration.add_file(&path, &given);
+        if let Err(problems) = added {
             configuration.problems.extend(problems);
             configuration.lacks_file = true;
         }

@@ -44,12 +44,14 @@ pub(super) struct Controls {
     pub(super) requests: mpsc::Receiver<Request>,
 }
 
-/// Serves `GET URL` and `POST URL/NAME/STATE` on a free port.
+/// Listens on a free port, and forwards the requests to the returned channel. `GET URL` lists the
+/// states of the members, and `POST URL/NAME/STATE` changes one.
 pub(super) async fn listen() -> Result<Controls> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
         .context("cannot listen for the dashboard's controls")?;
 
+    // Any page in a browser can reach this port, so the path must be impossible to guess.
     let secret = u64::from_le_bytes(quorate_node::random_bytes());
     let path = format!("/{secret:016x}");
     let url = format!("http://{}{path}", listener.local_addr()?);
@@ -66,6 +68,7 @@ pub(super) async fn listen() -> Result<Controls> {
     let router = Router::new()
         .route(&path, get(list))
         .route(&format!("{path}/{{name}}/{{state}}"), post(change));
+    // The task is detached, because the port stays open until the process exits.
     tokio::spawn(axum::serve(listener, router).into_future());
 
     Ok(Controls { url, requests })

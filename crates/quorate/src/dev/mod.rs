@@ -224,14 +224,15 @@ impl Dev {
         Ok(servers)
     }
 
-    /// Serves until a signal arrives, and returns the name of the signal.
+    /// Announces readiness, and handles stopped members and the requests of the dashboard. Returns
+    /// the name of the signal that ends it.
     async fn serve(
         &self,
         cluster: &mut LocalCluster,
         mut requests: Receiver<Request>,
     ) -> Result<&'static str> {
         // This future outlives the iterations, so that no signal is lost between them.
-        let mut signal = pin!(supervisor::shutdown_signal());
+        let mut shutdown = pin!(supervisor::shutdown_signal());
         let mut is_ready = false;
 
         loop {
@@ -249,7 +250,7 @@ impl Dev {
                     // The browser may have closed the connection.
                     reply.send(states).ok();
                 }
-                signal = &mut signal => return Ok(signal?),
+                signal = &mut shutdown => return Ok(signal?),
             }
         }
     }
@@ -270,6 +271,7 @@ impl Dev {
         match state {
             State::Stopped => cluster.stop_member(position).await?,
             State::Running | State::Isolated => {
+                // A restart moves the member, because the running ones come first in the list.
                 if !cluster.has_server(position) {
                     position = self.restart(cluster, position).await?;
                 }

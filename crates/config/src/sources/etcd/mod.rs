@@ -45,7 +45,8 @@ pub(super) struct Translation {
 }
 
 impl Translation {
-    /// Reads the three sources, and applies the table to the effective value of each setting.
+    /// Reads etcd's variables, flags and YAML file, and applies the rules of [`flags`] to the
+    /// effective value of each setting.
     ///
     /// `process` is the etcd to which the sources belong, unless they are this process's own.
     /// Fails if etcd's file is unusable as a whole.
@@ -60,6 +61,7 @@ impl Translation {
         let has_own_file =
             own_variables.iter().chain(&line.settings).any(|setting| setting.name == "config");
 
+        // The flags come last, because the last value of a setting is the effective one.
         let mut given = translation.variables(environment, has_own_file);
         given.extend(line.settings);
 
@@ -153,8 +155,9 @@ impl Translation {
         settings
     }
 
-    /// Applies the table to a setting.
+    /// Honours, ignores or refuses a setting, according to its rule in [`flags`].
     fn add(&mut self, mut setting: Setting) {
+        // A flag that only `serve` has needs no translation.
         let Some((flag, rule)) = flags::find(&setting.name) else {
             self.settings.push(setting);
             return;
@@ -179,6 +182,7 @@ impl Translation {
 
         match rule {
             Rule::Honoured => self.honour(setting, flag),
+            // The neutral value requests the behaviour that quorate has anyway.
             Rule::Ignored(_) | Rule::Refused { .. } if setting.value == flag.neutral => {}
             Rule::Ignored(reason) => self.ignore([setting], reason),
             Rule::OnlyForImport(reason) => {

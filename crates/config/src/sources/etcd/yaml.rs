@@ -29,6 +29,9 @@ const DEPTH_MAX: usize = 16;
 /// The memory for the values of a file, including the copies that its aliases create.
 const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
+/// The character that some editors write at the start of a file.
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
 /// A value with its key. A key in a section has the form `section.key`.
 struct Entry<'a> {
     key: String,
@@ -44,7 +47,7 @@ pub(super) fn read(
 ) -> Result<Vec<Setting>, Problem> {
     let file = path.display();
     let text = read_text(path)?;
-    let documents = parse(text.trim_start_matches('\u{feff}'))
+    let documents = parse(text.trim_start_matches(BYTE_ORDER_MARK))
         .map_err(|problem| problem.at(format!("{file} is not valid YAML")))?;
 
     // An empty file is valid, and selects all defaults.
@@ -59,6 +62,7 @@ pub(super) fn read(
         let name = flag_name(&entry.key);
 
         match flags::find(&name) {
+            // A file cannot name another file.
             Some((flag, _)) if name != CONFIG_FILE => {
                 let setting = problems.check(entry.to_setting(flag, origin, &settings));
                 settings.extend(setting);
@@ -136,7 +140,7 @@ struct OpenNode {
 /// Checks the depth of a document, and the memory that it needs once its aliases are copied.
 fn check_size(text: &str) -> Result<(), Problem> {
     let mut parser = Parser::new_from_str(text);
-    let mut open = Vec::new();
+    let mut open_nodes = Vec::new();
     let mut bytes_by_anchor = BTreeMap::new();
     let mut bytes = 0;
 
@@ -144,10 +148,10 @@ fn check_size(text: &str) -> Result<(), Problem> {
         let (event, _position) = parser.next_token().map_err(Problem::from_error)?;
         match event {
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
-                open.push(OpenNode { anchor, bytes_before: bytes });
+                open_nodes.push(OpenNode { anchor, bytes_before: bytes });
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                if let Some(node) = open.pop() {
+                if let Some(node) = open_nodes.pop() {
                     bytes_by_anchor.insert(node.anchor, bytes - node.bytes_before);
                 }
             }
@@ -159,9 +163,11 @@ fn check_size(text: &str) -> Result<(), Problem> {
             Event::StreamEnd => return Ok(()),
             Event::Nothing | Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
         }
+
+        // A node needs memory even if it has no text.
         bytes += size_of::<Yaml>();
 
-        if open.len() > DEPTH_MAX {
+        if open_nodes.len() > DEPTH_MAX {
             return Err(Problem::general("it is nested too deeply", "check the indentation"));
         }
         if bytes > EXPANDED_BYTES_MAX {
@@ -202,6 +208,7 @@ fn flatten<'a>(prefix: &str, node: &'a Yaml, entries: &mut Vec<Entry<'a>>) -> Re
 
 /// Converts a value to the syntax of the command line. Returns `None` if it has no such form.
 fn flag_value(value: &Yaml, kind: Kind) -> Option<String> {
+    // In etcd's file, a duration without a unit is a number of nanoseconds.
     let unit = if kind == Kind::Duration { "ns" } else { "" };
 
     let text = match value {

@@ -168,9 +168,9 @@ impl TimingToml {
         let timers = self.timers();
 
         // All members share the section, so it must be valid without the flags of any of them.
-        let mut found = Problems::default();
-        timers.check(&mut found);
-        problems.extend(found.into_iter().map(|problem| problem.at(origin)));
+        let mut timer_problems = Problems::default();
+        timers.check(&mut timer_problems);
+        problems.extend(timer_problems.into_iter().map(|problem| problem.at(origin)));
 
         let values = [
             ("heartbeat-interval", timers.heartbeat_interval),
@@ -218,7 +218,8 @@ impl ClusterFile {
     ) -> Result<Self, Problems> {
         if members.is_empty() {
             let problem = Problem::general("the file lists no members", "add at least one");
-            return Err(problem.at(text.origin(1)).into());
+            let first_line = 1;
+            return Err(problem.at(text.origin(first_line)).into());
         }
 
         let mut problems = Problems::default();

@@ -330,8 +330,8 @@ fn examine(observations: &[Observation]) -> Vec<Finding> {
 fn check_quorum(observations: &[Observation]) -> Finding {
     let voters: Vec<&Observation> =
         observations.iter().filter(|observation| !observation.member.is_learner).collect();
-    let all = voters.len();
-    let majority = all / 2 + 1;
+    let voter_count = voters.len();
+    let majority = voter_count / 2 + 1;
     let serving = voters.iter().filter(|voter| voter.serves()).count();
 
     // A member that does not respond may still vote, and an added one is listed before it has its
@@ -340,7 +340,8 @@ fn check_quorum(observations: &[Observation]) -> Finding {
     let has_majority = serving > 0 && serving + uncertain >= majority;
 
     let finding = |level: Level, advice: &str| {
-        Finding::new(Check::Quorum, level, format!("{serving} of {all} voters serve. {advice}"))
+        let text = format!("{serving} of {voter_count} voters serve. {advice}");
+        Finding::new(Check::Quorum, level, text)
     };
 
     match serving.checked_sub(majority) {
@@ -350,7 +351,7 @@ fn check_quorum(observations: &[Observation]) -> Finding {
              added and have no vote yet.",
         ),
         None => finding(Level::Failure, "That is no majority. Start or repair the others."),
-        Some(0) if serving == all => {
+        Some(0) if serving == voter_count => {
             finding(Level::Warning, "One failure stops the cluster. Grow it to three voters.")
         }
         Some(0) => finding(Level::Warning, "One more failure stops the cluster. Repair it now."),
@@ -402,6 +403,7 @@ fn check_backup(observations: &[Observation]) -> Vec<Finding> {
     }
 
     if !findings.is_empty() {
+        // The most severe problem comes first.
         findings.sort_by_key(|finding| Reverse(finding.level));
         return findings;
     }
@@ -416,7 +418,8 @@ fn check_backup(observations: &[Observation]) -> Vec<Finding> {
     vec![Finding::new(Check::Backup, level, text)]
 }
 
-/// Returns the problems of one member. `states` has all responding members, including this one.
+/// Returns the problems of one member: its reachability, cluster, readiness, lag, disk, quota and
+/// own warnings. `states` has all responding members, including this one.
 fn check_member(observation: &Observation, states: &[&State]) -> Vec<Finding> {
     let name = &observation.member.name;
     let state = match &observation.state {

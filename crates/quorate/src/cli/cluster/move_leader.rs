@@ -50,6 +50,7 @@ impl MoveLeader {
         let target = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
         let only_from = self.from.as_deref().map(|from| find(&members, from)).transpose()?;
 
+        // The request must go to the leader, which may not be among the given endpoints.
         let mut endpoints: Vec<_> = session.client.endpoints().cloned().collect();
         endpoints.extend(endpoints_of(&members)?);
         let statuses = fetch_statuses(session, endpoints).await;
@@ -71,14 +72,14 @@ impl MoveLeader {
             ));
         };
 
-        let old = name(&members, from);
-        let new = name(&members, to);
+        let old_name = name(&members, from);
+        let new_name = name(&members, to);
         if from == to {
-            return Ok(format!("{new} is already the leader"));
+            return Ok(format!("{new_name} is already the leader"));
         }
 
         session.client.move_leader(&leader.endpoint, to).await?;
-        Ok(format!("Leadership transferred from {old} to {new}"))
+        Ok(format!("Leadership transferred from {old_name} to {new_name}"))
     }
 }
 

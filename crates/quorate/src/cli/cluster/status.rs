@@ -263,7 +263,8 @@ impl Rows {
         Ok(())
     }
 
-    /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
+    /// Prints the members' warnings, the state of an upgrade and the alarm NOSPACE. They go to
+    /// stderr, so that scripts still find their fields in stdout.
     fn print_warnings(&self, is_table: bool) {
         for State { endpoint, status } in &self.states {
             let endpoint = endpoint.as_given();

@@ -96,6 +96,8 @@ impl Lock {
         let time_limit = if self.no_wait { Some(Duration::ZERO) } else { self.timeout };
         let timeout = sleep(time_limit.unwrap_or_default());
 
+        // `acquire_until` does not report why `stop` completed, so the signal is recorded here.
+        // Even a time limit of zero acquires a free lock.
         let mut received_signal = None;
         let stop = async {
             tokio::select! {
@@ -107,7 +109,8 @@ impl Lock {
         let lock = quorate_client::Lock::new(&session.client, &self.name)
             .ttl(self.ttl)
             .value(holder_description());
-        if let Some(guard) = lock.acquire_until(stop).await? {
+        let acquired = lock.acquire_until(stop).await?;
+        if let Some(guard) = acquired {
             return Ok(guard);
         }
 
@@ -166,7 +169,8 @@ fn stop_margin(guard: &LockGuard) -> Duration {
     2 * grace_period(guard)
 }
 
-/// Returns the exit code of the command, or ends the command before the lease can expire.
+/// Forwards signals to the command, and returns its exit code. If the lock is lost, it ends the
+/// command before the lease can expire, and fails.
 async fn supervise(
     mut processes: ProcessTree,
     guard: &LockGuard,
@@ -179,6 +183,8 @@ async fn supervise(
     let mut is_signalled = false;
     let loss = loop {
         tokio::select! {
+            // The loss comes first. A command that has ended at the same time may have run without
+            // the lock, so its exit code must not report success.
             biased;
             loss = lease.lost_within(margin) => break loss,
             signal = signals.next() => {

@@ -165,6 +165,7 @@ impl Get {
         }
     }
 
+    /// Translates the flags into the options of the request.
     fn range_options(&self) -> RangeOptions {
         let mut options = RangeOptions::new()
             .revision(self.rev)

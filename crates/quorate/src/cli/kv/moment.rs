@@ -132,12 +132,15 @@ async fn check_skewed_time(
     skew: i64,
     found: &TimesResponse,
 ) -> Result<(), Failure> {
+    // The time is at least 1, because a request with 0 asks for no revision.
     let shifted_time = time.saturating_add_signed(skew).max(1);
-    let shifted = client.times(Vec::new(), shifted_time * 1000).await?;
+    let shifted_ms = shifted_time * 1000;
+    let shifted = client.times(Vec::new(), shifted_ms).await?;
     if shifted.revision == found.revision {
         return Ok(());
     }
 
+    // The error names the range of possible revisions. A response has 0 if it found no revision.
     let mut known = vec![found.revision, shifted.revision];
     known.extend(shifted.candidates);
     known.retain(|revision| *revision != 0);

@@ -88,6 +88,7 @@ fn parse(input: &[u8]) -> Result<quorate_client::Txn, Failure> {
         .map_err(|error| Failure::new(format!("the transaction must be UTF-8: {error}")))?;
 
     let mut txn = quorate_client::Txn::new();
+    // Each empty line ends a list, so their count selects the list to which a line belongs.
     let mut ended_lists = 0_usize;
     for (index, line) in input.lines().enumerate() {
         if line.trim().is_empty() {

@@ -38,7 +38,8 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Reads the members, and the status of the first endpoint that responds.
+    /// Reads the members, and the status of the first endpoint that responds. Fails if that
+    /// endpoint runs quorate instead of etcd.
     pub(super) async fn read(options: ClientOptions) -> Result<Self, Problem> {
         let session = options.connect().map_err(Problem::from_error)?;
         let members = match session.client.member_list(MemberListOptions::new()).await {
@@ -181,16 +182,17 @@ pub(super) async fn check(
     member: Option<&Member>,
     report: &mut Report,
 ) -> Result<(), Problem> {
+    // The member will replace etcd, so etcd's limit applies. Without that process, ours stands in.
     let pid = etcd.and_then(|etcd| etcd.pid).unwrap_or(std::process::id().cast_signed());
     let Some(memory) = check.memory_limit.or_else(|| Memory::of_process(pid)) else {
         return Err(Problem::general("the memory is unknown", "set --memory-limit"));
     };
 
-    let name = check.snapshot.as_deref().unwrap_or(Path::new("the snapshot"));
+    let display_path = check.snapshot.as_deref().unwrap_or(Path::new("the snapshot"));
     let file = open_snapshot(check, running).await?;
 
     note("Measuring the data");
-    let (backup, estimate) = match Backup::estimate(name, file) {
+    let (backup, estimate) = match Backup::estimate(display_path, file) {
         Ok(estimated) => estimated,
         Err(error) => {
             // A restore would fail in the same way, so this is a refusal and not a skipped check.
@@ -280,7 +282,7 @@ fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
 
     let used = size(usage);
     let limit = size(memory.limit());
-    let default = size(memory.default_quota());
+    let default_quota = size(memory.default_quota());
 
     if needs_more_memory {
         let needed = size(Memory::for_usage(usage).limit());
@@ -292,9 +294,10 @@ fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
         report.add(Refused, "memory", text, format!("raise --quota-backend-bytes{or_compact}"));
     } else if !memory.can_hold(quota) {
         let text = format!("--quota-backend-bytes allows more data than fits into {limit}");
-        report.add(Differs, "memory", text, format!("add memory, or remove it to use {default}"));
+        let remedy = format!("add memory, or remove it to use {default_quota}");
+        report.add(Differs, "memory", text, remedy);
     } else if has_default_quota && quota < ETCD_QUOTA_DEFAULT {
-        let text = format!("the default quota is {default}, which is below etcd's 2 GiB");
+        let text = format!("the default quota is {default_quota}, which is below etcd's 2 GiB");
         report.add(Differs, "memory", text, "if the data will outgrow it, add memory");
     }
 }

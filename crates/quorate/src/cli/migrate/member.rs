@@ -35,20 +35,21 @@ pub(super) async fn check(
     report: &mut Report,
 ) -> Result<Member, Problem> {
     let mut configuration = Configuration::of_etcd(&etcd.invoked)?;
-    let directory = tempfile::tempdir_in(&check.temp_dir).map_err(|error| {
+    // The start is rehearsed in a temporary directory, so that etcd's data stays untouched.
+    let data_dir = tempfile::tempdir_in(&check.temp_dir).map_err(|error| {
         Problem::general(format!("cannot create a directory: {error}"), "set --temp-dir")
     })?;
 
     let settings = &configuration.flags.settings;
     let has_jwt = settings.auth_token.as_ref().is_some_and(|token| token.starts_with("jwt"));
     let name = settings.name.clone().unwrap_or("default".into());
-    let members = match running {
+    let initial_cluster = match running {
         Some(running) => report.attempt("flags", running.initial_cluster(&name)),
         None => None,
     };
-    restore_without_data(settings, name, members.as_deref(), directory.path(), report)?;
+    restore_without_data(settings, name, initial_cluster.as_deref(), data_dir.path(), report)?;
 
-    let config = configuration.rehearse(directory.path());
+    let config = configuration.rehearse(data_dir.path());
     for problem in configuration.problems {
         report.add_problem(Refused, "flags", problem);
     }
@@ -61,7 +62,7 @@ pub(super) async fn check(
         return Err(Problem::from_error(cause));
     };
 
-    check_start(&config, members, report);
+    check_start(&config, initial_cluster, report);
     check_expiries(&config, report);
     check_client_certificates(check, &config, running, report);
     check_peer_handshakes(&config, running, report).await;
@@ -166,10 +167,12 @@ async fn check_peer_handshakes(
     let level = if is_only_member { Differs } else { Refused };
 
     for url in config.advertise_peer_urls.iter().filter(|url| is_tls_url(url)) {
+        // The check of the flags has already validated the URLs.
         let Ok(parsed) = Url::parse(url) else { continue };
 
-        let (near, far) = tokio::io::duplex(HANDSHAKE_BYTES);
-        let (connected, accepted) = tokio::join!(tls.connect(parsed.host(), near), tls.accept(far));
+        let (client_end, server_end) = tokio::io::duplex(HANDSHAKE_BYTES);
+        let (connected, accepted) =
+            tokio::join!(tls.connect(parsed.host(), client_end), tls.accept(server_end));
 
         if let Some(error) = connected.err().or(accepted.err()) {
             let text = format!("another member could not connect to {url}, or back: {error}");

@@ -18,7 +18,8 @@ pub(super) struct Etcd {
     pub(super) invoked: Invoked,
 }
 
-/// Returns the given flags, or else reads the given process, or else the only etcd.
+/// Describes the etcd to check. Its source is `flags` if there are any, or else the process `pid`,
+/// or else the only etcd on this host.
 pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd, Problem> {
     if let Some(first) = flags.first() {
         // A whole command line of etcd begins with the program.

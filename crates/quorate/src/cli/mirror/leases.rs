@@ -45,7 +45,8 @@ impl<'a> Leases<'a> {
         Ok(ids)
     }
 
-    /// Grants those of the source's leases that the target lacks.
+    /// Grants those of the source's leases that the target lacks. Fails if the source has not
+    /// reported a time to live after [`GRANT_ROUNDS_MAX`] attempts.
     pub(super) async fn grant(&self, ids: &BTreeSet<i64>) -> Result<(), Stop> {
         let mut missing: Vec<_> =
             ids.iter().copied().filter(|&id| !self.renewals.contains(id)).collect();
@@ -97,18 +98,19 @@ impl<'a> Leases<'a> {
     /// Grants new leases and revokes ended ones. The target has applied the source's revision
     /// `applied`. Returns whether both sides already had the same leases.
     pub(super) async fn reconcile(&mut self, applied: i64) -> Result<bool, Stop> {
-        let present = self.refresh().await?;
-        let wanted = self.source.leases().await?;
+        let in_target = self.refresh().await?;
+        let in_source = self.source.leases().await?;
         // This read follows the list, so its revision includes the deletions of all ended leases.
         let source_revision = self.source.header().await?.revision;
 
-        self.grant(&(&wanted - &present)).await?;
-        let mut is_equal = wanted.is_subset(&present);
+        let missing = &in_source - &in_target;
+        self.grant(&missing).await?;
+        let mut is_equal = in_source.is_subset(&in_target);
 
         // An ended lease is revoked only after the target has applied the deletion of its keys.
         let ended_earlier = std::mem::take(&mut self.ended);
         let mut revocable = Vec::new();
-        for &id in present.difference(&wanted) {
+        for &id in in_target.difference(&in_source) {
             let known_end = ended_earlier.get(&id).copied();
             if known_end.is_some_and(|end| end <= applied) {
                 revocable.push(id);
@@ -116,6 +118,8 @@ impl<'a> Leases<'a> {
                 is_equal = false;
             }
 
+            // The first revision is kept, because the target may never reach the latest one of a
+            // busy source.
             self.ended.insert(id, known_end.unwrap_or(source_revision));
         }
 

@@ -98,6 +98,7 @@ async fn renew(client: Client, schedule: Arc<Mutex<Schedule>>) {
             sleep(DENIAL_INTERVAL).await;
         }
 
+        // The leases of a failed call are not recorded, so they are still due in the next round.
         for renewed in results.into_iter().flatten() {
             for (id, ttl) in renewed {
                 record_renewal(&mut schedule.lock(), id, ttl, sent_at);

@@ -31,6 +31,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// Describes the state in one line of text.
     fn line(&self) -> String {
         let source = self.source_revision;
         let target = self.target_revision;

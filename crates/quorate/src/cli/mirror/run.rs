@@ -430,7 +430,8 @@ impl<'a> Job<'a> {
         })
     }
 
-    /// Runs one check, and compares the target's position with the one before it.
+    /// Runs one check, and handles a stalled watch. Returns the target's lag, and whether it is in
+    /// sync and idle.
     async fn run_round(&mut self, tracking: &mut Tracking) -> Result<Round, Stop> {
         let applied_before = self.applied;
         let written_before = self.writer.revision;
@@ -526,6 +527,7 @@ impl<'a> Job<'a> {
         let mut wait_until = deadline;
 
         while batch.writes.len() < WINDOW_MAX && bytes < BATCH_BYTES {
+            // The only error is the timeout, which ends the batch.
             let Ok(next) = timeout_at(wait_until, watch.next()).await else { break };
             let changes = next.map_err(|error| self.source.stop(error))?;
 
@@ -544,6 +546,8 @@ impl<'a> Job<'a> {
 
             bytes += write.iter().map(Change::bytes).sum::<usize>();
             batch.writes.push(write);
+
+            // A batch that has a write waits only briefly for more, which keeps the lag low.
             wait_until = Instant::now() + BATCH_DELAY;
         }
 

@@ -75,7 +75,8 @@ impl Bulk {
 
                 // If the whole write deletes scattered keys, their lease may have ended.
                 let is_scattered = run.len() == changes.len() && !is_one_range;
-                if is_scattered && let Some(id) = lease_of_exactly(target, run).await? {
+                let lease = if is_scattered { lease_of_exactly(target, run).await? } else { None };
+                if let Some(id) = lease {
                     return Ok(Self::Revoke(id));
                 }
 

@@ -104,10 +104,12 @@ impl<'a> Writer<'a> {
         let mut put_keys = BTreeSet::new();
         let mut previous: &[Change] = &[];
 
+        // Each write creates one revision, so `revision` is the one that precedes the write.
         for (write, revision) in self.queue.iter().take(self.window).zip(self.revision..) {
             // Conditions cannot distinguish the states before a key's put and after its deletion.
             let undoes_put =
                 write.iter().any(|change| !change.is_put() && put_keys.contains(change.key()));
+            // `send_bulk` sends such a write on its own, once it is the first of the queue.
             let is_bulk = write.len() > OPERATIONS_MAX;
             if undoes_put || is_bulk {
                 break;
@@ -123,7 +125,8 @@ impl<'a> Writer<'a> {
         txns
     }
 
-    /// Sends the first write, which has more changes than a transaction can list.
+    /// Sends the first write, which has more changes than a transaction can list. The write leaves
+    /// the queue once it is confirmed.
     async fn send_bulk(&mut self) -> Result<(), Stop> {
         let target = self.target;
         let write = &self.queue[0];
@@ -172,7 +175,8 @@ impl<'a> Writer<'a> {
         let revision = response.header.unwrap_or_default().revision;
         let was_early = !response.succeeded && revision < self.revision;
         if was_early {
-            if self.window == 1 {
+            let was_sent_alone = self.window == 1;
+            if was_sent_alone {
                 self.check().await?;
             }
             return Ok(false);
@@ -259,6 +263,7 @@ impl<'a> Writer<'a> {
             Err(stop) => return Err(stop),
         };
 
+        // A revision has at least one change. The first one serves as the example in the message.
         if let Some(change) = found.first()
             && found != write
         {

@@ -137,7 +137,8 @@ impl Credentials {
         self.add_login(side, options)
     }
 
-    /// Adds the user or the token to `options`, and prompts for a missing password.
+    /// Adds the user or the token to `options`, and prompts for a missing password. `side` is the
+    /// prefix of the flags in messages, which is empty or `dest-`.
     fn add_login(self, side: &str, options: Options) -> Result<Options, Failure> {
         if let Some(Secret(token)) = self.auth_jwt_token {
             if self.user.is_some() || self.password.is_some() {
@@ -188,7 +189,8 @@ impl Credentials {
         })
     }
 
-    /// Returns the TLS settings, if any option requests TLS.
+    /// Returns the TLS settings, if any option requests TLS. `side` is the prefix of the flags in
+    /// messages, which is empty or `dest-`.
     fn tls_config(&self, side: &str) -> Result<Option<TlsConfig>, Failure> {
         if self.cert.is_some() != self.key.is_some() {
             let text = format!("only one of --{side}cert and --{side}key is set; set both");
@@ -196,6 +198,7 @@ impl Credentials {
         }
 
         let mut config = self.certs.as_deref().map(TlsConfig::client_folder).unwrap_or_default();
+        // A missing certificate suggests the wrong folder. Other errors appear when it is loaded.
         if self.cert.is_none()
             && let Some(file) = &config.cert_file
             && matches!(file.try_exists(), Ok(false))

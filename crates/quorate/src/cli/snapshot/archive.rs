@@ -88,6 +88,7 @@ impl KeyFile {
             result
         });
 
+        // The outer error is a panic of the reader, and the inner one comes from the archive.
         let result = reader.await.map_err(Failure::new)?;
         result.map_err(Failure::new)
     }

@@ -65,7 +65,8 @@ impl BackupFile {
 }
 
 impl Snapshot {
-    /// Runs the subcommand. Only `save` connects to a member.
+    /// Runs the subcommand. Only `save` connects to a member. `before` has the options that precede
+    /// the command name.
     pub(super) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
         match self {
             Self::Save(args) => {

@@ -98,6 +98,8 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
+    /// Checks the flags, loads the backup, and writes the data directory of one member of a new
+    /// cluster.
     pub(super) async fn run(self) -> Result<Outcome, Failure> {
         // The flags are checked first, because loading the backup may take long.
         if self.mark_compacted == Some(true) && self.bump_revision == Some(0) {
@@ -210,6 +212,7 @@ struct Summary {
 }
 
 impl Summary {
+    /// Describes the restore, both as lines of text and as JSON fields.
     fn into_outcome(self) -> Outcome {
         let Self { data_dir, cluster_id, keys, revision, defers_bump, point, warnings } = self;
         let data_dir = data_dir.display().to_string();

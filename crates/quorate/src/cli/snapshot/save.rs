@@ -137,6 +137,7 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
         match session.client.linearize(endpoint).await {
             Ok(()) => return Ok(endpoint.clone()),
             Err(Error::NotConnected { attempts }) => failed_attempts.extend(attempts),
+            // The members share their users, so the other endpoints would deny access too.
             Err(error) if error.is_access_denied() => return Err(error.into()),
             Err(error) => {
                 unconfirmed.push(endpoint.clone());

@@ -327,25 +327,31 @@ impl Model {
             return Banner { health: Health::Lost, text: format!("No member answers: {cause}") };
         };
 
-        let silent = describe_silent(cluster);
+        let silent_text = describe_silent(cluster);
         let Some(leader) = cluster.leader() else {
             let advice = if has_responding_majority(cluster) {
                 "An election is in progress."
             } else {
                 "Start a majority of the voters."
             };
-            return Banner { health: Health::Lost, text: format!("No leader.{silent} {advice}") };
+            return Banner {
+                health: Health::Lost,
+                text: format!("No leader.{silent_text} {advice}"),
+            };
         };
 
-        let leads = format!("{} leads in term {}.", leader.member.name(), leader.status.term);
-        let faults = describe_not_following(cluster, leader.member) + &silent;
+        let leader_text = format!("{} leads in term {}.", leader.member.name(), leader.status.term);
+        let faults = describe_not_following(cluster, leader.member) + &silent_text;
         if !faults.is_empty() || !self.problems().is_empty() {
-            return Banner { health: Health::Degraded, text: format!("Degraded: {leads}{faults}") };
+            return Banner {
+                health: Health::Degraded,
+                text: format!("Degraded: {leader_text}{faults}"),
+            };
         }
 
         let text = match cluster.members.len() {
-            1 => format!("Healthy: {leads}"),
-            count => format!("Healthy: {leads} All {count} members answer."),
+            1 => format!("Healthy: {leader_text}"),
+            count => format!("Healthy: {leader_text} All {count} members answer."),
         };
         Banner { health: Health::Healthy, text }
     }

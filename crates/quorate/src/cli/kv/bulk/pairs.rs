@@ -48,13 +48,15 @@ impl<'a> Pairs<'a> {
             match self.client.get(start, options.revision(self.revision)).await {
                 Ok(response) => {
                     // All later pages must show the same state as the first one.
-                    if self.revision == 0 {
+                    let is_revision_open = self.revision == 0;
+                    if is_revision_open {
                         self.revision = response.header.unwrap_or_default().revision;
                     }
 
                     pager.on_page(&response);
                     self.page = response.kvs.into();
                 }
+                // The next iteration requests a smaller page.
                 Err(error) if pager.is_too_large(&error) => pager.shrink(),
                 Err(error) => {
                     // The page may have been too large for the timeout.

@@ -330,7 +330,8 @@ impl Revert {
             if self.is_ignored(client, &versions, &mut known_leases).await? {
                 plan.ignored.push(change.key().clone());
             } else {
-                // If the key changes after this comparison, its write is skipped.
+                // If the key changes after this comparison, its write is skipped. Revision 0
+                // requires that the key is still missing.
                 let expected = Some(current.map_or(0, |pair| pair.mod_revision));
                 plan.writes.push(Write { change, expected });
             }

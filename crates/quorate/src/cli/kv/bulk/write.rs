@@ -156,6 +156,7 @@ pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Skipped, 
                 keys_max = batch.len() / 2;
                 continue;
             }
+            // From here on, the batch has a single key.
             Err(error) if has_lease_ended(&error) => skipped.conflicts.push(first.key().clone()),
             Err(error) => {
                 skipped.refusals.push(Refusal { key: first.key().clone(), cause: error.into() });
@@ -218,7 +219,8 @@ async fn send(client: &Client, batch: &[Write]) -> Result<Vec<Bytes>, Error> {
     Ok(conflicts)
 }
 
-/// Like [`send`], but without a transaction. The request is then as small as the original one.
+/// Sends one write without a transaction, so that the request is as small as the original one.
+/// Returns the key if it has a conflict. The check and the write are not atomic.
 async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> {
     if let Some(expected) = write.expected {
         let found = client.get(write.key().clone(), RangeOptions::new()).await?.kvs.pop();
@@ -226,6 +228,7 @@ async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> 
             return Ok(Vec::new());
         }
 
+        // As in `expected`, revision 0 stands for a missing key.
         let revision = found.map_or(0, |found| found.mod_revision);
         if revision != expected {
             return Ok(vec![write.key().clone()]);

@@ -78,6 +78,7 @@ fn row<'a>(
     let is_selected = model.selected().is_some_and(|selected| selected.id == member.id);
     let marker = if is_selected { "▸ " } else { "  " };
 
+    // A member that does not respond has no role.
     let role = model.role(&member.id);
     let status = model.last_status(&member.id).map(|last| &last.status);
     let vote = status.and_then(|status| status.voted_for.as_deref());
