@@ -1,5 +1,6 @@
 //! The path of a write: check the caller, admit the request, and wait until its entry is applied.
 
+use bytes::Bytes;
 use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
@@ -121,7 +122,7 @@ impl LocalMember {
         measurements: &Measurements,
     ) -> Result<Reply, Error> {
         // The caller has left during the admission, so the entry need not be proposed.
-        if cancellation.is_some_and(Cancellation::initialized) {
+        if is_cancelled(cancellation) {
             return Err(Error::TimedOut);
         }
 
@@ -131,21 +132,32 @@ impl LocalMember {
         // The node consumes the body, so each attempt encodes the entry again.
         let entry = &*entry;
         let propose = || {
-            let body = entry.encode();
-            let cluster_version = || self.node.status().cluster_version;
-            let proposer = self.identity.id;
-            let body = quorate_state::next_release::with_proposer(body, proposer, cluster_version);
-
+            let body = self.encode_entry(entry);
             let report = |stages| measurements.record_stages(stages);
             self.node.propose_timed(body, cancelled(cancellation), report)
         };
         Ok(Self::until_accepted(propose).await?)
     }
 
+    /// Encodes an entry for the log.
+    fn encode_entry(&self, entry: &Entry) -> Bytes {
+        let body = entry.encode();
+
+        // The test of upgrades builds an imaginary next release, whose entries name their proposer.
+        // Without the feature `next-release`, this call returns the body unchanged.
+        let cluster_version = || self.node.status().cluster_version;
+        quorate_state::next_release::with_proposer(body, self.identity.id, cluster_version)
+    }
+
     /// Returns whether the entries of the cluster's version carry a time.
     pub(super) fn has_times(&self) -> bool {
         self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_TIMES
     }
+}
+
+/// Returns whether a write is cancelled. Setting the signal's cell cancels the write.
+fn is_cancelled(cancellation: Option<&Cancellation>) -> bool {
+    cancellation.is_some_and(Cancellation::initialized)
 }
 
 /// Completes once a write is cancelled.

@@ -419,11 +419,19 @@ fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> 
     response
 }
 
-/// Runs a linearizable read on the parts of a prefix that the caller may read.
+/// The outcome of a scan on a blocking thread.
+struct Scanned<T> {
+    response: Result<T, Error>,
+    /// The scanned ranges, which the thread returns for the second check of the permissions.
+    ranges: Vec<KeyRange>,
+}
+
+/// Runs a linearizable read on the parts of a prefix that the caller may read. `build_response`
+/// receives those parts, and runs on a blocking thread.
 async fn read<T: Message + 'static>(
     call: &Call,
     prefix: &[u8],
-    read: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
+    build_response: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
 ) -> Result<T, Error> {
     let staleness = None;
     let is_serializable = false;
@@ -438,26 +446,35 @@ async fn read<T: Message + 'static>(
     let reader = call.member.data.reader.clone();
     let scan = move || {
         let view = reader.view();
-        let result = if view.status().is_discarded {
+        let response = if view.status().is_discarded {
             // The member has freed its keys to load a peer's snapshot.
             Err(Error::TimedOut)
         } else {
-            read(&view, &ranges).map_err(Error::Store)
+            build_response(&view, &ranges).map_err(Error::Store)
         };
-        (result, ranges)
+        Scanned { response, ranges }
     };
-    let (result, ranges) = call.run_long(scan).await?;
+    let scanned = call.run_long(scan).await?;
 
     // The data may be newer than the permissions that selected the ranges.
-    for range in &ranges {
+    for range in &scanned.ranges {
         call.authorize_read(Access::Read(&range.start, &range.end)).await?;
     }
 
-    let response = result?;
-
     // The size of the response is now known, so the rest of the charge is released.
-    delivery.shrink_to(ROW_BYTES * ROWS_MAX + 2 * response.encoded_len());
+    let response = scanned.response?;
+    delivery.shrink_to(response_memory(&response));
     Ok(response)
+}
+
+/// Estimates the bytes of memory that a response needs until it is written.
+fn response_memory(response: &impl Message) -> usize {
+    // The number of rows is unknown here, so the estimate assumes the maximum.
+    let row_bytes = ROWS_MAX * ROW_BYTES;
+
+    // The content exists twice: in the rows, and in the encoded message.
+    let content_bytes = 2 * response.encoded_len();
+    row_bytes + content_bytes
 }
 
 /// Returns the sorted parts of a prefix that the caller may read.

@@ -102,14 +102,9 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
         member.unless_draining(call.linearize()).await??;
     }
 
-    // `request.action()` would also return `Get` for an unknown number.
-    if request.action == i32::from(AlarmAction::Get) {
-        call.authorize_read(Access::AnyUser).await?;
-    } else {
-        call.catch_up().await?;
-        call.authorize_read(Access::Admin).await?;
-    }
+    authorize_alarm(call, &request).await?;
 
+    // `action()` decodes an unknown number as `Get`, so such a request changes nothing.
     let alarms = match (request.action(), request.alarm()) {
         (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => member.alarms(),
         (AlarmAction::Activate, AlarmType::Nospace) => activate(call, request.member_id).await?,
@@ -125,6 +120,22 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
     };
 
     Ok(AlarmResponse { header: member.current_header(), alarms })
+}
+
+/// Checks the caller of [`alarm`]. Any user may list the alarms. Every other action, including an
+/// unknown one, needs an administrator.
+async fn authorize_alarm(call: &Call, request: &AlarmRequest) -> Result<(), Error> {
+    // This compares the numbers, because `action()` also returns `Get` for an unknown one.
+    let is_listing = request.action == i32::from(AlarmAction::Get);
+    if is_listing {
+        // A listing must report a full disk, so it does not wait for the member to catch up.
+        return call.authorize_read(Access::AnyUser).await;
+    }
+
+    // With a full disk, `alarm` skips the quorum check, so the member may still replay its log.
+    // A change must not rely on the old users and alarms of such a member.
+    call.catch_up().await?;
+    call.authorize_read(Access::Admin).await
 }
 
 /// Activates an alarm, and returns it.

@@ -24,9 +24,10 @@ pub(super) struct Responses {
 struct Queued {
     /// The response without its events.
     response: WatchResponse,
+    /// The events of this message, followed by those of any later fragments.
     events: Events,
-    /// The number of `events` that belong to the message.
-    count: usize,
+    /// The number of `events` that belong to this message. Only a fragment has fewer than all.
+    event_count: usize,
     /// The encoded length of the message.
     length: usize,
     allows_fragments: bool,
@@ -71,47 +72,58 @@ impl Queued {
         let fragment = WatchResponse { fragment: true, ..self.response.clone() };
         let head_bytes = fragment.encoded_len();
 
-        // A fragment has at least one event, however large. If it has all, no split is needed.
-        let mut lengths = self.events.clone().map(|event| event.encoded_len());
-        let mut later_events = self.events.clone();
-        let mut count = 0;
-        let mut event_bytes = 0;
-        loop {
-            let length = lengths.next()?;
-            if count > 0 && head_bytes + event_bytes + length >= bytes_max {
-                break;
-            }
-
-            later_events.next();
-            count += 1;
-            event_bytes += length;
+        let event_count = self.count_fitting_events(head_bytes, bytes_max);
+        if event_count == self.event_count {
+            return None;
         }
 
+        // The rest begins after the fragment's events.
+        let mut later_events = self.events.clone();
+        let event_bytes: usize =
+            later_events.by_ref().take(event_count).map(|event| event.encoded_len()).sum();
         let rest = Self {
             response: self.response.clone(),
             events: later_events,
-            count: self.count - count,
+            event_count: self.event_count - event_count,
             length: self.length - event_bytes,
             allows_fragments: self.allows_fragments,
         };
 
+        // `Events` cannot be truncated, so the fragment keeps all, and encodes only `event_count`.
         self.response = fragment;
-        self.count = count;
+        self.event_count = event_count;
         self.length = head_bytes + event_bytes;
         Some(rest)
+    }
+
+    /// Returns the number of leading events with which a fragment stays below `bytes_max`.
+    /// `head_bytes` is the length of the fragment without events.
+    fn count_fitting_events(&self, head_bytes: usize, bytes_max: usize) -> usize {
+        let mut fragment_bytes = head_bytes;
+
+        for (index, event) in self.events.clone().enumerate() {
+            fragment_bytes += event.encoded_len();
+
+            // The first event is included however large it is, so that each fragment has one.
+            if index > 0 && fragment_bytes >= bytes_max {
+                return index;
+            }
+        }
+
+        self.event_count
     }
 }
 
 impl Content for Queued {
     fn encode(self, out: &mut Vec<u8>) {
         self.response.encode(out).expect("the buffer grows as needed");
-        self.events.take(self.count).for_each(|event| event.encode(out));
+        self.events.take(self.event_count).for_each(|event| event.encode(out));
     }
 
     fn split(self, _length: usize) -> Division {
         let own_bytes = self.events.bytes();
         let head = parts::whole(&self.response);
-        let events = parts::events(self.events.take(self.count));
+        let events = parts::events(self.events.take(self.event_count));
         Division { parts: Box::new(head.chain(events)), own_bytes }
     }
 }
@@ -128,8 +140,8 @@ impl Outbox for Responses {
             return false;
         }
 
-        let count = events.len();
-        self.queue.push_back(Queued { response, events, count, length, allows_fragments });
+        let event_count = events.len();
+        self.queue.push_back(Queued { response, events, event_count, length, allows_fragments });
         true
     }
 }
