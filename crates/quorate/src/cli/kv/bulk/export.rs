@@ -74,6 +74,7 @@ impl Export {
 
         let bar = progress("exported");
         let mut buffer = b"[".to_vec();
+        let mut exported = 0_u64;
         let mut omitted = 0_u64;
         while let Some(kv) = pairs.next().await? {
             // The file has no leases, so an import would make such a key permanent.
@@ -82,10 +83,11 @@ impl Export {
                 continue;
             }
 
-            let is_first = bar.position() == 0;
+            let is_first = exported == 0;
             buffer.extend_from_slice(if is_first { b"\n" } else { b",\n" });
             let key = kv.key.get(stripped_bytes..).unwrap_or_default();
             append_pair(&mut buffer, key, &kv.value);
+            exported += 1;
             bar.inc(1);
 
             if buffer.len() >= BUFFER_BYTES {
@@ -97,7 +99,6 @@ impl Export {
             }
         }
 
-        let exported = bar.position();
         bar.finish_and_clear();
         buffer.extend_from_slice(b"\n]\n");
         output::write(buffer)?;
