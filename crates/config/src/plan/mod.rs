@@ -219,7 +219,7 @@ fn server_config(
         auto_compaction: tuning.auto_compaction,
         watch_progress_interval: tuning.watch_progress_interval,
         request_bytes_max: tuning.request_bytes_max,
-        txn_ops_max: settings.max_txn_ops.unwrap_or(ServerConfig::TXN_OPS_MAX),
+        txn_ops_max: settings.max_txn_ops.unwrap_or_else(ServerConfig::default_txn_ops_max),
         streams_max: limits::streams(settings.max_concurrent_streams),
         quota_bytes: limits::quota(settings.quota_backend_bytes),
         slow_request_threshold: limits::slow_threshold(settings.warning_unary_request_duration),

@@ -136,10 +136,13 @@ impl ServerConfig {
     pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
     /// The default request size limit: 1.5 MiB.
     pub const REQUEST_BYTES_MAX: usize = quorate_state::REQUEST_BYTES_MAX;
-    /// The default limit on operations in a transaction.
-    pub const TXN_OPS_MAX: usize = 128;
     /// The size limit for a read response: 2 GiB, the most that etcd sends.
     pub const RANGE_BYTES_MAX: usize = 1 << 31;
+
+    /// Returns the default limit on operations in a transaction.
+    pub fn default_txn_ops_max() -> usize {
+        quorate_store::check::Limits::default().txn_ops_max
+    }
 
     /// Runs the checks with which a start begins, and changes nothing.
     ///
