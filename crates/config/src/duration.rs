@@ -1,7 +1,7 @@
 //! Durations in settings and in the options of commands.
 //!
 //! Each of quorate's own durations accepts the units of [`with_units`]. The durations that etcd
-//! defines accept only those of Go. Unless a function says otherwise, a plain number is a number of
+//! defines accept only those of Go. Unless a function documents another unit, a plain number means
 //! milliseconds.
 
 use std::time::Duration;

@@ -34,7 +34,7 @@ impl Problem {
 
     /// Creates a problem from an error in the syntax of a flag or of its value.
     pub(crate) fn from_usage(error: clap::Error) -> Self {
-        // clap offers its message only as a part of the whole report, which goes on with hints.
+        // clap offers its message only as a part of the whole report, which also has hints.
         let report = error.to_string();
         let headline = report.lines().next().unwrap_or_default();
         let cause = headline.trim_start_matches("error: ");

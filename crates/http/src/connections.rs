@@ -181,7 +181,7 @@ impl Connections {
     ) -> Slot {
         let mut open = self.open.lock();
 
-        // Evicted connections do not count, because they will soon free their slots.
+        // Evicted connections are excluded, because they will soon free their slots.
         // The last slots serve only probes, so that a full member still answers its health checks.
         let staying = open.connections.len() - open.ending;
         let is_for_probes = staying >= self.probe_threshold;

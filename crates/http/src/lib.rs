@@ -6,7 +6,7 @@
 //!
 //! **Invariants**
 //! - No input makes a connection or a call hold memory that is not charged to it.
-//! - This crate ends a call for its slowness only if the table in [`slow_clients`] says so. Apart
+//! - This crate ends a call for its slowness only at a limit in [`slow_clients`]. Apart
 //!   from that, a connection must send its first request in time, and must answer a PING.
 
 pub mod account;

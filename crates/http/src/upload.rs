@@ -118,7 +118,7 @@ pub async fn discard(body: &mut impl Upload, bytes_max: usize) {
 }
 
 /// Reads a body, and charges `copies` times its size. `check` validates the bytes that have arrived
-/// so far, and returns the maximum length of the body. If `copies` is 0, the body is already
+/// until now, and returns the maximum length of the body. If `copies` is 0, the body is already
 /// complete and charged.
 async fn read(
     body: &mut impl Upload,
@@ -200,7 +200,7 @@ impl LargeRequest {
     }
 }
 
-/// Returns the next data of a body, or `None` at its end. Trailers count as empty data.
+/// Returns the next data of a body, or `None` at its end. For trailers, returns empty data.
 async fn next(body: &mut impl Upload) -> Result<Option<Bytes>, Status> {
     let frame = body.frame().await.transpose().map_err(|error| Status::from_error(error.into()))?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))

@@ -247,7 +247,7 @@ impl TlsConfig {
         Ok(provider)
     }
 
-    /// Returns the names of the listed suites that are supported. Fails if there is none, or if a
+    /// Returns the names of the listed suites that are supported. Fails if none is supported or a
     /// name is unknown.
     fn chosen_suites(&self, supported: &[SupportedCipherSuite]) -> Result<Vec<String>, Error> {
         let supported: Vec<_> = supported.iter().map(suite_name).collect();

@@ -61,7 +61,7 @@ pub struct Configuration {
     pub logging: Logging,
     /// The warnings to log once the log has started.
     pub warnings: Vec<String>,
-    /// The problems so far. [`Self::plan`] adds those of the validation.
+    /// The problems of the sources. [`Self::plan`] adds those of the validation.
     pub problems: Problems,
     /// True if there is a problem in a source that can configure the log, which is any but
     /// quorate's file.
@@ -137,7 +137,7 @@ impl Configuration {
         configuration.apply(&given);
         configuration.check_member_has_file();
 
-        // quorate's file cannot configure the log, so its problems do not count as early ones.
+        // quorate's file cannot configure the log, so its problems are not early problems.
         configuration.has_early_problem = !configuration.problems.is_empty();
 
         let Some(path) = configuration.flags.config.clone() else { return Ok(configuration) };

@@ -162,7 +162,7 @@ impl Http2Connection {
     ) -> Self {
         let pings = connection.ping_pong();
 
-        // The bytes of the handshake do not count as activity in the first interval.
+        // The bytes of the handshake must not appear as activity in the first interval.
         layers.socket.take_has_received();
 
         Self {
@@ -201,7 +201,7 @@ impl Http2Connection {
         let state_bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES };
         let bytes = state_bytes + head_bytes(&request);
         let Some(account) = accounts.open(handler.presumed_owner(client), bytes) else {
-            // The rejection has no account, but its stream still counts for the table.
+            // The rejection has no account, but its stream still occupies the table of streams.
             self.unread_refusals += 1;
 
             let mut response = handler.refuse(&request.map(drop));
@@ -257,7 +257,7 @@ impl Http2Connection {
                 self.shut_down();
             }
 
-            // Any received byte counts as an answer.
+            // Any received byte is accepted as an answer.
             let is_silent = !self.layers.socket.take_has_received();
             if is_silent && self.has_pinged {
                 return Poll::Ready(());

@@ -259,7 +259,7 @@ impl Peek {
     }
 }
 
-/// Prints the messages. If there is none, the command fails and suggests `hint`.
+/// Prints the messages. If the list is empty, the command fails and suggests `hint`.
 fn print_messages(
     session: &Session,
     topic: &str,

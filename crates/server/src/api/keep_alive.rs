@@ -127,7 +127,7 @@ impl<E: From<Error> + Unpin> Stream for KeepAlives<E> {
                 self.batch = self.begin_batch();
             }
 
-            // Without a batch, every request so far has been answered.
+            // Without a batch, every received request has been answered.
             let Some(batch) = &mut self.batch else {
                 if self.requests.is_some() {
                     // The batch is empty, so `poll_requests` found no request and left the waker.

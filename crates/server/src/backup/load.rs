@@ -170,7 +170,7 @@ impl Backup {
 
 /// Returns the cluster version of a backup. Fails if this program is too old for it.
 fn supported_version(meta: &Meta) -> Result<Version, Problem> {
-    // A backup that lacks the field decodes as 0, and counts as the first version.
+    // A backup that lacks the field decodes as 0, which means the first version.
     let version = Version::from_number(meta.cluster_version.max(Version::FIRST.to_number()));
     if !SUPPORTED.covers(version) {
         return Err(Problem::LaterRelease(version));

@@ -179,7 +179,7 @@ pub(super) fn write_member(
 
 /// Fails if the data directory already holds a member's files.
 fn ensure_empty(data_dir: &Path) -> Result<(), RestoreError> {
-    // An earlier restore may be complete but not yet installed. Its files count as well.
+    // An earlier restore may be complete but not yet installed. The check must see its files.
     data_dir::resume(data_dir)
         .map_err(|error| RestoreError::Write { path: data_dir.to_owned(), error })?;
 

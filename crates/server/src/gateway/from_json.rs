@@ -99,7 +99,7 @@ impl<'de> Visitor<'de> for Object<'_> {
             fields.insert(field.number(), encoded);
         }
 
-        // A `null` has no bytes, and does not count as an alternative of a `oneof`.
+        // A `null` has no bytes, and does not select an alternative of a `oneof`.
         fields.retain(|_, encoded| !encoded.is_empty());
         self.check_oneofs::<A::Error>(&fields)?;
 

@@ -60,7 +60,7 @@ impl Measurements {
         TraceGuard { measurements: self.clone() }
     }
 
-    /// Excludes the call from the log of slow requests. It still counts as load.
+    /// Excludes the call from the log of slow requests. The load still includes it.
     pub(crate) fn discard_trace(&self) {
         self.update(|state| state.trace = None);
     }

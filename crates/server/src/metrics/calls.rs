@@ -245,7 +245,7 @@ impl CallMetrics {
         self.unsent = self.unsent.saturating_sub(data.len());
     }
 
-    /// Records the code and the duration of the call. Only the first end counts.
+    /// Records the code and the duration of the call. Only the first end is recorded.
     pub(crate) fn end(&mut self, code: Code) {
         if self.has_ended {
             return;

@@ -99,7 +99,7 @@ impl Outcome {
     }
 }
 
-/// The durations of one request. Until it has an outcome, the request counts as cancelled.
+/// The durations of one request. Until it has an outcome, the request is treated as cancelled.
 #[derive(Debug)]
 pub(crate) struct Trace {
     log: Arc<SlowLog>,

@@ -213,7 +213,7 @@ fn check_host<B>(request: &Request<B>, is_own: impl FnOnce(&str) -> bool) -> Res
         return Ok(());
     }
 
-    // A page may hide its browser, so every local client counts as one.
+    // A page may hide its browser, so every local client is treated as a browser.
     let is_loopback = request.extensions().get() == Some(&Via::Loopback);
     if is_loopback || is_browser(headers) {
         return Err(unknown_host(name.as_deref().unwrap_or_default()));

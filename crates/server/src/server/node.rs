@@ -83,7 +83,7 @@ pub(super) async fn node_config(
 
 /// Returns the other members of `--initial-cluster`.
 fn initial_peers(config: &ServerConfig, own_id: NodeId) -> Vec<Peer> {
-    // A member that has joined has another id than the settings yield, so its name counts too.
+    // A member that has joined has another id than the settings yield, so names are compared too.
     let is_own = |member: &InitialMember| member.name == config.name || member.id == own_id.value();
 
     config

@@ -164,7 +164,7 @@ struct RevisionSample {
 }
 
 impl RevisionAges {
-    /// Begins the samples. Revisions from before `now` count as if they were written now.
+    /// Begins the samples. Revisions from before `now` are treated as written at `now`.
     fn new(now: Instant) -> Self {
         Self { samples: VecDeque::from([RevisionSample { revision: 0, first_seen: now }]) }
     }

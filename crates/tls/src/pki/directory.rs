@@ -166,7 +166,7 @@ impl Directory {
             disk::rename(&self.record(ISSUED, &certificate), &self.record(REVOKED, &certificate))?;
         }
 
-        // Earlier revocations count too, so that an interrupted one can be repeated.
+        // Earlier revocations also match, so that an interrupted one can be repeated.
         if !self.records(REVOKED)?.iter().any(has_name) {
             let problem = format!("no certificate has the name '{name}'; run `quorate certs show`");
             return Err(Error::file(&self.path, problem));
@@ -321,7 +321,7 @@ impl Directory {
             }
 
             for usage in Usage::ALL {
-                // An unreadable folder counts, so that it causes an error and misses no revocation.
+                // An unreadable folder is included, so that an error prevents a missed revocation.
                 if usage.cert_file(&folder).try_exists().unwrap_or(true) {
                     holders.push(Holder { name: name.clone(), usage });
                 }

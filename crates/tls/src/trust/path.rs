@@ -114,7 +114,7 @@ fn verify_path(path: &[&Certificate], remote: Remote, now: SystemTime) -> Result
         let is_root = index == path.len() - 1;
         verify_algorithms(issuer, issued)?;
 
-        // An unusable root counts as missing, so that the error points to the CA file.
+        // An unusable root is treated as missing, so that the error points to the CA file.
         let is_unusable_root = is_root && verify_link(issuer, remote, now).is_err();
         let is_authority = can_issue(issuer, is_root) && !is_unusable_root;
         if !is_authority || !issued.signature.is_by(&issuer.key, algorithms().all) {

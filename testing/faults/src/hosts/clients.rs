@@ -38,7 +38,7 @@ pub(super) const KEYS_END: &str = "keys0";
 /// The lease that all clients renew.
 pub(super) const LEASE: i64 = 1;
 
-/// The time after which a request counts as failed. It is the default of `etcdctl`.
+/// The time after which a request is treated as failed. It is the default of `etcdctl`.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time between two requests of one client.

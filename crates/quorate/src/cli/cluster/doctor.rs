@@ -153,7 +153,7 @@ impl Doctor {
 /// A member, and its responses.
 struct Observation {
     member: Member,
-    /// Its status, or the reason why there is none.
+    /// Its status, or the reason why the status is missing.
     state: Result<State, String>,
     /// The reason why it cannot serve.
     unready: Option<String>,

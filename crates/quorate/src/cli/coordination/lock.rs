@@ -164,7 +164,7 @@ fn grace_period(guard: &LockGuard) -> Duration {
     guard.lease().ttl() / 10
 }
 
-/// Returns the time before the earliest expiry at which the lock counts as lost.
+/// Returns the time before the earliest expiry at which the lock is treated as lost.
 fn stop_margin(guard: &LockGuard) -> Duration {
     2 * grace_period(guard)
 }

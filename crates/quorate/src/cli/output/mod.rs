@@ -182,7 +182,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
         return Err(Failure::new("there is no terminal to ask, so nothing was changed; add --yes"));
     }
 
-    // After an error, the answer stays empty and counts as no.
+    // After an error, the answer stays empty, which means no.
     let mut answer = String::new();
     if write!(io::stderr(), "{question} [y/N] ").is_ok() {
         drop(io::stdin().read_line(&mut answer));

@@ -271,7 +271,7 @@ struct Checksum {
     hasher: Sha256,
     /// The last [`SHA_BYTES`] bytes, which are the digest if the stream ends here.
     tail: Vec<u8>,
-    /// The length of the stream so far.
+    /// The number of bytes received from the stream.
     bytes: u64,
 }
 

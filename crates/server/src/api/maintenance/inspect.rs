@@ -231,7 +231,7 @@ impl Largest {
         self.current_sums.include(Sums::of(summary));
     }
 
-    /// Finishes the current group, and keeps it if it is among the largest so far.
+    /// Finishes the current group, and keeps it if it is among the largest finished groups.
     fn end_group(&mut self) {
         let sums = mem::take(&mut self.current_sums);
         self.total.include(sums);
@@ -407,7 +407,7 @@ fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> 
         return response;
     }
 
-    // A compacted revision can no longer be read, so it counts as unknown.
+    // A compacted revision can no longer be read, so it is reported as unknown.
     match times.revision_at(request.unix_ms / MILLIS_PER_SECOND, store.revision) {
         Selection::Exact(revision) if revision >= store.compacted => response.revision = revision,
         Selection::Ambiguous { lowest, highest } if highest >= store.compacted => {

@@ -275,7 +275,7 @@ async fn forward(
             Err(_) => continue,
         };
 
-        // Each chunk counts as progress, so the delay begins at zero.
+        // Each chunk is progress, so the delay begins at zero.
         let stall = slow_clients::overdue(Holder::Download, Delay::default(), &mut contended);
 
         tokio::select! {

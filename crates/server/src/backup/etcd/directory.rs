@@ -167,7 +167,7 @@ impl Metadata {
     fn read(file: &File, wal: &Wal) -> Result<Self, Problem> {
         let mut reader = Reader::open(file, file.metadata()?.len())?;
 
-        // Without a valid index, the database counts as behind every write in the log.
+        // Without a valid index, the database is assumed to lack every write in the log.
         let meta = reader.pairs(bucket::META)?;
         let applied_index =
             meta.get(field::CONSISTENT_INDEX).and_then(|value| decode_number(value)).unwrap_or(0);

@@ -149,7 +149,7 @@ enum Effect {
     Change(Change),
 }
 
-/// The records that were read so far. Except for the entries, only the last of each kind counts.
+/// The records already read. Except for the entries, only the last of each kind is kept.
 #[derive(Default)]
 struct Scan {
     ids: Ids,
@@ -345,7 +345,7 @@ struct SnapshotContent {
 }
 
 impl SnapshotContent {
-    /// Reads and verifies the file of a snapshot. A missing file counts as empty.
+    /// Reads and verifies the file of a snapshot. A missing file is treated as empty.
     fn read(path: &Path) -> io::Result<Self> {
         let bytes = match fs::read(path) {
             Ok(bytes) => bytes,

@@ -198,7 +198,7 @@ impl Caller {
     }
 
     /// Returns the user that the credentials name, or else the user of the certificate. Credentials
-    /// that are not verified yet count as invalid.
+    /// that are not verified yet are treated as invalid.
     fn identity(&self) -> Verdict {
         let Some(context) = &self.context else { return Ok(None) };
 

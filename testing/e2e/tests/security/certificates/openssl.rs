@@ -266,7 +266,7 @@ async fn the_handshake_names_all_current_cas_or_none() {
             bundle += Authority::new(&name, Validity::from_now(LIFETIME)).unwrap().cert_pem();
         }
 
-        // The rename hides a partly written file, which would count as a reload too.
+        // The rename hides a partly written file, which would cause another reload.
         let reloads = server.reloads();
         fs::write(fixture.path("bundle"), &bundle).unwrap();
         fs::rename(fixture.path("bundle"), fixture.path("n1/ca.crt")).unwrap();

@@ -139,7 +139,7 @@ impl fmt::Debug for Jwt {
     }
 }
 
-/// Parses a list of `name=value` pairs. An option with an empty value counts as absent.
+/// Parses a list of `name=value` pairs. An option with an empty value is treated as absent.
 fn parse_options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
     let mut options = BTreeMap::new();
     for option in text.split_terminator(',') {

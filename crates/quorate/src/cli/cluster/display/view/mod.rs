@@ -156,7 +156,7 @@ fn problem_texts(model: &Model) -> Vec<String> {
     texts
 }
 
-/// Returns a line with the latest event, or an empty line if there is none.
+/// Returns a line with the latest event. Before the first event, the line is empty.
 fn latest_event_line(model: &Model, now: Duration) -> Line<'static> {
     let Some(event) = model.events().next() else { return Line::default() };
 
