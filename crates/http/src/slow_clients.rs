@@ -24,7 +24,7 @@ pub enum Holder {
 
 /// The harm that a holder does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pressure {
+pub(crate) enum Contention {
     /// Nobody needs its resource now. The limits for this case always apply.
     None,
     /// Another call waits for its resource. That call may belong to the same client.
@@ -47,31 +47,31 @@ enum Measure {
     ConnectionPause,
 }
 
-/// The delay at which a holder is ended under a pressure.
+/// The delay at which a holder is ended under contention.
 struct Limit {
     holder: Holder,
-    pressure: Pressure,
+    contention: Contention,
     measure: Measure,
     max: Duration,
 }
 
-const fn limit(holder: Holder, pressure: Pressure, measure: Measure, seconds: u64) -> Limit {
-    Limit { holder, pressure, measure, max: Duration::from_secs(seconds) }
+const fn limit(holder: Holder, contention: Contention, measure: Measure, seconds: u64) -> Limit {
+    Limit { holder, contention, measure, max: Duration::from_secs(seconds) }
 }
 
 /// The limits on the calls of slow clients. `docs/using/api.md` describes them for users.
 const LIMITS: [Limit; 9] = [
-    limit(Holder::Request, Pressure::CallWaits, Measure::Lag, 5),
-    limit(Holder::Response, Pressure::OtherClientWaits, Measure::Lag, 10),
+    limit(Holder::Request, Contention::CallWaits, Measure::Lag, 5),
+    limit(Holder::Response, Contention::OtherClientWaits, Measure::Lag, 10),
     // One client's responses may take turns, so a slow link is enough for any number of them.
-    limit(Holder::Response, Pressure::CallWaits, Measure::ConnectionPause, 10),
-    limit(Holder::Response, Pressure::OutOfMemory, Measure::Pause, 0),
-    limit(Holder::Response, Pressure::RetainsValues, Measure::Pause, 1),
-    limit(Holder::Response, Pressure::RetainsValuesLongest, Measure::Pause, 0),
+    limit(Holder::Response, Contention::CallWaits, Measure::ConnectionPause, 10),
+    limit(Holder::Response, Contention::OutOfMemory, Measure::Pause, 0),
+    limit(Holder::Response, Contention::RetainsValues, Measure::Pause, 1),
+    limit(Holder::Response, Contention::RetainsValuesLongest, Measure::Pause, 0),
     // Such a response is small. It reports no progress, so this limits its whole duration.
-    limit(Holder::UnchargedResponse, Pressure::None, Measure::Pause, 10),
-    limit(Holder::Download, Pressure::CallWaits, Measure::Pause, 5),
-    limit(Holder::Download, Pressure::None, Measure::Pause, 60),
+    limit(Holder::UnchargedResponse, Contention::None, Measure::Pause, 10),
+    limit(Holder::Download, Contention::CallWaits, Measure::Pause, 5),
+    limit(Holder::Download, Contention::None, Measure::Pause, 60),
 ];
 
 /// The minimum rate of a request, in bytes per second.
@@ -91,11 +91,12 @@ pub struct Delay {
     pub(crate) connection_pause: Duration,
 }
 
-/// Returns the time after which a holder must end, if it makes no progress and the pressure lasts.
+/// Returns the time after which a holder must end, if it makes no progress and the contention lasts.
 /// Zero means now. `None` means that it may wait for ever.
-pub(crate) fn time_left(holder: Holder, pressure: Pressure, delay: Delay) -> Option<Duration> {
+pub(crate) fn time_left(holder: Holder, contention: Contention, delay: Delay) -> Option<Duration> {
     let applies = |limit: &&Limit| {
-        limit.holder == holder && (limit.pressure == pressure || limit.pressure == Pressure::None)
+        limit.holder == holder
+            && (limit.contention == contention || limit.contention == Contention::None)
     };
 
     let remainder = |limit: &Limit| {
@@ -112,19 +113,19 @@ pub(crate) fn time_left(holder: Holder, pressure: Pressure, delay: Delay) -> Opt
 /// Completes when a holder must end, unless it makes progress first and drops this future.
 /// `contended` completes once another call waits for its resource.
 pub async fn overdue(holder: Holder, delay: Delay, contended: impl Future<Output = ()>) {
-    let wait = async |pressure| match time_left(holder, pressure, delay) {
+    let wait = async |contention| match time_left(holder, contention, delay) {
         Some(time) => sleep(time).await,
         None => pending().await,
     };
 
     // Watching the resource costs more than a timer, so it begins only once it could matter.
     let is_in_the_way = async {
-        wait(Pressure::CallWaits).await;
+        wait(Contention::CallWaits).await;
         contended.await;
     };
 
     tokio::select! {
-        () = wait(Pressure::None) => {}
+        () = wait(Contention::None) => {}
         () = is_in_the_way => {}
     }
 }
@@ -188,13 +189,13 @@ mod tests {
 
     use super::*;
 
-    const PRESSURES: [Pressure; 6] = [
-        Pressure::None,
-        Pressure::CallWaits,
-        Pressure::OtherClientWaits,
-        Pressure::OutOfMemory,
-        Pressure::RetainsValues,
-        Pressure::RetainsValuesLongest,
+    const CONTENTIONS: [Contention; 6] = [
+        Contention::None,
+        Contention::CallWaits,
+        Contention::OtherClientWaits,
+        Contention::OutOfMemory,
+        Contention::RetainsValues,
+        Contention::RetainsValuesLongest,
     ];
 
     /// The model counts time in ticks, and bytes in those of one tick at the minimum rate.
@@ -231,28 +232,30 @@ mod tests {
             self.idle = 0;
         }
 
-        fn is_ended(&self, pressure: Pressure) -> bool {
+        fn is_ended(&self, contention: Contention) -> bool {
             let seconds = self.idle / TICKS_PER_SECOND;
             let is_behind = self.credit == 0;
 
-            match (self.holder, pressure) {
-                (Holder::Request, _) => pressure == Pressure::CallWaits && is_behind,
-                (Holder::Response, Pressure::None) => false,
-                (Holder::Response, Pressure::OtherClientWaits) => is_behind,
-                (Holder::Response, Pressure::CallWaits) => 10 <= seconds,
-                (Holder::Response, Pressure::RetainsValues) => 1 <= seconds,
-                (Holder::Response, Pressure::OutOfMemory | Pressure::RetainsValuesLongest) => true,
+            match (self.holder, contention) {
+                (Holder::Request, _) => contention == Contention::CallWaits && is_behind,
+                (Holder::Response, Contention::None) => false,
+                (Holder::Response, Contention::OtherClientWaits) => is_behind,
+                (Holder::Response, Contention::CallWaits) => 10 <= seconds,
+                (Holder::Response, Contention::RetainsValues) => 1 <= seconds,
+                (Holder::Response, Contention::OutOfMemory | Contention::RetainsValuesLongest) => {
+                    true
+                }
                 (Holder::UnchargedResponse, _) => 10 <= seconds,
-                (Holder::Download, Pressure::CallWaits) => 5 <= seconds,
+                (Holder::Download, Contention::CallWaits) => 5 <= seconds,
                 (Holder::Download, _) => 60 <= seconds,
             }
         }
 
         /// Returns the time until the holder is ended, by letting that time pass.
-        fn time_left(&self, pressure: Pressure) -> Option<Duration> {
+        fn time_left(&self, contention: Contention) -> Option<Duration> {
             let mut future = Self { ..*self };
             for ticks in 0..300 {
-                if future.is_ended(pressure) {
+                if future.is_ended(contention) {
                     return Some(TICK * ticks);
                 }
                 future.tick();
@@ -287,9 +290,9 @@ mod tests {
                     model.tick();
                 }
 
-                for pressure in PRESSURES {
-                    let left = time_left(holder, pressure, meter.delay(now));
-                    prop_assert_eq!(millis(left), millis(model.time_left(pressure)));
+                for contention in CONTENTIONS {
+                    let left = time_left(holder, contention, meter.delay(now));
+                    prop_assert_eq!(millis(left), millis(model.time_left(contention)));
                 }
 
                 // Some transfers exceed the whole credit.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Outgoing, State};
 use crate::budget::Budget;
-use crate::slow_clients::{Delay, Holder, Pressure, time_left};
+use crate::slow_clients::{Contention, Delay, Holder, time_left};
 
 /// The interval between two checks, while any response holds memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -142,9 +142,9 @@ impl Deliveries {
             let delay = response.delay(&state, now);
 
             let is_paused_suspect =
-                position < suspects && is_overdue(Pressure::RetainsValues, delay);
+                position < suspects && is_overdue(Contention::RetainsValues, delay);
             let is_oldest_suspect =
-                position < oldest && is_overdue(Pressure::RetainsValuesLongest, delay);
+                position < oldest && is_overdue(Contention::RetainsValuesLongest, delay);
 
             if holds_charge_too_long(&state, delay) {
                 stalled += 1;
@@ -240,8 +240,8 @@ impl Observed {
     }
 }
 
-fn is_overdue(pressure: Pressure, delay: Delay) -> bool {
-    time_left(Holder::Response, pressure, delay) == Some(Duration::ZERO)
+fn is_overdue(contention: Contention, delay: Delay) -> bool {
+    time_left(Holder::Response, contention, delay) == Some(Duration::ZERO)
 }
 
 /// Returns true if a response must give way to others that need the memory of its charge.
@@ -249,9 +249,9 @@ fn holds_charge_too_long(state: &State, delay: Delay) -> bool {
     let Some(charge) = state.charge.as_ref().filter(|_| state.has_begun) else { return false };
 
     // Each delay is tested first, because a look at the budget takes its lock.
-    (is_overdue(Pressure::OtherClientWaits, delay) && charge.is_contended_by_others())
-        || (is_overdue(Pressure::CallWaits, delay) && charge.is_contended())
-        || (is_overdue(Pressure::OutOfMemory, delay) && charge.is_too_large())
+    (is_overdue(Contention::OtherClientWaits, delay) && charge.is_contended_by_others())
+        || (is_overdue(Contention::CallWaits, delay) && charge.is_contended())
+        || (is_overdue(Contention::OutOfMemory, delay) && charge.is_too_large())
 }
 
 /// A response's entry in [`Deliveries`], which is removed on drop.
