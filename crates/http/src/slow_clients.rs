@@ -91,8 +91,8 @@ pub struct Delay {
     pub(crate) connection_pause: Duration,
 }
 
-/// Returns the time after which a holder must end, if it makes no progress and the contention lasts.
-/// Zero means now. `None` means that it may wait for ever.
+/// Returns the time after which a holder must end, if it makes no progress and the contention
+/// lasts. Zero means now. `None` means that it may wait for ever.
 pub(crate) fn time_left(holder: Holder, contention: Contention, delay: Delay) -> Option<Duration> {
     let applies = |limit: &&Limit| {
         limit.holder == holder

@@ -1,4 +1,4 @@
-//! The limits on memory and concurrent work. `quorate_http` enforces those of connections and calls.
+//! The limits on memory and concurrent work. `quorate_http` has those of connections and calls.
 
 pub(crate) mod lists;
 pub(crate) mod memory;

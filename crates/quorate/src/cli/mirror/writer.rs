@@ -175,8 +175,8 @@ impl<'a> Writer<'a> {
         let revision = response.header.unwrap_or_default().revision;
         let was_early = !response.succeeded && revision < self.revision;
         if was_early {
-            let was_sent_alone = self.window == 1;
-            if was_sent_alone {
+            let was_only_write = self.window == 1;
+            if was_only_write {
                 self.check().await?;
             }
             return Ok(false);

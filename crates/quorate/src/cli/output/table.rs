@@ -156,7 +156,7 @@ mod tests {
     fn a_pipe_receives_one_line_for_each_row() {
         assert_eq!(pair("k", &"ä".repeat(65_000)).render(None).lines().count(), 5);
 
-        let beyond_the_limit = pair("k", &"ä".repeat(70_001)).render(None);
-        assert_eq!(beyond_the_limit.matches('ä').count(), 70_001);
+        let past_the_limit = pair("k", &"ä".repeat(70_001)).render(None);
+        assert_eq!(past_the_limit.matches('ä').count(), 70_001);
     }
 }

@@ -426,12 +426,12 @@ struct Scanned<T> {
     ranges: Vec<KeyRange>,
 }
 
-/// Runs a linearizable read on the parts of a prefix that the caller may read. `build_response`
+/// Runs a linearizable read on the parts of a prefix that the caller may read. `build`
 /// receives those parts, and runs on a blocking thread.
 async fn read<T: Message + 'static>(
     call: &Call,
     prefix: &[u8],
-    build_response: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
+    build: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
 ) -> Result<T, Error> {
     let staleness = None;
     let is_serializable = false;
@@ -450,7 +450,7 @@ async fn read<T: Message + 'static>(
             // The member has freed its keys to load a peer's snapshot.
             Err(Error::TimedOut)
         } else {
-            build_response(&view, &ranges).map_err(Error::Store)
+            build(&view, &ranges).map_err(Error::Store)
         };
         Scanned { response, ranges }
     };

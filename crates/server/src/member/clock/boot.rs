@@ -1,7 +1,7 @@
 //! The clock that counts from the host's boot, and the file that links it to the cluster's time.
 //!
-//! Nobody can set this clock, and it runs on while the member is stopped. If all members restart, it
-//! is the only evidence that their wall clocks have changed between two runs.
+//! Nobody can set this clock, and it runs on while the member is stopped. If all members restart,
+//! it is the only evidence that their wall clocks have changed between two runs.
 
 use std::fs;
 use std::io;

@@ -90,7 +90,7 @@ impl SharedClock {
     }
 
     /// Returns true if these readings would give a time to a member that has none.
-    fn can_tell_time(&self, peers: &[Reading], members: usize) -> bool {
+    fn can_know_time(&self, peers: &[Reading], members: usize) -> bool {
         let mut trial = Clock::default();
         trial.compare(self.read(), peers, members, false);
         trial.has_time()
@@ -183,7 +183,7 @@ impl LocalMember {
             readings.extend(reading);
 
             // Clients wait for the first comparison, so it must not wait for a peer that is down.
-            if is_first && self.clock.can_tell_time(&readings, members.len()) {
+            if is_first && self.clock.can_know_time(&readings, members.len()) {
                 break;
             }
         }

@@ -177,7 +177,7 @@ fn revisions_rise_after_a_restore_whose_clock_was_far_ahead() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_member_that_continues_alone_measures_its_clock_against_the_former_majority() {
+fn a_sole_survivor_measures_its_clock_against_the_former_majority() {
     let mut site = Site::new(3, "");
     site.set_clock(0, 0);
     let mut site = site.started();
