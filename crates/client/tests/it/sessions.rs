@@ -217,7 +217,9 @@ impl Service<http::Request<Body>> for Fake {
         let mut log = self.log.lock().expect("it works");
         log.logins += 1;
         let status = match log.is_password_changed {
-            true => Status::invalid_argument("etcdserver: authentication failed"),
+            true => Status::invalid_argument(
+                "etcdserver: authentication failed, invalid user ID or password",
+            ),
             false => Status::failed_precondition("etcdserver: authentication is not enabled"),
         };
         ready(Ok(status.into_http()))
