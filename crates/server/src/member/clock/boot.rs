@@ -3,8 +3,9 @@
 //! Nobody can set this clock, and it runs on while the member is stopped. If all members restart,
 //! it is the only evidence that their wall clocks have changed between two runs.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -62,7 +63,13 @@ impl BootFile {
     /// Replaces the file. It needs no sync, because it is obsolete after a loss of power.
     pub(super) fn save(&self, BootTime { time_ms, last_jump }: BootTime) -> io::Result<()> {
         let temporary = self.path.with_extension("new");
-        fs::write(&temporary, format!("{} {time_ms} {last_jump}\n", self.boot_id))?;
+
+        // Like all files of a member, it is private to its user.
+        let mut options = File::options();
+        let mut file =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        file.write_all(format!("{} {time_ms} {last_jump}\n", self.boot_id).as_bytes())?;
+
         fs::rename(temporary, &self.path)
     }
 }
