@@ -354,7 +354,7 @@ impl<'a> Taken<'a> {
         let Some(other) = self.addresses.insert(address, member) else { return Ok(()) };
 
         let name = &member.name;
-        if other.name == *name {
+        if std::ptr::eq(other, member) {
             let cause = format!("{name} uses {address} for peers and for clients");
             return Err(Problem::general(cause, "use two ports"));
         }
@@ -480,6 +480,10 @@ client = '10.0.0.3:2379'
 
         let error = swap("'n3'", "'n2'");
         assert!(error.starts_with("c.toml, line 14: the name n2 is in use (line 8)"), "{error}");
+
+        let twice = "[[member]]\nname = 'n1'\npeer = 'h:1'\nclient = 'h:2'\n".repeat(2);
+        let error = rejected(&twice, Some("n1"));
+        assert!(!error.contains("for peers and for clients"), "{error}");
 
         let error = swap("'host2:2379'", "'host2'");
         assert!(error.starts_with("c.toml, line 8: ") && error.contains("no port"), "{error}");
