@@ -305,7 +305,7 @@ impl Budget {
     }
 
     /// Sets the largest amount that the exemption may cover. A larger reservation waits, and a
-    /// larger charge [must end](Charge::is_too_large).
+    /// larger charge must end.
     pub fn limit_exemption(&self, amount: usize) {
         let mut state = self.shared.state.lock();
         state.exempt_max = amount;

@@ -1,8 +1,8 @@
 //! The rule that ends the call of a slow client.
 //!
 //! As in etcd, a client may send or read as slowly as it likes, until its call costs somebody else.
-//! Each call that holds a resource has a [`Meter`], which measures its [`Delay`]. [`time_left`]
-//! compares that delay with the table [`LIMITS`]. Neither of them reads a clock.
+//! Each call that holds a resource has a `Meter`, which measures its [`Delay`]. `time_left`
+//! compares that delay with the table `LIMITS`. Neither of them reads a clock.
 
 use std::future::pending;
 use std::time::Duration;
