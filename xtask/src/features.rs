@@ -19,7 +19,9 @@ const CRATES_MAX: usize = 97;
 const COMPILERS: [&str; 4] = ["cc", "cmake", "prost-build", "protox"];
 
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
-    let list = "tree --prefix none --format {p}:{f}";
+    // Without a target, cargo shows a crate of a build script and of the program as one, if their
+    // own features are equal. It then hides the different features of their dependencies.
+    let list = "tree --target host-tuple --prefix none --format {p}:{f}";
     let program = cargo(root, &format!("{list} --edges normal,build"))?;
     let tests = cargo(root, &format!("{list} --workspace"))?;
     check_reuse(&program, &tests)?;
