@@ -46,8 +46,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.
-pub(crate) fn routes() -> [(&'static str, MethodRouter); ASSETS.len()] {
-    ASSETS.map(|Asset { path, content_type, text }| {
+pub(crate) fn routes() -> impl Iterator<Item = (&'static str, MethodRouter)> {
+    ASSETS.into_iter().map(|Asset { path, content_type, text }| {
         let handler = async move || response(content_type, text);
         (path, get(handler))
     })
