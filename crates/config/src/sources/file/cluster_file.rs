@@ -482,8 +482,8 @@ client = '10.0.0.3:2379'
         assert!(error.starts_with("c.toml, line 14: the name n2 is in use (line 8)"), "{error}");
 
         let twice = "[[member]]\nname = 'n1'\npeer = 'h:1'\nclient = 'h:2'\n".repeat(2);
-        let error = rejected(&twice, Some("n1"));
-        assert!(!error.contains("for peers and for clients"), "{error}");
+        let error = settings("c.toml", &twice, Some("n1")).unwrap_err().to_string();
+        assert!(error.contains("n1 has the address h:1, which n1 already uses"), "{error}");
 
         let error = swap("'host2:2379'", "'host2'");
         assert!(error.starts_with("c.toml, line 8: ") && error.contains("no port"), "{error}");
