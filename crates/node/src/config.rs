@@ -389,7 +389,7 @@ impl Names {
         self.find(id).unwrap_or_else(|| format!("{:x}", id.value()))
     }
 
-    /// Returns the name of a member. An empty name counts as none.
+    /// Returns the name of a member. An empty name gives `None`.
     pub(crate) fn find(&self, id: NodeId) -> Option<String> {
         let lookup = self.lookup.as_ref()?;
         lookup(id).filter(|name| !name.is_empty())

@@ -216,11 +216,13 @@ impl Service<http::Request<Body>> for Fake {
     fn call(&mut self, _: http::Request<Body>) -> Self::Future {
         let mut log = self.log.lock().expect("it works");
         log.logins += 1;
-        let status = match log.is_password_changed {
-            true => Status::invalid_argument(
+
+        let status = if log.is_password_changed {
+            Status::invalid_argument(
                 "etcdserver: authentication failed, invalid user ID or password",
-            ),
-            false => Status::failed_precondition("etcdserver: authentication is not enabled"),
+            )
+        } else {
+            Status::failed_precondition("etcdserver: authentication is not enabled")
         };
         ready(Ok(status.into_http()))
     }

@@ -99,7 +99,7 @@ impl StoredIdentity {
         let members = &peer.members;
         let has_own_number = |id: &NodeId| id.value() == self.member.value();
 
-        // A follower may lag, so only the leader's list counts.
+        // A follower may lag, so only the leader's list is used.
         let is_leader = peer.leader.is_some_and(|leader| leader.value() == peer.member.value());
         if !is_leader {
             return false;

@@ -151,7 +151,7 @@ fn write_data_dir(
     let target = RealDisk::at(data_dir)?;
     let _lock = target.lock()?;
 
-    // An interrupted restore may have left its files. Usually there are none, which is no error.
+    // An interrupted restore may have left its files. Their absence is no error.
     let staging_dir = data_dir.join(STAGING);
     fs::remove_dir_all(&staging_dir).ok();
     let staging = RealDisk::at(&staging_dir)?;

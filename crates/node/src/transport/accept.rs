@@ -148,7 +148,7 @@ impl Handshakes {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        // The guard of a runtime must not live across an await, so each poll enters it anew.
+        // The guard of a runtime must not live across an await, so each poll enters it again.
         let driver = self.driver.clone();
         let work = async move {
             let mut work = pin!(work);
