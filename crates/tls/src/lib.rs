@@ -36,7 +36,7 @@ mod tls;
 mod trust;
 
 #[cfg(feature = "tls")]
-pub use certificate::{Certificate, EXPIRY_WARNING, Expiry, format_time};
+pub use certificate::{Certificate, EXPIRY_WARNING, Expiry};
 pub use config::{TlsConfig, Version};
 #[cfg(feature = "tls")]
 pub use connection::handshake::HANDSHAKE_TIMEOUT;

@@ -11,8 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use self::extensions::Extensions;
 pub(crate) use self::key::UNCOMPRESSED_POINT;
@@ -88,7 +86,7 @@ impl Certificate {
         self.extensions.names.iter().any(|name| name.matches(host))
     }
 
-    /// Returns the time at which the certificate expires.
+    /// Returns the time at which the certificate expires, limited to the years 1970 to 9999.
     pub fn not_after(&self) -> SystemTime {
         self.not_after
     }
@@ -143,18 +141,9 @@ impl Expiry {
 
         let verb = if self.not_after < now { "expired" } else { "expires" };
         let file = self.file.display();
-        let time = format_time(self.not_after);
+        let time = humantime::format_rfc3339_seconds(self.not_after);
         Some(format!("the certificate '{}' in {file} {verb} at {time}; renew it", self.subject))
     }
-}
-
-/// Formats a date of a certificate as in RFC 3339.
-pub fn format_time(time: SystemTime) -> String {
-    let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-
-    let date = OffsetDateTime::from_unix_timestamp(seconds.cast_signed()).ok();
-    let text = date.and_then(|date| date.format(&Rfc3339).ok());
-    text.unwrap_or_else(|| seconds.to_string())
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {

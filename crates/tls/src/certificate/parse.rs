@@ -3,6 +3,8 @@
 //! [`grammar`] checks the encoding, `x509-parser` decodes it, and this module checks the values.
 //! The exception is a key of an unsupported type. It stays unchecked, and is refused in every path.
 
+use std::time::{Duration, SystemTime};
+
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::nom::{self, Parser};
 use x509_parser::oid_registry::OID_X509_COMMON_NAME;
@@ -46,7 +48,7 @@ pub(super) fn certificate(der: &[u8]) -> Result<Certificate, Malformed> {
         subject_der: body.subject.as_raw().to_vec(),
         issuer_der: body.issuer.as_raw().to_vec(),
         not_before: body.validity.not_before.to_datetime().into(),
-        not_after: body.validity.not_after.to_datetime().into(),
+        not_after: printable(body.validity.not_after.to_datetime().into()),
         has_version_3: body.version == X509Version::V3,
         key: Key::parse(&body.subject_pki).ok_or(KEY_PART)?,
         signature: Signature::new(&decoded).ok_or(ALGORITHM_PART)?,
@@ -123,10 +125,14 @@ fn ucs_2(bytes: &[u8]) -> Option<String> {
     pairs.iter().map(character).collect()
 }
 
+/// Limits a time to the years 1970 to 9999, because `humantime` panics if it formats another.
+fn printable(time: SystemTime) -> SystemTime {
+    const END_OF_9999: Duration = Duration::from_secs(253_402_300_799);
+    time.clamp(SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH + END_OF_9999)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use super::*;
 
     const SEQUENCE: u8 = 0x30;
@@ -231,6 +237,12 @@ mod tests {
     fn the_zero_time_of_go_is_valid() {
         let der = with_field(VALIDITY, &validity(b"\x18\x0f00010101000000Z"));
         assert!(certificate(&der).unwrap().not_before < SystemTime::UNIX_EPOCH);
+    }
+
+    #[test]
+    fn an_expiry_before_1970_can_be_printed() {
+        let time = printable(SystemTime::UNIX_EPOCH - Duration::from_secs(1));
+        assert_eq!(humantime::format_rfc3339_seconds(time).to_string(), "1970-01-01T00:00:00Z");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 use quorate_tls::pki::{Directory, Listing, ROOT, Step};
-use quorate_tls::{EXPIRY_WARNING, Error, format_time};
+use quorate_tls::{EXPIRY_WARNING, Error};
 use serde::Serialize;
 
 use crate::cli::ClientOptions;
@@ -296,7 +296,7 @@ impl Row {
             file: file.display().to_string(),
             serial: certificate.serial(),
             hosts: certificate.hosts(),
-            expires: format_time(certificate.not_after()),
+            expires: humantime::format_rfc3339_seconds(certificate.not_after()).to_string(),
             state,
         }
     }
