@@ -17,6 +17,9 @@ const ASSUMED_BYTES: u64 = 2 << 30;
 /// The lowest valid value of the variable.
 const LIMIT_MIN: u64 = 128 << 20;
 
+/// The highest valid value of the variable. No host has more, so a larger one is a typo.
+const LIMIT_MAX: u64 = 1 << 50;
+
 /// The memory that does not raise the default quota. It covers the program and the peer
 /// connections, and the shares that are larger under a low limit.
 const RESERVED_BYTES: u64 = 192 << 20;
@@ -34,15 +37,24 @@ pub struct Memory {
 }
 
 impl Memory {
+    /// The remedy for an invalid limit.
+    pub(crate) const FORM: &str =
+        "use a number of bytes or a size such as 600MB or 8GiB, from 128MiB to 1PiB";
+
     /// Returns a limit of this number of bytes, unless it is below 128 MiB.
     pub fn new(bytes: u64) -> Option<Self> {
         (bytes >= LIMIT_MIN).then_some(Self { bytes })
     }
 
-    /// Parses a limit of at least 128 MiB, in bytes or with a unit, such as `600MB` or `8GiB`.
-    pub fn parse(text: &str) -> Option<Self> {
-        let size: ByteSize = text.parse().ok()?;
-        Self::new(size.as_u64())
+    /// Parses a limit in bytes or with a unit, such as `600MB` or `8GiB`.
+    ///
+    /// # Errors
+    /// Returns the valid form, unless the text is a size from 128 MiB to 1 PiB.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        match text.parse::<ByteSize>().map(|size| size.as_u64()) {
+            Ok(bytes @ LIMIT_MIN..=LIMIT_MAX) => Ok(Self { bytes }),
+            Ok(_) | Err(_) => Err(Self::FORM),
+        }
     }
 
     /// Returns the limit that the system sets for a process, if it is known.
@@ -61,7 +73,7 @@ impl Memory {
         if let Ok(text) = env::var(VARIABLE)
             && !text.is_empty()
         {
-            return Self::parse(&text).ok_or(text);
+            return Self::parse(&text).map_err(|_| text);
         }
 
         let Some(bytes) = quorate_os::memory_limit(None) else {
@@ -165,6 +177,15 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_limit_has_a_unit_and_a_range() {
+        assert_eq!(Memory::parse("8GiB").map(Memory::limit), Ok(8 << 30));
+
+        for bad in ["512", "127MiB", "2PiB", "99999999TiB", "much"] {
+            assert!(Memory::parse(bad).unwrap_err().contains("8GiB"), "{bad}");
+        }
+    }
 
     #[test]
     fn all_shares_fit_and_one_client_cannot_lower_the_quota() {

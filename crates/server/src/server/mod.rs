@@ -173,7 +173,7 @@ pub enum ServerError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// The variable for the memory limit is invalid.
-    #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; use a number of bytes, at least 134217728")]
+    #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; {form}", form = crate::Memory::FORM)]
     MemoryLimit(String),
     /// The audit log cannot be opened.
     #[error("--audit-log: cannot open {0}: {1}; choose a file that this user may write")]

@@ -54,12 +54,13 @@ pub(super) async fn check(
         report.add_problem(Refused, "flags", problem);
     }
     for warning in configuration.warnings {
-        report.add_problem(Differs, "flags", Problem::from_error(warning));
+        let remedy = "no change is needed, unless you rely on the setting";
+        report.add(Differs, "flags", warning, remedy);
     }
 
     let Some(config) = config else {
         let cause = "an error in the flags hides later ones, and the certificates";
-        return Err(Problem::from_error(cause));
+        return Err(Problem::general(cause, "correct the flags, and repeat the check"));
     };
 
     check_start(&config, initial_cluster, report);

@@ -59,7 +59,7 @@ pub(crate) struct Check {
     pid: Option<i32>,
 
     /// Memory of a member, such as 8GiB [default: the limit of etcd's process, or of this one]
-    #[arg(long, value_name = "SIZE", value_parser = parse_memory, env = "QUORATE_MEMORY_LIMIT")]
+    #[arg(long, value_name = "SIZE", value_parser = Memory::parse, env = "QUORATE_MEMORY_LIMIT")]
     memory_limit: Option<Memory>,
 
     /// Certificate of an application, to verify as a member would; may be repeated
@@ -120,11 +120,6 @@ impl Check {
     }
 }
 
-/// Parses a size with an optional decimal or binary unit, such as `600MB` or `8Gi`.
-fn parse_memory(text: &str) -> Result<Memory, &'static str> {
-    Memory::parse(text).ok_or("use a whole number such as 8GiB or 600MB, at least 128MiB")
-}
-
 /// The kinds of findings, in descending order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -137,17 +132,6 @@ enum Level {
     Differs,
 }
 
-impl Level {
-    /// Returns the remedy for a problem that has no separate one.
-    fn default_remedy(self) -> &'static str {
-        match self {
-            Refused => "correct or remove the setting",
-            Unchecked => "remove the cause, and repeat the check",
-            Differs => "no change is needed, unless you rely on the setting",
-        }
-    }
-}
-
 #[derive(Debug, Serialize)]
 struct Finding {
     level: Level,
@@ -155,7 +139,8 @@ struct Finding {
     #[serde(skip_serializing_if = "Option::is_none")]
     setting: Option<String>,
     problem: String,
-    remedy: String,
+    /// The fix, unless the problem is another crate's error, whose text may include one.
+    remedy: Option<String>,
 }
 
 /// The overall result, which follows from the most severe finding.
@@ -201,8 +186,6 @@ impl Report {
     /// Adds a finding for a problem, which may lack a remedy.
     fn add_problem(&mut self, level: Level, area: &'static str, problem: Problem) {
         let Problem { setting, cause, remedy, .. } = problem;
-        let remedy = remedy.unwrap_or_else(|| level.default_remedy().to_owned());
-
         self.findings.push(Finding { level, area, setting, problem: cause, remedy });
     }
 
@@ -247,7 +230,10 @@ impl Report {
         let mut lines = self.facts;
         for Finding { level, area, problem, remedy, .. } in &self.findings {
             let level = format!("{level:?}").to_uppercase();
-            lines.push(format!("\n{level:<10} {area}: {problem}\n{:<10} Remedy: {remedy}", ""));
+            lines.push(format!("\n{level:<10} {area}: {problem}"));
+            if let Some(remedy) = remedy {
+                lines.push(format!("{:<10} Remedy: {remedy}", ""));
+            }
         }
         lines.push(format!("\n{}", verdict.last_line));
 
@@ -256,5 +242,17 @@ impl Report {
             outcome = outcome.field(name, value);
         }
         outcome.field("findings", self.findings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_without_a_separate_remedy_gets_no_generic_one() {
+        let mut report = Report::default();
+        report.add_problem(Refused, "flags", Problem::from_error("it has no port; add one"));
+        assert_eq!(report.findings[0].remedy, None);
     }
 }
