@@ -7,13 +7,14 @@
 use std::time::Duration;
 
 pub(crate) use quorate_server::parse_duration as with_go_units;
-use serde::{Deserialize, Deserializer};
 
 /// The error for a text that is no valid duration.
 const FORM: &str = "use a positive number and a unit, such as 500ms, 5s or 1m30s";
 
 /// The longest accepted timeout. A longer one is probably a typo and could overflow a deadline.
 const LONGEST: Duration = Duration::from_hours(366 * 24);
+
+const NANOS_PER_MILLI: u32 = 1_000_000;
 
 /// Parses a duration of any length that has units, such as `1m30s`, `1.5h`, `7d` or `2 weeks`.
 pub fn with_units(text: &str) -> Option<Duration> {
@@ -44,9 +45,13 @@ pub fn parse_with_unit(text: &str) -> Result<Duration, String> {
     if is_number(text) { Err(FORM.to_owned()) } else { parse(text) }
 }
 
-/// Parses a duration into milliseconds. The caller checks the range.
+/// Parses a duration of whole milliseconds. The caller checks the range.
 pub fn parse_millis(text: &str) -> Result<u64, String> {
-    to_millis(parse_with(text, with_units)?)
+    let duration = parse_with(text, with_units)?;
+    if !duration.subsec_nanos().is_multiple_of(NANOS_PER_MILLI) {
+        return Err("use a whole number of milliseconds, such as 1ms or 1.5s".to_owned());
+    }
+    to_millis(duration)
 }
 
 /// Parses a duration of etcd into milliseconds. The caller checks the range.
@@ -59,21 +64,13 @@ pub(crate) fn parse_go(text: &str) -> Result<Duration, String> {
     parse_with(text, with_go_units)
 }
 
-/// Reads a number of milliseconds from a configuration file.
-pub(crate) fn deserialize_millis<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<Duration>, D::Error> {
-    let millis = u64::deserialize(from)?;
-    Ok(Some(Duration::from_millis(millis)))
-}
-
 /// Parses a plain number of milliseconds, or else a text with the units of `grammar`.
 fn parse_with(text: &str, grammar: fn(&str) -> Option<Duration>) -> Result<Duration, String> {
     if !is_number(text) {
         return grammar(text).ok_or_else(|| FORM.to_owned());
     }
 
-    let millis = text.parse().map_err(|_| "the number is too large".to_owned())?;
+    let millis = text.parse().map_err(|_| "use a smaller number".to_owned())?;
     Ok(Duration::from_millis(millis))
 }
 
@@ -139,8 +136,15 @@ mod tests {
     #[test]
     fn parse_millis_does_not_check_the_range() {
         assert_eq!(parse_millis("0"), Ok(0));
-        assert_eq!(parse_millis("1ns"), Ok(1));
         assert_eq!(parse_millis("18446744073709551615"), Ok(u64::MAX));
         assert!(parse_millis("18446744073709551616").is_err());
+    }
+
+    #[test]
+    fn a_fraction_of_a_millisecond_is_rounded_only_for_etcd() {
+        for text in ["500us", "1.5ms"] {
+            assert!(parse_millis(text).unwrap_err().contains("whole number of milliseconds"));
+            assert_eq!(parse_go_millis(text), Ok(1));
+        }
     }
 }

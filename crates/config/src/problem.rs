@@ -1,7 +1,6 @@
 //! The reasons why a member cannot start with its settings.
 
 use std::fmt::{self, Display};
-use std::sync::Arc;
 use std::{slice, vec};
 
 /// A reason why a member cannot start. It is displayed as `cause; remedy`.
@@ -13,7 +12,9 @@ pub struct Problem {
     pub cause: String,
     /// The fix. It is missing if the cause is another crate's error, whose text may include one.
     pub remedy: Option<String>,
-    usage: Option<Arc<clap::Error>>,
+    /// The other settings that contribute to the fault.
+    related: Vec<String>,
+    is_usage_error: bool,
 }
 
 impl Problem {
@@ -29,17 +30,24 @@ impl Problem {
 
     /// Creates a problem from an error that has no separate remedy.
     pub fn from_error(error: impl Display) -> Self {
-        Self { setting: None, cause: error.to_string(), remedy: None, usage: None }
+        let cause = error.to_string();
+        Self { setting: None, cause, remedy: None, related: Vec::new(), is_usage_error: false }
     }
 
-    /// Creates a problem from an error in the syntax of a flag or of its value.
-    pub(crate) fn from_usage(error: clap::Error) -> Self {
-        // clap offers its message only as a part of the whole report, which also has hints.
-        let report = error.to_string();
-        let headline = report.lines().next().unwrap_or_default();
-        let cause = headline.trim_start_matches("error: ");
+    /// Marks the problem as an error in the syntax of a flag or a variable.
+    pub(crate) fn into_usage_error(self) -> Self {
+        Self { is_usage_error: true, ..self }
+    }
 
-        Self { usage: Some(Arc::new(error)), ..Self::from_error(cause) }
+    /// Adds another setting that contributes to the fault.
+    pub(crate) fn involving(mut self, setting: &str) -> Self {
+        self.related.push(setting.to_owned());
+        self
+    }
+
+    /// Returns the names of all settings that contribute to the fault.
+    pub(crate) fn settings(&self) -> impl Iterator<Item = &String> {
+        self.setting.iter().chain(&self.related)
     }
 
     /// Attributes the problem to a setting.
@@ -47,9 +55,9 @@ impl Problem {
         Self { setting: Some(setting.to_owned()), ..self }
     }
 
-    /// Prefixes the cause with its location, such as a line. The result is no usage error.
+    /// Prefixes the cause with its location, such as a line.
     pub(crate) fn at(self, location: impl Display) -> Self {
-        Self { cause: format!("{location}: {}", self.cause), usage: None, ..self }
+        Self { cause: format!("{location}: {}", self.cause), ..self }
     }
 
     /// Attributes the problem to a setting that its cause does not name yet.
@@ -57,9 +65,9 @@ impl Problem {
         self.at(format!("--{setting}")).of(setting)
     }
 
-    /// Returns clap's report, if the problem is a usage error.
-    pub fn usage(&self) -> Option<&clap::Error> {
-        self.usage.as_deref()
+    /// Returns whether the syntax of a flag or a variable is wrong.
+    pub fn is_usage_error(&self) -> bool {
+        self.is_usage_error
     }
 }
 
@@ -98,11 +106,11 @@ impl Problems {
         }
     }
 
-    /// Adds a problem, unless its setting already has one. A second one usually follows from the
-    /// first, because the checks continue without the faulty value.
+    /// Adds a problem, unless one of its settings already has one. A second one usually follows
+    /// from the first, because the checks continue without the faulty value.
     pub(crate) fn push(&mut self, problem: Problem) {
-        let is_repeated =
-            problem.setting.is_some() && self.iter().any(|known| known.setting == problem.setting);
+        let is_faulty = |name| self.iter().any(|known| known.setting.as_ref() == Some(name));
+        let is_repeated = problem.settings().any(is_faulty);
         if !is_repeated {
             self.0.push(problem);
         }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate_server::Password;
-use serde::Deserialize;
 
 use crate::plan::{CompactionMode, Retention};
 use crate::{duration, units};
@@ -16,8 +15,7 @@ const BACKUP: &str = "Continuous backup (docs/operating/continuous-backup.md)";
 const USERS: &str = "Users (docs/operating/users.md)";
 
 /// The values of `--initial-cluster-state`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ClusterState {
     /// Found a new cluster.
     New,
@@ -26,8 +24,7 @@ pub enum ClusterState {
 }
 
 /// The flags of `serve`. Each is also a `QUORATE_…` environment variable and a file key.
-#[derive(Args, Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Settings {
     /// Name of this member, as listed in --initial-cluster [default: default]
     #[arg(long, env = "QUORATE_NAME")]
@@ -100,26 +97,22 @@ pub struct Settings {
     /// 100ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
           value_parser = duration::parse_millis)]
-    #[serde(default, deserialize_with = "units::millis")]
     pub heartbeat_interval: Option<u64>,
 
     /// Minimum time without a leader before a member starts an election. The actual timeout is
     /// random, up to --election-timeout-max [default: 1s]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
           value_parser = duration::parse_millis)]
-    #[serde(default, deserialize_with = "units::millis")]
     pub election_timeout: Option<u64>,
 
     /// Maximum election timeout [default: twice --election-timeout]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX",
           value_parser = duration::parse_millis)]
-    #[serde(default, deserialize_with = "units::millis")]
     pub election_timeout_max: Option<u64>,
 
     /// Timeout for client requests [default: 5s plus --election-timeout-max]
     #[arg(long, value_name = "DURATION", env = "QUORATE_CLIENT_TIMEOUT",
           value_parser = duration::parse_millis)]
-    #[serde(default, deserialize_with = "units::millis")]
     pub client_timeout: Option<u64>,
 
     /// Let the leader serve reads locally for this long after a heartbeat that a quorum
@@ -127,40 +120,41 @@ pub struct Settings {
     /// all members [default: off]
     #[arg(long, value_name = "DURATION", env = "QUORATE_LEASE_DURATION",
           value_parser = duration::parse_millis)]
-    #[serde(default, deserialize_with = "units::millis")]
     pub lease_duration: Option<u64>,
 
     /// Maximum difference between the members' clock rates, in thousandths; used with
     /// --lease-duration [default: 100]
-    #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX")]
+    #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX",
+          value_parser = units::number_of::<u32>("thousandths"))]
     pub clock_drift_max: Option<u32>,
 
     /// Maximum size of a request [default: 1572864]
-    #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_REQUEST_BYTES")]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_REQUEST_BYTES",
+          value_parser = units::parse_size::<usize>)]
     pub max_request_bytes: Option<usize>,
 
     /// Maximum number of operations in a transaction; each nested one may use the rest
     /// [default: 128]
-    #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS")]
+    #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS",
+          value_parser = units::number_of::<usize>("operations"))]
     pub max_txn_ops: Option<usize>,
 
     /// Maximum number of concurrent calls on one client connection; 0 means no limit [default:
     /// 4294967295]
-    #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_CONCURRENT_STREAMS")]
+    #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_CONCURRENT_STREAMS",
+          value_parser = units::number_of::<u32>("calls"))]
     pub max_concurrent_streams: Option<u32>,
 
     /// Log growth that triggers a snapshot; half the size of the topics and sessions is used if
     /// that is larger [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES",
-          value_parser = units::parse_size)]
-    #[serde(default, deserialize_with = "units::size")]
+          value_parser = units::parse_size::<u64>)]
     pub snapshot_log_bytes: Option<u64>,
 
     /// Amount of log to retain after compaction, so that slow followers can catch up without a
     /// snapshot [default: 16777216]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES",
-          value_parser = units::parse_size)]
-    #[serde(default, deserialize_with = "units::size")]
+          value_parser = units::parse_size::<u64>)]
     pub snapshot_trailing_bytes: Option<u64>,
 
     /// Unit of --auto-compaction-retention [default: periodic]
@@ -176,7 +170,6 @@ pub struct Settings {
     /// Time between progress notifications to idle watchers that request them [default: 10m]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
           value_parser = duration::parse_go_millis)]
-    #[serde(alias = "experimental-watch-progress-notify-interval")]
     pub watch_progress_notify_interval: Option<u64>,
 
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses, private
@@ -191,13 +184,13 @@ pub struct Settings {
 
     /// Size of the stored data above which writes are rejected; a negative number disables the
     /// quota [default: about half of the memory, or of QUORATE_MEMORY_LIMIT]
-    #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES")]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES",
+          value_parser = units::parse_quota)]
     pub quota_backend_bytes: Option<i64>,
 
     /// Duration above which a request is logged as slow [default: 300ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WARNING_UNARY_REQUEST_DURATION",
           value_parser = duration::parse_go)]
-    #[serde(default, deserialize_with = "duration::deserialize_millis")]
     pub warning_unary_request_duration: Option<Duration>,
 
     /// Replicate the remaining time of long leases every 5 minutes, so that a new leader does not
@@ -312,7 +305,7 @@ pub struct Settings {
 
     /// Lifetime of self-signed certificates [default: 1]
     #[arg(long, value_name = "YEARS", env = "QUORATE_SELF_SIGNED_CERT_VALIDITY",
-          help_heading = TLS)]
+          help_heading = TLS, value_parser = units::number_of::<u32>("years"))]
     pub self_signed_cert_validity: Option<u32>,
 
     /// Oldest allowed version: TLS1.2 or TLS1.3 [default: TLS1.2]
@@ -332,11 +325,13 @@ pub struct Settings {
     pub auth_token: Option<String>,
 
     /// Time after which an unused simple token expires [default: 300]
-    #[arg(long, value_name = "SECONDS", env = "QUORATE_AUTH_TOKEN_TTL", help_heading = USERS)]
+    #[arg(long, value_name = "SECONDS", env = "QUORATE_AUTH_TOKEN_TTL", help_heading = USERS,
+          value_parser = units::number_of::<u32>("seconds"))]
     pub auth_token_ttl: Option<u32>,
 
     /// Cost of new password hashes, from 4 to 31 [default: 10]
-    #[arg(long, value_name = "COST", env = "QUORATE_BCRYPT_COST", help_heading = USERS)]
+    #[arg(long, value_name = "COST", env = "QUORATE_BCRYPT_COST", help_heading = USERS,
+          value_parser = units::parse_cost)]
     pub bcrypt_cost: Option<u32>,
 
     /// File to which the user, address, keys and result of each call are appended
@@ -364,16 +359,13 @@ pub struct Settings {
 
     /// Only a variable may set this flag, because other users can read a command line.
     #[arg(long, env = "QUORATE_ROOT_PASSWORD", hide = true, hide_env_values = true)]
-    #[serde(skip)]
     pub root_password: Option<Password>,
 
     /// True if the member replaces etcd, whose defaults then apply.
     #[arg(skip)]
-    #[serde(skip)]
     pub has_etcd_defaults: bool,
 
     /// The directory of etcd's log, if it is outside the data directory.
     #[arg(skip)]
-    #[serde(skip)]
     pub etcd_wal_dir: Option<PathBuf>,
 }

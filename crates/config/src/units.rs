@@ -1,72 +1,55 @@
-//! Sizes, and the values of a file that are either a plain number or a text with a unit.
+//! Sizes and whole numbers in settings. Each error states the form that the setting needs.
 
-use std::fmt;
+use std::num::{IntErrorKind, ParseIntError};
+use std::str::FromStr;
 
 use bytesize::ByteSize;
-use serde::de::{self, Unexpected, Visitor};
-use serde::{Deserialize, Deserializer};
 
-use crate::duration;
+const SIZE_FORM: &str = "use a whole number of bytes, or a size such as 64MiB or 2GB";
+const SIZE_TOO_LARGE: &str = "use a size below 8EiB";
 
 /// Parses a number of bytes with an optional decimal or binary unit, such as `600MB` or `8GiB`.
-pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    match text.parse::<ByteSize>() {
-        Ok(size) => Ok(size.as_u64()),
-        Err(_) => Err("use a number of bytes, or a size such as 64MiB or 600MB".to_owned()),
-    }
+pub(crate) fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
+    let bytes = match text.parse::<u64>() {
+        Ok(bytes) => bytes,
+        Err(_) => parse_size_with_unit(text)?,
+    };
+    T::try_from(bytes).map_err(|_| SIZE_TOO_LARGE)
 }
 
-/// A duration in a file, in milliseconds.
-#[derive(Clone, Copy)]
-pub(crate) struct Millis(u64);
-
-impl Millis {
-    pub(crate) fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl<'de> Deserialize<'de> for Millis {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let expected = "milliseconds, or a duration such as \"5s\"";
-        from.deserialize_any(Quantity { parse: duration::parse_millis, expected }).map(Self)
-    }
-}
-
-/// Reads an optional duration from a file, in milliseconds.
-pub(crate) fn millis<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    Ok(Some(Millis::deserialize(from)?.get()))
-}
-
-/// Reads an optional size from a file, in bytes.
-pub(crate) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    let expected = "bytes, or a size such as \"64MiB\"";
-    from.deserialize_any(Quantity { parse: parse_size, expected }).map(Some)
-}
-
-/// The visitor of a plain number, or of a text that `parse` converts to one.
-struct Quantity {
-    parse: fn(&str) -> Result<u64, String>,
-    expected: &'static str,
-}
-
-impl Visitor<'_> for Quantity {
-    type Value = u64;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.expected)
+fn parse_size_with_unit(text: &str) -> Result<u64, &'static str> {
+    // The library would read `1.5` as one byte, although the unit was probably forgotten.
+    if !text.contains(char::is_alphabetic) {
+        return Err(SIZE_FORM);
     }
 
-    fn visit_u64<E: de::Error>(self, number: u64) -> Result<u64, E> {
-        Ok(number)
-    }
+    // The library saturates if the size overflows.
+    let bytes = text.parse::<ByteSize>().map_err(|_| SIZE_FORM)?.as_u64();
+    if i64::try_from(bytes).is_ok() { Ok(bytes) } else { Err(SIZE_TOO_LARGE) }
+}
 
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<u64, E> {
-        u64::try_from(number).map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
-    }
+/// Parses a size, or the negative number that disables the quota.
+pub(crate) fn parse_quota(text: &str) -> Result<i64, &'static str> {
+    text.parse().or_else(|_| parse_size(text))
+}
 
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<u64, E> {
-        (self.parse)(text).map_err(|_| E::invalid_type(Unexpected::Str(text), &self))
+/// Parses the cost of password hashes. As in etcd, the default replaces a cost outside the range.
+pub(crate) fn parse_cost(text: &str) -> Result<u32, &'static str> {
+    text.parse().map_err(|_| "use a whole number from 4 to 31")
+}
+
+/// Returns a parser for a whole number of `things`, such as seconds.
+pub(crate) fn number_of<T: FromStr<Err = ParseIntError>>(
+    things: &'static str,
+) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |text| {
+        text.parse().map_err(|error: ParseIntError| {
+            if *error.kind() == IntErrorKind::PosOverflow {
+                format!("use a smaller number of {things}")
+            } else {
+                format!("use a whole number of {things}, without a sign or a unit")
+            }
+        })
     }
 }
 
@@ -83,11 +66,19 @@ mod tests {
             ("8Gi", 8 << 30),
             ("1.5 KiB", 1536),
         ] {
-            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+            assert_eq!(parse_size::<u64>(text), Ok(bytes), "{text}");
         }
 
-        for bad in ["", "-1", "MiB", "5 parsecs"] {
-            assert!(parse_size(bad).is_err(), "'{bad}' was accepted");
+        for bad in ["", "-1", "MiB", "5 parsecs", "1.5", "99999999TiB"] {
+            assert!(parse_size::<u64>(bad).is_err(), "'{bad}' was accepted");
         }
+    }
+
+    #[test]
+    fn the_quota_is_a_size_or_negative() {
+        assert_eq!(parse_quota("2GiB"), Ok(2 << 30));
+        assert_eq!(parse_quota("-1"), Ok(-1));
+        assert_eq!(parse_quota("9223372036854775807"), Ok(i64::MAX));
+        assert_eq!(parse_quota("9223372036854775808"), Err(SIZE_TOO_LARGE));
     }
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Subcommand;
+use comfy_table::{Table, TableStyle};
 use quorate_config::{Configuration, Plan, Problems};
 use serde::Serialize;
 
@@ -100,17 +101,11 @@ impl Member {
         }
     }
 
-    /// Returns the member's row of the table, followed by its warnings.
-    fn text(&self) -> String {
-        let Self { name, id, data_dir, .. } = self;
+    /// Returns the member's row of the table.
+    fn row(&self) -> [String; 5] {
         let clients = self.client_urls.join(",");
         let peers = self.peer_urls.join(",");
-
-        let mut text = row([name, id, &clients, &peers, data_dir]);
-        for warning in &self.warnings {
-            text += &format!("    warning: {warning}\n");
-        }
-        text
+        [self.name.clone(), self.id.clone(), clients, peers, self.data_dir.clone()]
     }
 }
 
@@ -135,8 +130,12 @@ impl Report {
     }
 
     fn text(&self) -> String {
-        let heading = row(["member", "id", "clients", "peers", "data"]);
-        let members: String = self.members.iter().map(Member::text).collect();
+        let mut members = table(&self.members);
+        for member in &self.members {
+            for warning in &member.warnings {
+                members += &format!("  warning: {}: {warning}\n", member.name);
+            }
+        }
 
         let [election_min, election_max] = self.election_timeout_ms;
         let lease = match self.lease_duration_ms {
@@ -149,11 +148,41 @@ impl Report {
             self.heartbeat_interval_ms, self.client_timeout_ms
         );
 
-        format!("{}: OK\n\n{heading}{members}\n  {timers}\n", self.file)
+        format!("{}: OK\n\n{members}\n  {timers}\n", self.file)
     }
 }
 
-/// Formats a line of the table of members.
-fn row([name, id, clients, peers, data_dir]: [&str; 5]) -> String {
-    format!("  {name:<10} {id:<17} {clients:<28} {peers:<28} {data_dir}\n")
+/// Formats the members in columns that follow the width of their text on a terminal.
+fn table(members: &[Member]) -> String {
+    let mut table = Table::new();
+    table.load_style(TableStyle::new());
+    table.set_header(["member", "id", "clients", "peers", "data"]);
+    table.add_rows(members.iter().map(Member::row));
+
+    for column in table.column_iter_mut() {
+        column.set_padding((2, 0));
+    }
+
+    table.trim_fmt() + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wide_characters_occupy_two_columns() {
+        let member = Member {
+            name: "東京の一号".to_owned(),
+            id: "1f".to_owned(),
+            client_urls: vec!["a".to_owned()],
+            peer_urls: vec!["b".to_owned()],
+            data_dir: "c".to_owned(),
+            warnings: Vec::new(),
+        };
+
+        let heading = "  member      id  clients  peers  data";
+        let row = "  東京の一号  1f  a        b      c";
+        assert_eq!(table(&[member]), format!("{heading}\n{row}\n"));
+    }
 }

@@ -115,9 +115,8 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
-            // clap prints its own errors, which include the help, and chooses their exit status.
             if let Some(usage) = error.downcast_ref::<clap::Error>() {
-                usage.exit();
+                return print_usage(usage);
             }
 
             if let Some(problems) = error.downcast_ref::<Problems>() {
@@ -130,16 +129,23 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prints an error of clap with the prefix of all other errors.
+fn print_usage(usage: &clap::Error) -> ExitCode {
+    // The help and the version are also errors to clap, but have no prefix.
+    let report = usage.to_string();
+    let Some(text) = report.strip_prefix("error: ") else { usage.exit() };
+
+    output::note(&format!("Error: {}", text.trim_end()));
+    ExitCode::from(USAGE_ERROR)
+}
+
 /// Prints problems of the settings to standard error. The first one decides the exit status.
 fn print_problems(problems: &Problems) -> ExitCode {
     for problem in problems.iter() {
-        match problem.usage() {
-            Some(usage) => drop(usage.print()),
-            None => print_error(&problem.to_string()),
-        }
+        print_error(&problem.to_string());
     }
 
-    let is_usage_error = problems.iter().next().and_then(Problem::usage).is_some();
+    let is_usage_error = problems.iter().next().is_some_and(Problem::is_usage_error);
     if is_usage_error { ExitCode::from(USAGE_ERROR) } else { ExitCode::FAILURE }
 }
 
@@ -228,16 +234,10 @@ fn write_man_pages(directory: &Path) -> Result<ExitCode> {
 fn run_member(line: CommandLine) -> Result<ExitCode> {
     let environment = env::vars_os().collect();
     let configuration = Configuration::read(line, &environment).map_err(Problems::from)?;
-
-    // The log's own settings may be among the faulty ones, so it does not start.
-    if configuration.has_early_problem {
-        let problems = configuration.plan().expect_err("the configuration has a problem");
-        return Err(problems.into());
-    }
+    let configuration = configuration.start_log()?;
 
     let logging = configuration.logging.clone();
     let outputs = configuration.flags.log_outputs.clone();
-    logging.start("info", &outputs)?;
     help::warn_of_misspelled_variables(&Arguments::command());
 
     let planned = match serve::Planned::new(configuration) {

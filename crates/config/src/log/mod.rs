@@ -4,7 +4,8 @@ pub mod json;
 pub mod output;
 
 use std::fs::File;
-use std::io::{self, IsTerminal};
+use std::io::{self, ErrorKind, IsTerminal};
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
@@ -13,7 +14,10 @@ use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 
 use self::json::{FATAL, JsonLog};
 use self::output::Output;
-use crate::Problem;
+use crate::{Problem, Problems};
+
+/// The outputs that mean standard error. Under systemd, standard error goes to the journal.
+const STDERR_NAMES: [&str; 3] = ["stderr", "default", "systemd/journal"];
 
 /// The values of `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -44,6 +48,24 @@ impl Logging {
     /// Returns whether the log consists of JSON lines.
     pub fn is_json(&self) -> bool {
         self.log_format == Format::Json
+    }
+
+    /// Checks the level and the `outputs`, without creating a file. `locate` returns the path at
+    /// which this process finds an output.
+    pub(crate) fn check(&self, outputs: &[String], locate: impl Fn(&Path) -> PathBuf) -> Problems {
+        let mut problems = Problems::default();
+        if let Some(level) = &self.log_level {
+            problems.check(parse_filter(level));
+        }
+
+        for output in outputs {
+            let is_console = output == "stdout" || STDERR_NAMES.contains(&output.as_str());
+            if !is_console && let Err(error) = check_file(&locate(output.as_ref())) {
+                problems.push(cannot_open(output, &error));
+            }
+        }
+
+        problems
     }
 
     /// Starts the log of a member, which loses lines instead of waiting for an output. `level` is
@@ -115,9 +137,8 @@ fn parse_filter(level: &str) -> Result<EnvFilter, Problem> {
 /// Opens an item of `--log-outputs`.
 fn open_output(output: &str) -> Result<BoxMakeWriter, Problem> {
     let started = match output {
-        // Under systemd, standard error goes to the journal.
-        "stderr" | "default" | "systemd/journal" => Output::stderr(),
         "stdout" => Output::start(io::stdout()),
+        name if STDERR_NAMES.contains(&name) => Output::stderr(),
         path => Output::start(open_file(path)?),
     };
 
@@ -128,8 +149,24 @@ fn open_output(output: &str) -> Result<BoxMakeWriter, Problem> {
 }
 
 fn open_file(path: &str) -> Result<File, Problem> {
-    File::options().create(true).append(true).open(path).map_err(|error| {
-        let cause = format!("--log-outputs: cannot open {path}: {error}");
-        Problem::new("log-outputs", cause, "choose a writable file")
-    })
+    File::options().create(true).append(true).open(path).map_err(|error| cannot_open(path, &error))
+}
+
+/// Fails if no user could open `path` as a file. The permissions are not checked, because the
+/// member may run as another user than the check.
+fn check_file(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return Err(ErrorKind::IsADirectory.into());
+    }
+
+    // The dot stands for the empty parent of a bare name, and fails if the parent is a file.
+    match path.with_file_name(".").metadata() {
+        Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+fn cannot_open(path: &str, error: &io::Error) -> Problem {
+    let cause = format!("--log-outputs: cannot open {path}: {error}");
+    Problem::new("log-outputs", cause, "choose a writable file")
 }

@@ -109,7 +109,7 @@ fn check_advertised(name: &str, listed: &[String], advertised: &[String]) -> Res
         advertised.join(","),
     );
     let remedy = "set both to the URL at which the other members reach this member";
-    Err(Problem::new("initial-cluster", cause, remedy))
+    Err(Problem::new("initial-cluster", cause, remedy).involving("initial-advertise-peer-urls"))
 }
 
 /// Returns whether `urls` has `url`. As in etcd, a host name matches its address.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::ValueEnum;
 use quorate_server::backup::archive::{ArchiveConfig, BackupConfig, Key, Location};
 use quorate_server::{AutoCompaction, ServerConfig};
-use serde::Deserialize;
 
 use crate::{Problem, Problems, Settings, duration};
 
@@ -19,8 +18,7 @@ const PROGRESS_INTERVAL_MS_MIN: u64 = 100;
 const PROGRESS_INTERVAL_MS_MAX: u64 = 86_400_000;
 
 /// The values of `--auto-compaction-mode`.
-#[derive(Clone, Copy, Debug, ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum CompactionMode {
     /// Retain the history of a period.
     Periodic,
@@ -28,9 +26,8 @@ pub enum CompactionMode {
     Revision,
 }
 
-/// The value of `--auto-compaction-retention`. A file may contain it as a number or a string.
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(try_from = "toml::Value")]
+/// The value of `--auto-compaction-retention`.
+#[derive(Clone, Copy, Debug)]
 pub enum Retention {
     /// A number of hours or revisions, depending on the mode.
     Number(u64),
@@ -49,18 +46,6 @@ impl FromStr for Retention {
             return Ok(Self::Number(number));
         }
         duration::with_go_units(text).map(Self::Period).ok_or(RETENTION_FORM)
-    }
-}
-
-impl TryFrom<toml::Value> for Retention {
-    type Error = String;
-
-    fn try_from(value: toml::Value) -> Result<Self, String> {
-        let retention = match value.as_integer() {
-            Some(number) => u64::try_from(number).ok().map(Self::Number),
-            None => value.as_str().and_then(|text| text.parse().ok()),
-        };
-        retention.ok_or_else(|| format!("auto-compaction-retention is invalid; {RETENTION_FORM}"))
     }
 }
 
@@ -87,7 +72,8 @@ pub(super) fn auto_compaction(settings: &Settings) -> Result<Option<AutoCompacti
                 "auto-compaction-retention",
                 "--auto-compaction-mode is revision, which needs a number of revisions",
                 "set --auto-compaction-retention to a number such as 10000",
-            ));
+            )
+            .involving("auto-compaction-mode"));
         }
     };
     Ok(Some(compaction))
@@ -106,7 +92,8 @@ pub(super) fn backup(settings: &Settings, problems: &mut Problems) -> Option<Bac
         }
         None => {
             let cause = "--backup-key-file and --backup-retention have no effect";
-            problems.push(Problem::new("backup-url", cause, "set --backup-url too"));
+            let problem = Problem::new("backup-url", cause, "set --backup-url too");
+            problems.push(problem.involving("backup-key-file").involving("backup-retention"));
             return None;
         }
     };

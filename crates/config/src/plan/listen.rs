@@ -16,7 +16,8 @@ const PEER_PORT_DEFAULT: u16 = 2380;
 /// A port that cannot be bound.
 #[derive(Debug)]
 pub struct BindError {
-    flag: &'static str,
+    /// The setting with the URL, as the user wrote it.
+    label: String,
     /// The URL of the listener.
     pub url: String,
     /// The error of the operating system.
@@ -25,18 +26,18 @@ pub struct BindError {
 
 impl fmt::Display for BindError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { flag, url, cause } = self;
+        let Self { label, url, cause } = self;
         let is_unix = url.starts_with("unix");
 
         if cause.kind() != ErrorKind::AddrInUse {
             let parts = if is_unix { "the path" } else { "host and port" };
-            return write!(f, "{flag} {url}: cannot listen there: {cause}; check {parts}");
+            return write!(f, "{label} {url}: cannot listen there: {cause}; check {parts}");
         }
 
         let kind = if is_unix { "socket" } else { "port" };
         write!(
             f,
-            "{flag} {url}: the {kind} is already in use; stop the process that uses it (another \
+            "{label} {url}: the {kind} is already in use; stop the process that uses it (another \
              member?), or choose another {kind}"
         )
     }
@@ -160,15 +161,15 @@ fn ip_address(url: &str) -> Option<IpAddr> {
 }
 
 /// Binds the socket of a URL.
-pub(super) fn bind(flag: &'static str, url: &str) -> Result<Listener, BindError> {
+pub(super) fn bind(label: &str, url: &str) -> Result<Listener, BindError> {
     let parsed = Url::parse(url).map_err(io::Error::other);
     let bound = parsed.and_then(|parsed| Listener::bind(parsed.address));
-    bound.map_err(|cause| BindError { flag, url: url.to_owned(), cause })
+    bound.map_err(|cause| BindError { label: label.to_owned(), url: url.to_owned(), cause })
 }
 
 /// Binds the client URLs of one flag. URLs that differ only in their scheme share a socket.
 pub(super) fn bind_clients(
-    flag: &'static str,
+    label: &str,
     urls: &[String],
     scope: Scope,
 ) -> Result<Vec<ClientListener>, BindError> {
@@ -181,7 +182,7 @@ pub(super) fn bind_clients(
             unbound.extract_if(.., |url| address(*url) == address(first)).collect();
 
         listeners.push(ClientListener {
-            socket: bind(flag, first)?,
+            socket: bind(label, first)?,
             scope,
             accepts_tls: same_address.iter().any(|url| is_tls_url(url)),
             accepts_clear_text: same_address.iter().any(|url| !is_tls_url(url)),

@@ -20,6 +20,7 @@ use quorate_node::{SnapshotPolicy, UpgradePolicy};
 use quorate_server::backup::archive::BackupConfig;
 use quorate_server::data_dir::is_vacant;
 use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
+use quorate_tls::TlsConfig;
 
 use self::cluster::{Identity, check_first_start};
 use self::data_dir::Directories;
@@ -28,8 +29,8 @@ pub(crate) use self::limits::REQUEST_BYTES;
 pub use self::listen::{BindError, address_of};
 use self::listen::{Urls, bind, bind_clients, routable_address};
 use self::security::Security;
-pub(crate) use self::timers::Timers;
-use self::timers::ValidTimers;
+use self::timers::{Timers, ValidTimers};
+use crate::sources::Origins;
 use crate::{ClusterState, Problems, Settings};
 
 /// Validated settings. To start a member, call [`Self::bind`] and then [`Self::load`].
@@ -44,6 +45,7 @@ pub struct Plan {
     http_urls: Vec<String>,
     metrics_urls: Vec<String>,
     security: Security,
+    origins: Origins,
 }
 
 impl Settings {
@@ -53,7 +55,7 @@ impl Settings {
     /// Returns all problems.
     pub fn plan(self) -> Result<Plan, Problems> {
         let mut problems = Problems::default();
-        match Plan::new(&self, &mut problems) {
+        match Plan::new(&self, Origins::default(), &mut problems) {
             Some(plan) => problems.into_result(plan),
             None => Err(problems),
         }
@@ -63,7 +65,11 @@ impl Settings {
 impl Plan {
     /// Validates the settings, and records their problems. Returns `None` if no default can replace
     /// a faulty value, as for the URLs, the cluster and TLS.
-    pub(crate) fn new(settings: &Settings, problems: &mut Problems) -> Option<Self> {
+    pub(crate) fn new(
+        settings: &Settings,
+        origins: Origins,
+        problems: &mut Problems,
+    ) -> Option<Self> {
         let name = settings.name.as_deref().unwrap_or("default");
         let urls = Urls::check(settings, problems);
 
@@ -95,7 +101,14 @@ impl Plan {
             http_urls: urls.http,
             metrics_urls: urls.metrics,
             security: security?,
+            origins,
         })
+    }
+
+    /// Validates only the settings that do not depend on the member's name, URLs and directory.
+    pub(crate) fn check_shared(settings: &Settings, problems: &mut Problems) {
+        Tuning::check(settings, problems);
+        port::with_protocol(TlsConfig::default(), settings, problems);
     }
 
     /// Returns the warnings about settings that have no effect on some listeners.
@@ -112,16 +125,17 @@ impl Plan {
 
         // As in etcd, separate URLs for HTTP leave only gRPC to the client URLs.
         let client_scope = if self.http_urls.is_empty() { Scope::All } else { Scope::Grpc };
-        for (flag, urls, scope) in [
-            ("--listen-client-urls", &self.client_urls, client_scope),
-            ("--listen-client-http-urls", &self.http_urls, Scope::Http),
-            ("--listen-metrics-urls", &self.metrics_urls, Scope::Probes),
+        for (setting, urls, scope) in [
+            ("listen-client-urls", &self.client_urls, client_scope),
+            ("listen-client-http-urls", &self.http_urls, Scope::Http),
+            ("listen-metrics-urls", &self.metrics_urls, Scope::Probes),
         ] {
-            config.client_listeners.extend(bind_clients(flag, urls, scope)?);
+            let label = self.origins.label(setting);
+            config.client_listeners.extend(bind_clients(&label, urls, scope)?);
         }
 
         for url in &self.peer_urls {
-            let socket = bind("--listen-peer-urls", url)?;
+            let socket = bind(&self.origins.label("listen-peer-urls"), url)?;
             if is_tls_url(url) {
                 config.peer_tls_listeners.push(socket);
             } else {
@@ -144,7 +158,10 @@ impl Plan {
 
     /// Loads the files that are valid, and records the problems of the others.
     pub(crate) fn load_valid_files(mut self, problems: &mut Problems) -> ServerConfig {
-        self.security.load(&mut self.config, problems);
+        let mut found = Problems::default();
+        self.security.load(&mut self.config, &mut found);
+        problems.extend(found.into_iter().map(|problem| self.origins.locate(problem)));
+
         self.config
     }
 }

@@ -172,7 +172,8 @@ impl Port {
         {
             let setting = format!("{}cert-file", self.side.prefix());
             let remedy = format!("set --certs, or --{setting} and its key");
-            return Err(Problem::new(&setting, format!("{url} needs a certificate"), remedy));
+            let problem = Problem::new(&setting, format!("{url} needs a certificate"), remedy);
+            return Err(problem.involving(&format!("listen-{}-urls", self.side.name())));
         }
 
         Ok(())
@@ -189,8 +190,9 @@ impl Port {
         ] {
             if certificate.is_some() != key.is_some() {
                 let setting = format!("{prefix}{kind}cert-file");
-                let cause = format!("only one of --{setting} and --{prefix}{kind}key-file is set");
-                return Err(Problem::new(&setting, cause, "set both"));
+                let key_setting = format!("{prefix}{kind}key-file");
+                let cause = format!("only one of --{setting} and --{key_setting} is set");
+                return Err(Problem::new(&setting, cause, "set both").involving(&key_setting));
             }
         }
 
@@ -225,7 +227,8 @@ impl Port {
                 &format!("{prefix}trusted-ca-file"),
                 format!("--{prefix}client-cert-auth needs the CA of the {}s", self.side.name()),
                 format!("set --{prefix}trusted-ca-file"),
-            ));
+            )
+            .involving(&format!("{prefix}client-cert-auth")));
         }
 
         self.ignore_restrictions(&format!("--{prefix}trusted-ca-file is not set"), warnings);
@@ -334,7 +337,11 @@ impl SelfSigned {
 }
 
 /// Adds the versions and cipher suites, which both ports share.
-fn with_protocol(config: TlsConfig, settings: &Settings, problems: &mut Problems) -> TlsConfig {
+pub(super) fn with_protocol(
+    config: TlsConfig,
+    settings: &Settings,
+    problems: &mut Problems,
+) -> TlsConfig {
     let mut version = |setting: &str, text: Option<&str>| {
         let version = text?.parse::<Version>();
         problems.check(version.map_err(|error| Problem::from_error(error).at_flag(setting)))

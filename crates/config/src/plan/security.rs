@@ -39,7 +39,8 @@ impl Security {
     ) -> Option<Self> {
         if settings.root_password.is_some() && settings.root_password_file.is_some() {
             let cause = "root's password is set both as a variable and as a file";
-            problems.push(Problem::new("root-password", cause, "remove one of them"));
+            let problem = Problem::new("root-password", cause, "remove one of them");
+            problems.push(problem.involving("root-password-file"));
         }
 
         let data_urls = urls.data();
@@ -166,7 +167,8 @@ impl Security {
                 "peer-cert-file",
                 format!("the peer certificate belongs to member {owner}, but --name is {name}"),
                 format!("use this member's certificate, or set --name {owner}"),
-            ));
+            )
+            .involving("name"));
         }
 
         Ok(tls)

@@ -34,20 +34,18 @@ const REQUEST_TIME: Duration = Duration::from_secs(5);
 
 /// The timers as they were given. The durations are in milliseconds.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Timers {
-    pub(crate) heartbeat_interval: Option<u64>,
-    pub(crate) election_timeout: Option<u64>,
-    pub(crate) election_timeout_max: Option<u64>,
-    pub(crate) lease_duration: Option<u64>,
-    pub(crate) clock_drift_max: Option<u32>,
-    pub(crate) client_timeout: Option<u64>,
-    /// The prefix of the settings' names in problems: `--` for flags, and none for keys.
-    pub(crate) dashes: &'static str,
+pub(super) struct Timers {
+    heartbeat_interval: Option<u64>,
+    election_timeout: Option<u64>,
+    election_timeout_max: Option<u64>,
+    lease_duration: Option<u64>,
+    clock_drift_max: Option<u32>,
+    client_timeout: Option<u64>,
 }
 
 /// The timers after their check.
 #[derive(Debug)]
-pub(crate) struct ValidTimers {
+pub(super) struct ValidTimers {
     pub(super) timing: Timing,
     pub(super) lease: Option<LeaseConfig>,
     pub(super) client_timeout: Duration,
@@ -62,12 +60,11 @@ impl Timers {
             lease_duration: settings.lease_duration,
             clock_drift_max: settings.clock_drift_max,
             client_timeout: settings.client_timeout,
-            dashes: "--",
         }
     }
 
     /// Checks the timers, and replaces faulty ones with their defaults.
-    pub(crate) fn check(&self, problems: &mut Problems) -> ValidTimers {
+    pub(super) fn check(&self, problems: &mut Problems) -> ValidTimers {
         let timing = self.timing(problems);
 
         // The bounds of a lease follow from the other timers.
@@ -86,8 +83,7 @@ impl Timers {
     /// Returns the Raft timers, unless one of them is faulty.
     fn timing(&self, problems: &mut Problems) -> Option<Timing> {
         let election = self.election_timeout.unwrap_or(ELECTION_TIMEOUT_MS_DEFAULT);
-        let election =
-            problems.check(self.within("election-timeout", election, ELECTION_TIMEOUT_MS))?;
+        let election = problems.check(within("election-timeout", election, ELECTION_TIMEOUT_MS))?;
 
         let heartbeat = problems.check(self.heartbeat_interval(election));
         let election_max = problems.check(self.election_timeout_max(election));
@@ -101,11 +97,10 @@ impl Timers {
 
     /// Returns the heartbeat interval for an election timeout of `election` milliseconds.
     fn heartbeat_interval(&self, election: u64) -> Result<Duration, Problem> {
-        let dashes = self.dashes;
         let heartbeat = self.heartbeat_interval.unwrap_or(HEARTBEAT_INTERVAL_MS_DEFAULT);
 
         if heartbeat == 0 {
-            let cause = format!("{dashes}heartbeat-interval is 0");
+            let cause = "--heartbeat-interval is 0";
             return Err(Problem::new("heartbeat-interval", cause, "it must be at least 1 ms"));
         }
 
@@ -113,11 +108,12 @@ impl Timers {
             return Err(Problem::new(
                 "heartbeat-interval",
                 format!(
-                    "{dashes}election-timeout is {election} ms, less than three times \
-                     {dashes}heartbeat-interval of {heartbeat} ms"
+                    "--election-timeout is {election} ms, less than three times \
+                     --heartbeat-interval of {heartbeat} ms"
                 ),
                 "raise one or lower the other; otherwise healthy leaders lose their leadership",
-            ));
+            )
+            .involving("election-timeout"));
         }
 
         Ok(Duration::from_millis(heartbeat))
@@ -126,25 +122,25 @@ impl Timers {
     /// Validates and returns the upper bound, if one is set, for an election timeout of `election`
     /// milliseconds.
     fn election_timeout_max(&self, election: u64) -> Result<Option<Duration>, Problem> {
-        let dashes = self.dashes;
         let Some(max) = self.election_timeout_max else { return Ok(None) };
 
         if max <= election {
             return Err(Problem::new(
                 "election-timeout-max",
                 format!(
-                    "{dashes}election-timeout-max is {max} ms, not above {dashes}election-timeout \
+                    "--election-timeout-max is {max} ms, not above --election-timeout \
                      of {election} ms"
                 ),
                 "set it to twice that; otherwise all members start elections at once and split \
                  the votes",
-            ));
+            )
+            .involving("election-timeout"));
         }
 
         if max > ELECTION_TIMEOUT_MAX_MS_MAX {
             return Err(Problem::new(
                 "election-timeout-max",
-                format!("{dashes}election-timeout-max is {max} ms"),
+                format!("--election-timeout-max is {max} ms"),
                 format!("it must be at most {ELECTION_TIMEOUT_MAX_MS_MAX} ms"),
             ));
         }
@@ -155,24 +151,23 @@ impl Timers {
     /// Returns the lease configuration, if leases are enabled. Fails if the clock drift is too
     /// large, or is set without leases.
     fn lease(&self) -> Result<Option<LeaseConfig>, Problem> {
-        let dashes = self.dashes;
-
         let Some(millis) = self.lease_duration else {
             if self.clock_drift_max.is_none() {
                 return Ok(None);
             }
             return Err(Problem::new(
                 "lease-duration",
-                format!("{dashes}clock-drift-max applies only to leases"),
-                format!("set {dashes}lease-duration too, or remove it"),
-            ));
+                "--clock-drift-max applies only to leases",
+                "set --lease-duration too, or remove it",
+            )
+            .involving("clock-drift-max"));
         };
 
         let clock_drift_max = self.clock_drift_max.unwrap_or(CLOCK_DRIFT_DEFAULT);
         if clock_drift_max > CLOCK_DRIFT_MAX {
             return Err(Problem::new(
                 "clock-drift-max",
-                format!("{dashes}clock-drift-max is {clock_drift_max} thousandths"),
+                format!("--clock-drift-max is {clock_drift_max} thousandths"),
                 format!(
                     "it must be at most {CLOCK_DRIFT_MAX}; do not use leases with clocks that \
                      drift more"
@@ -185,27 +180,29 @@ impl Timers {
 
     /// Returns `lease` if it outlasts a heartbeat interval, and ends before an election can begin.
     fn fit_lease(&self, lease: LeaseConfig, timing: Timing) -> Result<LeaseConfig, Problem> {
-        let dashes = self.dashes;
         let Timing { heartbeat_interval, election_timeout, .. } = timing;
         let millis = lease.duration.as_millis();
 
         if lease.duration <= heartbeat_interval {
             let cause = format!(
-                "{dashes}lease-duration is {millis} ms, not above {dashes}heartbeat-interval of \
+                "--lease-duration is {millis} ms, not above --heartbeat-interval of \
                  {heartbeat_interval:?}, so the lease would expire before it is renewed"
             );
             let remedy = "raise it to several heartbeat intervals";
-            return Err(Problem::new("lease-duration", cause, remedy));
+            return Err(
+                Problem::new("lease-duration", cause, remedy).involving("heartbeat-interval")
+            );
         }
 
         if lease.support() >= election_timeout {
             let cause = format!(
-                "{dashes}lease-duration is {millis} ms; with a clock drift of {} thousandths that \
-                 is {:?}, which must be below {dashes}election-timeout of {election_timeout:?}",
+                "--lease-duration is {millis} ms; with a clock drift of {} thousandths that \
+                 is {:?}, which must be below --election-timeout of {election_timeout:?}",
                 lease.clock_drift_max,
                 lease.support(),
             );
-            return Err(Problem::new("lease-duration", cause, "lower one or raise the other"));
+            let problem = Problem::new("lease-duration", cause, "lower one or raise the other");
+            return Err(problem.involving("election-timeout").involving("clock-drift-max"));
         }
 
         Ok(lease)
@@ -215,22 +212,22 @@ impl Timers {
     fn client_timeout(&self) -> Result<Option<Duration>, Problem> {
         let Some(millis) = self.client_timeout else { return Ok(None) };
 
-        let millis = self.within("client-timeout", millis, CLIENT_TIMEOUT_MS)?;
+        let millis = within("client-timeout", millis, CLIENT_TIMEOUT_MS)?;
         Ok(Some(Duration::from_millis(millis)))
     }
+}
 
-    /// Returns `millis` if it is in the valid `range` of the setting.
-    fn within(&self, name: &str, millis: u64, range: RangeInclusive<u64>) -> Result<u64, Problem> {
-        if range.contains(&millis) {
-            return Ok(millis);
-        }
-
-        Err(Problem::new(
-            name,
-            format!("{}{name} is {millis} ms", self.dashes),
-            format!("it must be between {} and {} ms", range.start(), range.end()),
-        ))
+/// Returns `millis` if it is in the valid `range` of the setting.
+fn within(name: &str, millis: u64, range: RangeInclusive<u64>) -> Result<u64, Problem> {
+    if range.contains(&millis) {
+        return Ok(millis);
     }
+
+    Err(Problem::new(
+        name,
+        format!("--{name} is {millis} ms"),
+        format!("it must be between {} and {} ms", range.start(), range.end()),
+    ))
 }
 
 #[cfg(test)]

@@ -5,8 +5,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::slice;
 
-use clap::error::ErrorKind;
-
 use super::etcd::flags::{self, Kind};
 use super::setting::{Origin, Setting};
 use super::{own_flag, serve_command};
@@ -54,9 +52,8 @@ impl Invocation {
         }
 
         if let Some(name) = &line.incomplete {
-            let text = format!("--{name} has no value; use --{name}=VALUE\n");
-            let error = clap::Error::raw(ErrorKind::InvalidValue, text);
-            return Err(Problem::from_usage(error).of(name));
+            let cause = format!("--{name} has no value");
+            return Err(Problem::new(name, cause, format!("use --{name}=VALUE")).into_usage_error());
         }
 
         if line.has_version_flag { Ok(Self::Version) } else { Ok(Self::Member(line)) }

@@ -42,7 +42,8 @@ impl Invoked {
         }
     }
 
-    fn locate_file(&self, path: &Path) -> PathBuf {
+    /// Returns the path at which this process finds a file of etcd.
+    pub(super) fn locate_file(&self, path: &Path) -> PathBuf {
         match path.strip_prefix("/") {
             Ok(below_root) => self.root.join(below_root),
             Err(_) => self.working_directory.join(path),

@@ -12,18 +12,20 @@ mod setting;
 pub(crate) mod tests;
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::builder::Resettable;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, FromArgMatches};
 
 pub use self::command_line::{CommandLine, Invocation};
 use self::etcd::Translation;
 pub use self::etcd::parse_boolean;
-use self::file::File;
+use self::file::{ClusterFile, File};
 pub use self::inspection::Invoked;
+pub(crate) use self::setting::Origins;
 use self::setting::{Origin, Setting};
 use crate::log::Logging;
 use crate::{Plan, Problem, Problems, Settings};
@@ -65,9 +67,21 @@ pub struct Configuration {
     pub problems: Problems,
     /// True if there is a problem in a source that can configure the log, which is any but
     /// quorate's file.
-    pub has_early_problem: bool,
-    /// True if quorate's file is unusable as a whole.
-    lacks_file: bool,
+    has_early_problem: bool,
+    origins: Origins,
+    extent: Extent,
+}
+
+/// The part of the settings that could be read.
+#[derive(Clone, Copy, Debug, Default)]
+enum Extent {
+    /// All sources.
+    #[default]
+    Complete,
+    /// All but the member's entry in a cluster file, because the list is faulty or lacks it.
+    WithoutMember,
+    /// All but quorate's file, which is unusable as a whole.
+    WithoutFile,
 }
 
 impl Configuration {
@@ -88,12 +102,29 @@ impl Configuration {
         let file = File::read(path, &mut problems)?;
 
         let mut configurations = Vec::new();
+        let extent = if file.has_members() { Extent::Complete } else { Extent::WithoutMember };
         for settings in file.all_members() {
-            let mut configuration = Self { problems: problems.clone(), ..Self::default() };
+            let mut configuration = Self { problems: problems.clone(), extent, ..Self::default() };
             configuration.apply(&settings);
             configurations.push(configuration);
         }
         Ok(configurations)
+    }
+
+    /// Starts the log of the member, and returns the configuration.
+    ///
+    /// # Errors
+    /// Returns all problems, if the log cannot start or its own settings may be faulty.
+    pub fn start_log(mut self) -> Result<Self, Problems> {
+        if !self.has_early_problem {
+            let Err(problem) = self.logging.start("info", &self.flags.log_outputs) else {
+                return Ok(self);
+            };
+            self.problems.push(self.origins.locate(problem));
+        }
+
+        self.validate();
+        Err(self.problems)
     }
 
     /// Applies the defaults and validates the settings, without binding ports or writing files.
@@ -110,11 +141,26 @@ impl Configuration {
     /// Records the problems of the settings. Returns a plan if defaults can replace all faulty
     /// values.
     fn validate(&mut self) -> Option<Plan> {
-        // Without the file, the problems would be those of the defaults.
-        if self.lacks_file {
-            return None;
-        }
-        Plan::new(&self.flags.settings, &mut self.problems)
+        let settings = &self.flags.settings;
+        let mut found = Problems::default();
+
+        let plan = match self.extent {
+            Extent::Complete => Plan::new(settings, self.origins.clone(), &mut found),
+            Extent::WithoutMember => {
+                Plan::check_shared(settings, &mut found);
+                None
+            }
+            // Without the file, the problems would be those of the defaults.
+            Extent::WithoutFile => None,
+        };
+
+        self.add_located(found);
+        plan
+    }
+
+    /// Records the problems of a check, with the origins of their settings.
+    fn add_located(&mut self, found: Problems) {
+        self.problems.extend(found.into_iter().map(|problem| self.origins.locate(problem)));
     }
 
     /// Reads all sources. If they belong to another `process`, its files are located first.
@@ -136,15 +182,16 @@ impl Configuration {
         configuration.flags.settings.etcd_wal_dir = wal_dir;
         configuration.apply(&given);
         configuration.check_member_has_file();
+        configuration.check_log(process);
 
         // quorate's file cannot configure the log, so its problems are not early problems.
         configuration.has_early_problem = !configuration.problems.is_empty();
 
         let Some(path) = configuration.flags.config.clone() else { return Ok(configuration) };
         let added = configuration.add_file(&path, &given);
-        if let Err(problems) = added {
-            configuration.problems.extend(problems);
-            configuration.lacks_file = true;
+        if let Err(problem) = added {
+            configuration.problems.push(problem);
+            configuration.extent = Extent::WithoutFile;
         }
 
         Ok(configuration)
@@ -155,13 +202,9 @@ impl Configuration {
         let mut parser = value_parser();
 
         for setting in settings {
-            let Err(error) = self.parse_value(&mut parser, setting) else { continue };
-
-            let problem = Problem::from_usage(error).of(&setting.name);
-            if matches!(setting.origin, Origin::Line { .. }) {
-                self.problems.push(problem.at(&setting.origin));
-            } else {
-                self.problems.push(problem);
+            self.origins.record(setting);
+            if let Err(error) = self.parse_value(&mut parser, setting) {
+                self.problems.push(self.origins.locate(invalid_value(setting, &error)));
             }
         }
     }
@@ -184,33 +227,82 @@ impl Configuration {
     /// Rejects `--member` without `--config`.
     fn check_member_has_file(&mut self) {
         if self.flags.member.is_some() && self.flags.config.is_none() {
-            let text = "--member requires a cluster file; set --config\n";
-            let error = clap::Error::raw(ErrorKind::MissingRequiredArgument, text);
-            self.problems.push(Problem::from_usage(error).of("member"));
+            let problem =
+                Problem::new("member", "--member requires a cluster file", "set --config");
+            self.problems.push(self.origins.locate(problem.into_usage_error()));
         }
     }
 
+    /// Checks the settings of the log, which may belong to another `process`.
+    fn check_log(&mut self, process: Option<&Invoked>) {
+        let found = self.logging.check(&self.flags.log_outputs, |path| match process {
+            Some(process) => process.locate_file(path),
+            None => path.to_owned(),
+        });
+        self.add_located(found);
+    }
+
     /// Adds the settings of quorate's file, except for those that other sources have `given`.
-    fn add_file(&mut self, path: &Path, given: &[Setting]) -> Result<(), Problems> {
-        let member = self.flags.member.as_deref();
-        let Settings { name, certs, .. } = &self.flags.settings;
-
+    fn add_file(&mut self, path: &Path, given: &[Setting]) -> Result<(), Problem> {
         let mut settings = match File::read(path, &mut self.problems)? {
-            File::Member(_) if member.is_some() => return Err(not_a_cluster_file(path).into()),
-            File::Member(settings) => settings,
-            File::Cluster(cluster) => {
-                let listed = cluster.select(member, name.as_deref())?;
-                let settings = cluster.settings(listed, certs.is_some());
-
-                // Without --member, --name selects the member and may be a list index.
-                self.flags.settings.name = Some(listed.name.clone());
+            File::Member(settings) => {
+                if self.flags.member.is_some() {
+                    self.problems.push(self.origins.locate(not_a_cluster_file(path)));
+                }
                 settings
             }
+            File::Cluster(cluster) => self.select_member(&cluster),
         };
 
         settings.retain(|setting| given.iter().all(|other| other.name != setting.name));
         self.apply(&settings);
         Ok(())
+    }
+
+    /// Returns the settings of the selected member, or else those that all members share.
+    fn select_member(&mut self, cluster: &ClusterFile) -> Vec<Setting> {
+        let Settings { name, certs, .. } = &self.flags.settings;
+        let has_certs = certs.is_some();
+
+        let selected = cluster.select(self.flags.member.as_deref(), name.as_deref());
+        let selected = selected.map_err(|problem| self.origins.locate(problem));
+        let Some(listed) = self.problems.check(selected).flatten() else {
+            self.extent = Extent::WithoutMember;
+            return cluster.common.clone();
+        };
+
+        // Without --member, --name selects the member and may be a list index.
+        self.flags.settings.name = Some(listed.name.clone());
+        cluster.settings(listed, has_certs)
+    }
+}
+
+/// Converts the error of a flag's parser.
+fn invalid_value(setting: &Setting, error: &clap::Error) -> Problem {
+    let Setting { name, value, origin } = setting;
+
+    let problem = if error.kind() == ErrorKind::InvalidUtf8 {
+        // The value may be a password.
+        Problem::new(name, format!("--{name} is not valid text"), "use UTF-8")
+    } else {
+        let cause = format!("invalid value '{}' for --{name}", value.display());
+        Problem::new(name, cause, expected_form(error))
+    };
+
+    if origin.is_in_file() { problem } else { problem.into_usage_error() }
+}
+
+/// Returns the remedy for a value that the parser of a flag has rejected.
+fn expected_form(error: &clap::Error) -> String {
+    if let Some(ContextValue::Strings(choices)) = error.get(ContextKind::ValidValue)
+        && !choices.is_empty()
+    {
+        return format!("use one of {}", choices.join(", "));
+    }
+
+    match error.source() {
+        Some(form) => form.to_string(),
+        None => "see 'quorate serve --help' for its form".to_owned(),
     }
 }
 

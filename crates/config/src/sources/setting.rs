@@ -1,10 +1,12 @@
-//! The form in which every source yields its settings.
+//! The form in which every source yields its settings, and the origins of the effective values.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
 
 use super::etcd::flags;
+use crate::Problem;
 
 /// The value of a flag, a variable or a key.
 #[derive(Clone, Debug)]
@@ -55,5 +57,55 @@ impl fmt::Display for Origin {
             Self::EtcdKey { file, key } => write!(f, "'{key}' in {}", file.display()),
             Self::Gate { gate, list } => write!(f, "{gate} in {list}"),
         }
+    }
+}
+
+impl Origin {
+    /// Returns whether the origin is a part of a file.
+    pub(super) fn is_in_file(&self) -> bool {
+        match self {
+            Self::Line { .. } | Self::EtcdKey { .. } => true,
+            Self::Gate { list, .. } => list.is_in_file(),
+            Self::EtcdDefault | Self::Flag(_) | Self::Variable(_) | Self::EtcdVariable(_) => false,
+        }
+    }
+}
+
+/// The origins of the effective values that are no flags, by the names of their settings.
+///
+/// The checks write each setting as its flag. This type corrects that for the other sources.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origins(BTreeMap<String, Origin>);
+
+impl Origins {
+    pub(super) fn record(&mut self, setting: &Setting) {
+        if !matches!(setting.origin, Origin::Flag(_) | Origin::EtcdDefault) {
+            self.0.insert(setting.name.clone(), setting.origin.clone());
+        }
+    }
+
+    /// Returns a setting's flag, or else its origin and its name.
+    pub(crate) fn label(&self, name: &str) -> String {
+        match self.0.get(name) {
+            Some(origin) => format!("{origin}: {name}"),
+            None => format!("--{name}"),
+        }
+    }
+
+    /// Prefixes a problem with the origins of its settings, whose names then lose their dashes.
+    pub(crate) fn locate(&self, mut problem: Problem) -> Problem {
+        let mut cause = problem.cause.clone();
+        let mut origins = Vec::new();
+
+        for name in problem.settings() {
+            let Some(origin) = self.0.get(name) else { continue };
+            cause = cause.replace(&format!("--{name}"), name);
+            origins.push(origin.to_string());
+        }
+
+        // One line of a cluster file can set several settings.
+        origins.dedup();
+        problem.cause = cause;
+        if origins.is_empty() { problem } else { problem.at(origins.join(" and ")) }
     }
 }

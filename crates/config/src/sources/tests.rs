@@ -17,7 +17,7 @@ fn split(line: &str) -> (Environment, Vec<OsString>) {
 }
 
 /// Reads the sources of a line that starts a member. The result may have problems.
-fn read(line: &str) -> Result<Configuration, Problem> {
+pub(crate) fn read(line: &str) -> Result<Configuration, Problem> {
     let (environment, arguments) = split(line);
     let Invocation::Member(member) = Invocation::of(arguments)? else {
         panic!("{line} starts no member");
@@ -49,7 +49,10 @@ pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<S
 
 /// Returns the only problem of an invalid file, without the directory of the path.
 pub(crate) fn load_error(name: &str, text: &str, member: Option<&str>) -> String {
-    let error = settings(name, text, member).unwrap_err().to_string();
+    let member = member.map(|member| format!("--member {member}")).unwrap_or_default();
+    let configuration = with_file(&format!("quorate serve --config PATH {member}"), name, text);
+
+    let error = configuration.and_then(Configuration::plan).unwrap_err().to_string();
     assert_eq!(error.lines().count(), 1, "{error}");
     error[error.find(name).unwrap()..].to_owned()
 }
@@ -191,14 +194,77 @@ fn a_refused_setting_is_named_without_its_value() {
 #[test]
 fn a_value_with_the_wrong_syntax_is_a_usage_error() {
     for (line, cause) in [
-        ("QUORATE_ELECTION_TIMEOUT=soon etcd", "invalid value 'soon' for '--election-timeout"),
-        ("quorate serve --auto-compaction-retention 1d", "invalid value '1d' for '--auto-comp"),
+        ("QUORATE_ELECTION_TIMEOUT=soon etcd", "QUORATE_ELECTION_TIMEOUT: invalid value 'soon'"),
+        ("quorate serve --auto-compaction-retention 1d", "invalid value '1d' for --auto-comp"),
         ("quorate serve --member a", "--member requires a cluster file"),
     ] {
         let problem = run(line).unwrap_err().into_iter().next().unwrap();
-        assert!(problem.cause.starts_with(cause) && problem.usage().is_some(), "{problem}");
+        assert!(problem.cause.starts_with(cause) && problem.is_usage_error(), "{problem}");
         assert_eq!(problem.cause.lines().count(), 1, "{problem}");
     }
+}
+
+#[test]
+fn a_problem_names_the_origin_of_its_value() {
+    for (line, yaml, expected) in [
+        ("etcd --election-timeout 5", "", "--election-timeout is 5 ms"),
+        ("ETCD_ELECTION_TIMEOUT=5 etcd", "", "ETCD_ELECTION_TIMEOUT: election-timeout is 5 ms"),
+        ("ETCD_AUTO_TLS=maybe etcd", "", "ETCD_AUTO_TLS: invalid value 'maybe' for auto-tls; use"),
+        ("QUORATE_LOG_LEVEL=loud etcd", "", "QUORATE_LOG_LEVEL: invalid log-level 'loud'"),
+        ("etcd --config-file PATH", "max-txn-ops: a", "e.yml: invalid value 'a' for max-txn-ops"),
+        ("etcd --config-file PATH", "cors: a", "e.yml: cors: 'a' is not a valid origin"),
+        (
+            "ETCD_ELECTION_TIMEOUT=200 etcd --heartbeat-interval 90",
+            "",
+            "ETCD_ELECTION_TIMEOUT: election-timeout is 200 ms, less than three times --heartbeat",
+        ),
+    ] {
+        let problems = with_file(line, "e.yml", yaml).and_then(Configuration::plan).unwrap_err();
+        assert!(problems.to_string().contains(expected), "{line}: {problems}");
+    }
+}
+
+#[test]
+fn a_missing_file_and_a_taken_port_name_their_origins() {
+    let plan = |line: &str| run(line).unwrap().plan().unwrap();
+
+    let error = plan("QUORATE_ROOT_PASSWORD_FILE=lost etcd").load().unwrap_err().to_string();
+    assert!(error.starts_with("QUORATE_ROOT_PASSWORD_FILE: "), "{error}");
+
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let line = format!("ETCD_LISTEN_CLIENT_URLS=http://{} etcd", taken.local_addr().unwrap());
+    let error = plan(&line).bind().unwrap_err().to_string();
+    assert!(error.starts_with("ETCD_LISTEN_CLIENT_URLS: "), "{error}");
+}
+
+#[test]
+fn the_settings_of_the_log_are_validated_with_the_others() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("logs")).unwrap();
+
+    let faulty_settings = |flags: &str| {
+        let invoked = Invoked {
+            arguments: flags.split_whitespace().map(OsString::from).collect(),
+            root: root.path().into(),
+            working_directory: root.path().into(),
+            ..Invoked::default()
+        };
+        let problems = Configuration::of_etcd(&invoked).unwrap().plan().unwrap_err();
+        problems.into_iter().filter_map(|problem| problem.setting).collect::<Vec<_>>()
+    };
+
+    assert_eq!(faulty_settings("--cors a --log-outputs stdout,default,a,/logs/a"), ["cors"]);
+    for output in ["lost/a", "logs"] {
+        let flags = format!("--cors a --log-level loud --log-outputs {output}");
+        assert_eq!(faulty_settings(&flags), ["log-level", "log-outputs", "cors"]);
+    }
+    assert!(!root.path().join("a").exists());
+}
+
+#[test]
+fn the_default_of_a_faulty_value_causes_no_second_problem() {
+    let configuration = read("etcd --election-timeout 9ss --heartbeat-interval 900").unwrap();
+    assert_eq!(configuration.plan().unwrap_err().iter().count(), 1);
 }
 
 #[test]

@@ -81,6 +81,7 @@ fn wrong_usage_is_explained_with_status_2() {
         let directory = tempfile::tempdir().unwrap();
         let outcome = run_command(quorate(arguments).current_dir(directory.path()));
         assert_eq!(outcome.code, Some(2), "{arguments:?}: {outcome:?}");
+        assert!(outcome.stderr.starts_with("Error: "), "{arguments:?}: {outcome:?}");
         assert!(outcome.stderr.contains(named), "{arguments:?}: {outcome:?}");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "{arguments:?}");
     }
@@ -93,7 +94,10 @@ fn a_variable_is_validated_like_its_flag() {
     command.current_dir(directory.path()).env("QUORATE_ELECTION_TIMEOUT", "soon");
     let outcome = run_command(&mut command);
     assert_eq!(outcome.code, Some(2), "{outcome:?}");
-    assert!(outcome.stderr.contains("'soon' for '--election-timeout"), "{outcome:?}");
+    assert!(
+        outcome.stderr.contains("Error: QUORATE_ELECTION_TIMEOUT: invalid value 'soon'"),
+        "{outcome:?}"
+    );
 }
 
 #[test]
@@ -243,20 +247,20 @@ fn configuration_files() {
     let settings = settings.with("--config", &path);
     settings.is_rejected(&[&path, "cannot be read", "No such file"]);
     for (text, reason) in [
-        ("election-timeout = 500\nno-such-key = 1", "line 2: unknown field `no-such-key`"),
+        ("election-timeout = 500\nno-such-key = 1", "line 2: unknown key 'no-such-key'"),
         ("election-timeout = 500\nname = [", "line 2: "),
-        ("election-timeout = 'long'", "line 1: invalid type: string \"long\""),
-        ("initial-cluster-state = 'old'", "line 1: unknown variant `old`"),
-        ("auto-compaction-retention = -1", "line 1: auto-compaction-retention is invalid"),
+        ("election-timeout = 'long'", "line 1: invalid value 'long'"),
+        ("initial-cluster-state = 'old'", "line 1: invalid value 'old'"),
+        ("auto-compaction-retention = -1", "line 1: invalid value '-1'"),
     ] {
         fs::write(&file, text).unwrap();
-        settings.is_rejected(&[&path, reason, "see 'quorate serve --help' for the keys"]);
+        settings.is_rejected(&[&path, reason]);
     }
     fs::write(&file, [0xff, 0xfe]).unwrap();
     settings.is_rejected(&[&path, "cannot be read"]);
     // Values from a file are validated like flags.
     fs::write(&file, "election-timeout = 5").unwrap();
-    settings.is_rejected(&["--election-timeout is 5 ms"]);
+    settings.is_rejected(&[&path, "line 1: election-timeout is 5 ms"]);
 }
 
 #[test]

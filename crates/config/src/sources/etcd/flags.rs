@@ -7,6 +7,7 @@ use Rule::{Honoured, Ignored, OnlyForImport, Refused};
 
 use crate::plan::REQUEST_BYTES;
 use crate::sources::setting::Setting;
+use crate::units::parse_size;
 
 /// The flag that names etcd's YAML file.
 pub(in crate::sources) const CONFIG_FILE: &str = "config-file";
@@ -91,7 +92,7 @@ fn narrow_debug_level(setting: &mut Setting) -> Option<String> {
 /// Lowers a limit on requests that a member would refuse. Many deployments of etcd set a generous
 /// limit that their requests never reach.
 fn lower_request_limit(setting: &mut Setting) -> Option<String> {
-    let bytes: usize = setting.value.to_str()?.parse().ok()?;
+    let bytes: usize = parse_size(setting.value.to_str()?).ok()?;
     let bytes_max = *REQUEST_BYTES.end();
     if bytes <= bytes_max {
         return None;

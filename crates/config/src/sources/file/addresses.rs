@@ -30,25 +30,23 @@ struct Address {
     internal_port: Option<u16>,
 }
 
-/// Parses a JSON cluster file.
-pub(super) fn read(text: Text<'_>) -> Result<ClusterFile, Problems> {
+/// Parses a JSON cluster file, and records the problems of single members.
+pub(super) fn read(text: Text<'_>, problems: &mut Problems) -> Result<ClusterFile, Problem> {
     let file: Addresses<'_> =
         serde_json::from_str(text.content).map_err(|error| invalid(text, 1, &error))?;
 
     let mut members = Vec::new();
-    let mut problems = Problems::default();
     for (index, item) in file.addresses.into_iter().enumerate() {
         // The item is a slice of the text, so the pointer difference is its offset in the file.
         let offset = item.get().as_ptr().addr() - text.content.as_ptr().addr();
         let line = text.line_at(offset);
 
-        match serde_json::from_str::<Address>(item.get()) {
-            Ok(address) => members.push(address.into_member(index, line)),
-            Err(error) => problems.push(invalid(text, line, &error)),
-        }
+        let address = serde_json::from_str::<Address>(item.get());
+        let address = problems.check(address.map_err(|error| invalid(text, line, &error)));
+        members.push(address.map(|address| address.into_member(index, line)));
     }
 
-    ClusterFile::new(text, problems.into_result(members)?, Vec::new())
+    Ok(ClusterFile::new(text, members, Vec::new(), problems))
 }
 
 impl Address {

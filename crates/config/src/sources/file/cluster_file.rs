@@ -27,15 +27,25 @@ use quorate_server::check_url;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{Keys, SEE_GUIDE, Text};
-use crate::plan::Timers;
+use super::{Entry, Keys, SEE_GUIDE, Text, settings};
 use crate::sources::keep_last;
 use crate::sources::setting::{Origin, Setting};
-use crate::units::Millis;
 use crate::{Problem, Problems, address_of};
 
 /// The top-level keys that mark a cluster file. `members` is a likely misspelling.
 const CLUSTER_KEYS: [&str; 4] = ["member", "members", "timing", "settings"];
+
+const TOP_LEVEL_KEYS: [&str; 4] = ["token", "member", "timing", "settings"];
+
+const MEMBER_KEYS: [&str; 5] = ["name", "peer", "client", "data-dir", "certs"];
+
+const TIMING_KEYS: [&str; 5] = [
+    "heartbeat-interval",
+    "election-timeout",
+    "lease-duration",
+    "clock-drift-max",
+    "client-timeout",
+];
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
 const RESERVED_KEYS: [&str; 16] = [
@@ -57,13 +67,14 @@ const RESERVED_KEYS: [&str; 16] = [
     "accept-data-loss",
 ];
 
-/// A cluster file with at least one member. The names and addresses are valid and unique.
+/// A parsed cluster file.
 #[derive(Debug)]
 pub(in crate::sources) struct ClusterFile {
     path: PathBuf,
+    /// The members, whose names and addresses are valid and unique. A faulty list leaves none.
     pub(super) members: Vec<Listed>,
     /// The settings that apply to all members.
-    common: Vec<Setting>,
+    pub(in crate::sources) common: Vec<Setting>,
 }
 
 /// A member in the list.
@@ -80,40 +91,13 @@ pub(in crate::sources) struct Listed {
     pub(super) line: usize,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct ClusterToml {
-    token: Option<Spanned<String>>,
-    member: Vec<Spanned<MemberToml>>,
-    timing: Option<Spanned<TimingToml>>,
-    settings: Option<Keys>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct MemberToml {
-    name: String,
-    peer: String,
-    client: String,
-    data_dir: Option<PathBuf>,
-    certs: Option<PathBuf>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct TimingToml {
-    heartbeat_interval: Option<Millis>,
-    election_timeout: Option<ElectionTimeout>,
-    lease_duration: Option<Millis>,
-    clock_drift_max: Option<u32>,
-    client_timeout: Option<Millis>,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(untagged, expecting = "election-timeout must be [min, max] or a number, in milliseconds")]
-enum ElectionTimeout {
-    Min(Millis),
-    Range([Millis; 2]),
+/// The sections. Their keys are checked one by one, so that no problem hides another.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Sections {
+    member: Vec<Spanned<Keys>>,
+    timing: Keys,
+    settings: Keys,
 }
 
 /// Returns whether a file with these top-level keys describes a cluster.
@@ -121,129 +105,156 @@ pub(super) fn is_cluster_file(keys: &Keys) -> bool {
     keys.keys().any(|key| CLUSTER_KEYS.contains(&key.get_ref().as_str()))
 }
 
-/// Parses a TOML cluster file, and records the problems of single keys. Fails if the structure or
-/// the list of members is invalid.
-pub(super) fn read(text: Text<'_>, problems: &mut Problems) -> Result<ClusterFile, Problems> {
-    let file: ClusterToml = text.parse_toml(SEE_GUIDE)?;
+/// Parses a TOML cluster file with these top-level keys, and records the problems of single keys
+/// and members. Fails if a section has the wrong type.
+pub(super) fn read(
+    text: Text<'_>,
+    top_level: Keys,
+    problems: &mut Problems,
+) -> Result<ClusterFile, Problem> {
+    let sections: Sections = text.parse_toml(SEE_GUIDE)?;
 
-    let mut common = shared_settings(text, file.settings.unwrap_or_default(), problems);
-    if let Some(timing) = &file.timing {
-        common.extend(timing.get_ref().settings(&text.origin_of(timing), problems));
-    }
-    if let Some(token) = &file.token {
-        common.push(Setting::new("initial-cluster-token", token.get_ref(), text.origin_of(token)));
-    }
-
-    let mut members = Vec::new();
-    for member in file.member {
-        let line = text.line_at(member.span().start);
-        let MemberToml { name, peer, client, data_dir, certs } = member.into_inner();
-        members.push(Listed { name, peer, client, data_dir, certs, line });
+    let mut entries = Vec::new();
+    for entry in text.entries(top_level) {
+        if entry.key == "token" {
+            entries.push(Entry { key: "initial-cluster-token".to_owned(), ..entry });
+        } else if !TOP_LEVEL_KEYS.contains(&entry.key.as_str()) {
+            problems.push(entry.unknown(TOP_LEVEL_KEYS, SEE_GUIDE));
+        }
     }
 
-    ClusterFile::new(text, members, common)
+    let members =
+        sections.member.into_iter().map(|keys| read_member(text, keys, problems)).collect();
+
+    entries.extend(timing_entries(text.entries(sections.timing), problems));
+    entries.extend(shared_entries(text.entries(sections.settings), problems));
+    let common = settings(entries, problems);
+
+    Ok(ClusterFile::new(text, members, common, problems))
 }
 
-/// Returns the settings of the section `[settings]`.
-fn shared_settings(text: Text<'_>, keys: Keys, problems: &mut Problems) -> Vec<Setting> {
-    let mut allowed = Keys::new();
+/// Reads a section `[[member]]`. Returns `None` if a value is missing or has the wrong type.
+fn read_member(text: Text<'_>, keys: Spanned<Keys>, problems: &mut Problems) -> Option<Listed> {
+    let line = text.line_at(keys.span().start);
 
-    for (key, value) in keys {
-        let name = key.get_ref().as_str();
-        if RESERVED_KEYS.contains(&name) {
-            let cause = format!("'{name}' is not allowed in [settings]");
-            let remedy = "use [[member]], [timing], the top-level key 'token', or a flag";
-            problems.push(Problem::new(name, cause, remedy).at(text.origin_of(&key)));
+    // A key whose value has the wrong type maps to `None`.
+    let mut values = BTreeMap::new();
+    for entry in text.entries(keys.into_inner()) {
+        if MEMBER_KEYS.contains(&entry.key.as_str()) {
+            let value = problems.check(entry.to_text());
+            values.insert(entry.key, value);
         } else {
-            allowed.insert(key, value);
+            problems.push(entry.unknown(MEMBER_KEYS, SEE_GUIDE));
         }
     }
 
-    text.settings(allowed, "in [settings]: ", problems)
+    for key in ["name", "peer", "client"] {
+        if !values.contains_key(key) {
+            let problem = Problem::general(format!("the member lacks the key '{key}'"), "add it");
+            problems.push(problem.at(text.origin(line)));
+        }
+    }
+
+    if values.values().any(Option::is_none) {
+        return None;
+    }
+
+    let mut take = |key: &str| values.remove(key).flatten();
+    Some(Listed {
+        name: take("name")?,
+        peer: take("peer")?,
+        client: take("client")?,
+        data_dir: take("data-dir").map(PathBuf::from),
+        certs: take("certs").map(PathBuf::from),
+        line,
+    })
 }
 
-impl TimingToml {
-    /// Returns the settings of the section, which begins at `origin`.
-    fn settings(&self, origin: &Origin, problems: &mut Problems) -> Vec<Setting> {
-        let timers = self.timers();
+/// Returns the known entries of `[timing]`. A range of election timeouts becomes two entries.
+fn timing_entries(section: Vec<Entry>, problems: &mut Problems) -> Vec<Entry> {
+    let mut entries = Vec::new();
 
-        // All members share the section, so it must be valid without the flags of any of them.
-        let mut timer_problems = Problems::default();
-        timers.check(&mut timer_problems);
-        problems.extend(timer_problems.into_iter().map(|problem| problem.at(origin)));
-
-        let values = [
-            ("heartbeat-interval", timers.heartbeat_interval),
-            ("election-timeout", timers.election_timeout),
-            ("election-timeout-max", timers.election_timeout_max),
-            ("lease-duration", timers.lease_duration),
-            ("clock-drift-max", timers.clock_drift_max.map(u64::from)),
-            ("client-timeout", timers.client_timeout),
-        ];
-
-        let mut settings = Vec::new();
-        for (name, value) in values {
-            if let Some(value) = value {
-                settings.push(Setting::new(name, value.to_string(), origin.clone()));
+    for entry in section {
+        if !TIMING_KEYS.contains(&entry.key.as_str()) {
+            problems.push(entry.unknown(TIMING_KEYS, SEE_GUIDE));
+        } else if entry.key == "election-timeout"
+            && let Some(range) = entry.value.as_array()
+        {
+            if range.len() != 2 {
+                let cause = format!("election-timeout is a list of length {}", range.len());
+                let problem = Problem::new(&entry.key, cause, "use [min, max] or one duration");
+                problems.push(problem.at(&entry.origin));
+                continue;
             }
-        }
-        settings
-    }
 
-    fn timers(&self) -> Timers {
-        let (min, max) = match self.election_timeout {
-            None => (None, None),
-            Some(ElectionTimeout::Min(min)) => (Some(min), None),
-            Some(ElectionTimeout::Range([min, max])) => (Some(min), Some(max)),
-        };
-
-        Timers {
-            heartbeat_interval: self.heartbeat_interval.map(Millis::get),
-            election_timeout: min.map(Millis::get),
-            election_timeout_max: max.map(Millis::get),
-            lease_duration: self.lease_duration.map(Millis::get),
-            clock_drift_max: self.clock_drift_max,
-            client_timeout: self.client_timeout.map(Millis::get),
-            dashes: "",
+            for (key, value) in ["election-timeout", "election-timeout-max"].into_iter().zip(range)
+            {
+                let origin = entry.origin.clone();
+                entries.push(Entry { key: key.to_owned(), value: value.clone(), origin });
+            }
+        } else {
+            entries.push(entry);
         }
     }
+
+    entries
+}
+
+/// Returns the entries that `[settings]` may have.
+fn shared_entries(mut section: Vec<Entry>, problems: &mut Problems) -> Vec<Entry> {
+    for entry in section.extract_if(.., |entry| RESERVED_KEYS.contains(&entry.key.as_str())) {
+        let cause = format!("'{}' is not allowed in [settings]", entry.key);
+        let remedy = "use [[member]], [timing], the top-level key 'token', or a flag";
+        problems.push(Problem::new(&entry.key, cause, remedy).at(&entry.origin));
+    }
+
+    section
 }
 
 impl ClusterFile {
-    /// Checks that the names and addresses are valid and unique.
+    /// Checks that the names and addresses are valid and unique. `listed` has `None` for a member
+    /// that could not be read.
     pub(super) fn new(
         text: Text<'_>,
-        members: Vec<Listed>,
+        listed: Vec<Option<Listed>>,
         common: Vec<Setting>,
-    ) -> Result<Self, Problems> {
-        if members.is_empty() {
+        problems: &mut Problems,
+    ) -> Self {
+        if listed.is_empty() {
             let problem = Problem::general("the file lists no members", "add at least one");
             let first_line = 1;
-            return Err(problem.at(text.origin(first_line)).into());
+            problems.push(problem.at(text.origin(first_line)));
         }
 
-        let mut problems = Problems::default();
+        let mut is_valid = listed.iter().all(Option::is_some);
         let mut taken = Taken::default();
-        for member in &members {
+        for member in listed.iter().flatten() {
             let results = [
                 taken.add_name(member),
                 taken.add_address(member, &member.peer),
                 taken.add_address(member, &member.client),
             ];
 
-            let found = results.into_iter().filter_map(Result::err);
-            problems.extend(found.map(|problem| problem.at(text.origin(member.line))));
+            for problem in results.into_iter().filter_map(Result::err) {
+                problems.push(problem.at(text.origin(member.line)));
+                is_valid = false;
+            }
         }
 
-        problems.into_result(Self { path: text.path.to_owned(), members, common })
+        // The settings of each member contain the whole list.
+        let members = if is_valid { listed.into_iter().flatten().collect() } else { Vec::new() };
+        Self { path: text.path.to_owned(), members, common }
     }
 
-    /// Returns the member that `--member` selects, or else `--name`.
+    /// Returns the member that `--member` selects, or else `--name`. A faulty list yields `None`.
     pub(in crate::sources) fn select(
         &self,
         member: Option<&str>,
         name: Option<&str>,
-    ) -> Result<&Listed, Problem> {
+    ) -> Result<Option<&Listed>, Problem> {
+        if self.members.is_empty() {
+            return Ok(None);
+        }
         let listed = self.find(member.or(name))?;
 
         if member.is_some()
@@ -253,10 +264,10 @@ impl ClusterFile {
             let file = self.path.display();
             let cause =
                 format!("--name is {name}, but --member selects {} from {file}", listed.name);
-            return Err(Problem::new("name", cause, "remove one of the flags"));
+            return Err(Problem::new("name", cause, "remove one of them").involving("member"));
         }
 
-        Ok(listed)
+        Ok(Some(listed))
     }
 
     /// Returns the member whose name or index is `chosen`.
@@ -375,7 +386,8 @@ fn url(scheme: &str, address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::sources::tests::{load_error, settings};
+    use crate::Configuration;
+    use crate::sources::tests::{load_error, read, settings};
 
     const THREE: &str = "\
 token = 'orders'
@@ -454,16 +466,14 @@ client = '10.0.0.3:2379'
         for (timing, reason) in [
             ("heartbeat-interval = 500", "less than three times heartbeat-interval of 500 ms"),
             ("election-timeout = [300, 300]", "split the votes"),
-            ("election-timeout = 'soon'", "must be [min, max] or a number"),
-            ("lease-duration = 5000", "must be below election-timeout"),
+            ("election-timeout = 'soon'", "invalid value 'soon' for election-timeout"),
+            ("election-timeout = [1, 2, 3]", "use [min, max]"),
+            ("lease-duration = 5000", "must be below --election-timeout"),
             ("client-timeout = 0", "between 10 and 3600000 ms"),
-            ("heartbeats = 3", "unknown field `heartbeats`"),
+            ("heartbeats = 3", "did you mean 'heartbeat-interval'?"),
         ] {
             let error = rejected(&format!("{THREE}\n[timing]\n{timing}"), Some("n1"));
-            assert!(
-                error.starts_with("c.toml, line 1") || error.starts_with("c.toml, line 2"),
-                "{error}"
-            );
+            assert!(error.starts_with("c.toml, line 20: "), "{error}");
             assert!(error.contains(reason), "{error}");
         }
     }
@@ -489,9 +499,9 @@ client = '10.0.0.3:2379'
         assert!(error.starts_with("c.toml, line 8: ") && error.contains("no port"), "{error}");
 
         let error = swap("data-dir", "directory");
-        assert!(error.starts_with("c.toml, line 12: unknown field `directory`"), "{error}");
+        assert!(error.starts_with("c.toml, line 12: unknown key 'directory'"), "{error}");
         assert!(swap("'n1'", "'a=b'").contains("invalid name"));
-        assert!(swap("name = 'n1'\n", "").contains("missing field `name`"));
+        assert!(swap("name = 'n1'\n", "").contains("lacks the key 'name'"));
     }
 
     #[test]
@@ -512,6 +522,27 @@ client = '10.0.0.3:2379'
         assert!(error.contains("'name' is not allowed in [settings]"), "{error}");
 
         let error = rejected(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
-        assert!(error.contains("unknown field `speed`"), "{error}");
+        assert!(error.contains("unknown key 'speed'"), "{error}");
+    }
+
+    #[test]
+    fn no_section_hides_the_problems_of_another() {
+        let members = THREE.replace("token", "tokn").replace("'n1'", "1").replace("3:2379", "3");
+        let text = format!(
+            "{members}[timing]\nheartbeats = 1\nlease-duration = true\nclient-timeout = 1\n\
+             [settings]\nmax-txn-ops = 'a'\ncors = 'a'\ntls-min-version = 'a'"
+        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+
+        let line = format!("quorate serve --member n2 --config {}", file.path().display());
+        let checked = Configuration::all_in_file(file.path()).unwrap().remove(0);
+        for configuration in [read(&line).unwrap(), checked] {
+            let problems = configuration.plan().unwrap_err().to_string();
+            assert_eq!(problems.lines().count(), 9, "{problems}");
+            for line in [1, 4, 14, 19, 20, 21, 23, 24, 25] {
+                assert!(problems.contains(&format!(", line {line}: ")), "{line}: {problems}");
+            }
+        }
     }
 }

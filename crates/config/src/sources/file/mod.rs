@@ -12,19 +12,23 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use serde::Deserialize;
+use clap::Args;
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 
-use self::cluster_file::ClusterFile;
+pub(super) use self::cluster_file::ClusterFile;
+use super::own_flag;
 use super::setting::{Origin, Setting};
 use crate::{Problem, Problems, Settings};
 
-/// The remedy for a fault in a key or in its value.
+/// The remedy for an unknown key that resembles no setting.
 const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
 /// The remedy for a fault in the structure of a cluster file.
 const SEE_GUIDE: &str = "see docs/operating/configuration.md for the format";
+
+/// The Jaro-Winkler similarity above which a known key is suggested for an unknown one.
+const SIMILARITY_MIN: f64 = 0.85;
 
 /// A TOML table whose keys are the names of flags.
 type Keys = BTreeMap<Spanned<String>, toml::Value>;
@@ -41,26 +45,36 @@ pub(super) enum File {
 impl File {
     /// Reads a file in any of the formats, and records the problems of single keys. Fails if the
     /// file is unusable as a whole.
-    pub(super) fn read(path: &Path, problems: &mut Problems) -> Result<Self, Problems> {
+    pub(super) fn read(path: &Path, problems: &mut Problems) -> Result<Self, Problem> {
         let content = read_text(path)?;
         let text = Text { path, content: &content };
 
         if text.is_json() {
-            return addresses::read(text).map(Self::Cluster);
+            return addresses::read(text, problems).map(Self::Cluster);
         }
 
         let keys: Keys = text.parse_toml(SEE_HELP)?;
         if cluster_file::is_cluster_file(&keys) {
-            return cluster_file::read(text, problems).map(Self::Cluster);
+            return cluster_file::read(text, keys, problems).map(Self::Cluster);
         }
 
-        Ok(Self::Member(text.settings(keys, "", problems)))
+        Ok(Self::Member(settings(text.entries(keys), problems)))
     }
 
-    /// Returns the settings of each member.
+    /// Returns whether the members are known. A faulty list has none.
+    pub(super) fn has_members(&self) -> bool {
+        match self {
+            Self::Member(_) => true,
+            Self::Cluster(cluster) => !cluster.members.is_empty(),
+        }
+    }
+
+    /// Returns the settings of each member. If no member is known, the only item is the settings
+    /// that all would share.
     pub(super) fn all_members(self) -> Vec<Vec<Setting>> {
         match self {
             Self::Member(settings) => vec![settings],
+            Self::Cluster(cluster) if cluster.members.is_empty() => vec![cluster.common],
             Self::Cluster(cluster) => {
                 cluster.members.iter().map(|listed| cluster.settings(listed, false)).collect()
             }
@@ -114,40 +128,84 @@ impl Text<'_> {
         })
     }
 
-    /// Returns the settings of the valid keys, and records the problems of the others. The cause of
-    /// each problem begins with `prefix`.
-    fn settings(self, keys: Keys, prefix: &str, problems: &mut Problems) -> Vec<Setting> {
-        // The problems appear in the order of their lines.
+    /// Returns the entries of a table in the order of their lines, which their problems then have.
+    fn entries(self, keys: Keys) -> Vec<Entry> {
         let mut keys: Vec<_> = keys.into_iter().collect();
         keys.sort_by_key(|(key, _)| key.span().start);
 
-        let mut settings = Vec::new();
+        let mut entries = Vec::new();
         for (key, value) in keys {
             let origin = self.origin_of(&key);
-            let name = key.get_ref();
-
-            match flag_value(name, value) {
-                Ok(value) => settings.push(Setting::new(name, value, origin)),
-                Err(error) => {
-                    let cause = format!("{prefix}{}", error.message().replace('\n', " "));
-                    problems.push(Problem::new(name, cause, SEE_HELP).at(origin));
-                }
-            }
+            entries.push(Entry { key: key.into_inner(), value, origin });
         }
-        settings
+        entries
     }
 }
 
-/// Converts a value to the syntax of the command line. Fails if a file must not have this key, or
-/// the value has the wrong type.
-fn flag_value(key: &str, value: toml::Value) -> Result<String, toml::de::Error> {
-    let text = match value.as_str() {
-        Some(text) => text.to_owned(),
-        None => value.to_string(),
-    };
+/// A key of a TOML table, with its value.
+struct Entry {
+    key: String,
+    value: toml::Value,
+    origin: Origin,
+}
 
-    Settings::deserialize(toml::Table::from_iter([(key.to_owned(), value)]))?;
-    Ok(text)
+impl Entry {
+    /// Converts the value to the syntax of the command line, whose parser checks it later.
+    /// `flags` has the settings that a file may contain.
+    fn to_setting(&self, flags: &clap::Command) -> Result<Setting, Problem> {
+        let text = match self.value.as_str() {
+            Some(text) => text.to_owned(),
+            None => self.value.to_string(),
+        };
+        let setting = Setting::new(&self.key, text, self.origin.clone());
+
+        // A hidden flag is a secret, which only a variable may set.
+        let is_key = |flag: &&clap::Arg| !flag.is_hide_set();
+        let Some(flag) = own_flag(flags, &setting.name).filter(is_key) else {
+            let known = flags.get_arguments().filter(is_key).filter_map(clap::Arg::get_long);
+            return Err(self.unknown(known, SEE_HELP));
+        };
+
+        // As a text, `audit-log = false` would name a file.
+        let is_switch = flag.is_require_equals_set();
+        let is_plain = self.value.is_str() || self.value.is_integer() || self.value.is_float();
+        if is_plain || (is_switch && self.value.is_bool()) {
+            return Ok(setting);
+        }
+
+        let remedy = if is_switch { "use true or false" } else { "use one string or number" };
+        Err(self.wrong_type(remedy).of(&setting.name))
+    }
+
+    /// Returns the value, which must be a string.
+    fn to_text(&self) -> Result<String, Problem> {
+        let text = self.value.as_str().ok_or_else(|| self.wrong_type("use a string in quotes"))?;
+        Ok(text.to_owned())
+    }
+
+    fn wrong_type(&self, remedy: &str) -> Problem {
+        let cause = format!("{} cannot be of type {}", self.key, self.value.type_str());
+        Problem::general(cause, remedy).at(&self.origin)
+    }
+
+    /// Returns the problem of an unknown key. It suggests a similar `known` key, or else `remedy`.
+    fn unknown<'a>(&self, known: impl IntoIterator<Item = &'a str>, remedy: &str) -> Problem {
+        let similarity = |key: &str| strsim::jaro_winkler(key, &self.key);
+        let similar = known.into_iter().filter(|key| similarity(key) > SIMILARITY_MIN);
+        let nearest = similar.max_by(|left, right| similarity(left).total_cmp(&similarity(right)));
+
+        let remedy = match nearest {
+            Some(key) => format!("did you mean '{key}'?"),
+            None => remedy.to_owned(),
+        };
+        Problem::general(format!("unknown key '{}'", self.key), remedy).at(&self.origin)
+    }
+}
+
+/// Returns the settings of the valid entries, and records the problems of the others.
+fn settings(entries: Vec<Entry>, problems: &mut Problems) -> Vec<Setting> {
+    let flags = Settings::augment_args(clap::Command::new("file"));
+    entries.into_iter().filter_map(|entry| problems.check(entry.to_setting(&flags))).collect()
 }
 
 #[cfg(test)]
@@ -179,25 +237,36 @@ mod tests {
 
     #[test]
     fn sizes_and_durations_may_have_units() {
-        let text = "snapshot-log-bytes = '8MiB'\nclient-timeout = '1 min'";
+        let text = "snapshot-log-bytes = '8MiB'\nclient-timeout = '1 min'\n\
+                    quota-backend-bytes = '2GiB'\nmax-request-bytes = '2MB'\n\
+                    watch-progress-notify-interval = '5s'";
         let settings = settings("q.toml", text, None).unwrap();
 
         assert_eq!(settings.snapshot_log_bytes, Some(8 << 20));
         assert_eq!(settings.client_timeout, Some(60_000));
+        assert_eq!(settings.quota_backend_bytes, Some(2 << 30));
+        assert_eq!(settings.max_request_bytes, Some(2_000_000));
+        assert_eq!(settings.watch_progress_notify_interval, Some(5000));
     }
 
     #[test]
     fn an_invalid_key_is_named_with_its_line() {
-        for (entry, cause) in [
-            ("election-time = 3", "unknown field `election-time`"),
-            ("root-password = 'a'", "unknown field `root-password`"),
-            ("election-timeout = 'long'", "invalid type: string \"long\""),
-            ("initial-cluster-state = 'old'", "unknown variant `old`"),
-            ("auto-compaction-retention = -1", "auto-compaction-retention is invalid"),
+        for (entry, expected) in [
+            ("election-time = 3", "unknown key 'election-time'; did you mean 'election-timeout'?"),
+            ("speed = 3", "unknown key 'speed'; see 'quorate serve --help' for the keys"),
+            ("root-password = 'a'", "did you mean 'root-password-file'?"),
+            ("election-timeout = 'long'", "invalid value 'long' for election-timeout; use a "),
+            ("initial-cluster-state = 'old'", "; use one of new, existing"),
+            ("auto-compaction-retention = -1", "; use a duration such as 30m"),
+            ("auth-token-ttl = '5m'", "; use a whole number of seconds"),
+            ("audit-log = false", "audit-log cannot be of type boolean"),
+            ("cors = ['*']", "cors cannot be of type array"),
+            ("max-request-bytes = 0", ": max-request-bytes is 0; it must be between"),
+            ("election-timeout = 200", ": election-timeout is 200 ms, less than three times"),
+            ("key-file = 'a'\nlisten-client-urls = 'https://a:1'", "--cert-file and key-file"),
         ] {
             let error = load_error("q.toml", &format!("name = 'a'\n{entry}"), None);
-            assert!(error.starts_with(&format!("q.toml, line 2: {cause}")), "{error}");
-            assert!(error.ends_with(super::SEE_HELP), "{error}");
+            assert!(error.starts_with("q.toml, line 2: ") && error.contains(expected), "{error}");
         }
     }
 
