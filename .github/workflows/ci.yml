@@ -18,8 +18,9 @@ jobs:
       # The tests create namespaces and mounts.
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:
+          persist-credentials: false
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: .ci/run
@@ -28,7 +29,9 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          persist-credentials: false
       - run: rustup default 1.95
       - run: cargo test --locked --package quorate-os --package quorate-log
       - run: deploy/packages/build.py --profile dev

@@ -17,7 +17,9 @@ jobs:
     outputs:
       steps: ${{ steps.list.outputs.steps }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          persist-credentials: false
       # Steps that share builds share a job. In a full run, they could exceed its six hours.
       - id: list
         run: echo "steps=$(.ci/nightly "$LIST" | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
@@ -35,8 +37,9 @@ jobs:
       image: rust:1.95-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:
+          persist-credentials: false
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - name: Install PostgreSQL for the test of Patroni
@@ -47,7 +50,7 @@ jobs:
           STEPS: ${{ matrix.steps }}
           QUORATE_NIGHTLY_FULL: ${{ inputs.full && '1' || '0' }}
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: ${{ matrix.steps }}
           path: target/nightly

@@ -1,4 +1,4 @@
-# Builds and checks the packages of a tag, and attaches them to a draft release.
+# Builds and checks the packages of a tag, attests them, and attaches them to a draft release.
 name: Release
 on:
   push:
@@ -13,7 +13,9 @@ jobs:
       image: rust:1.95-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          persist-credentials: false
       - uses: ./.github/actions/setup
       - run: .ci/nightly packages
         env:
@@ -21,7 +23,7 @@ jobs:
           QUORATE_MAINTAINER: ${{ vars.QUORATE_MAINTAINER }}
       - name: Check that the tag names the version
         run: test -f "target/packages/quorate-${GITHUB_REF_NAME#v}-image.tar"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: linux
           path: target/packages
@@ -29,22 +31,40 @@ jobs:
   macos:
     runs-on: macos-15
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          persist-credentials: false
       - run: rustup default 1.95
       - run: deploy/packages/build.py
       - run: deploy/packages/check.py
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: macos
           path: target/packages
 
-  draft:
+  # This job runs no code of the build, so the build never holds the right to sign.
+  attest:
     needs: [linux, macos]
+    runs-on: ubuntu-24.04
+    permissions:
+      id-token: write
+      attestations: write
+    steps:
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+      - uses: actions/attest@59d89421af93a897026c735860bf21b6eb4f7b26 # v4.1.0
+        with:
+          subject-path: |
+            linux/quorate*
+            linux/python/*
+            macos/quorate*
+
+  draft:
+    needs: attest
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
       - run: |
           cat linux/SHA256SUMS macos/SHA256SUMS >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." \

@@ -3,6 +3,7 @@
 //! Every check reads an in-memory [`Tree`] and is tested with good and bad samples. A finding names
 //! the location, the cause and the fix.
 
+mod actions;
 mod crates;
 mod layers;
 mod layout;
@@ -74,6 +75,7 @@ fn report(findings: &[Finding]) -> anyhow::Result<()> {
 /// Returns all findings, sorted by file.
 fn check(tree: &Tree) -> Vec<Finding> {
     let checks = [
+        actions::unpinned,
         crates::arrows,
         crates::asynchronous,
         crates::reasons,
@@ -114,6 +116,7 @@ mod tests {
             ("crates/raft/src/lib.rs", "fn f() { std::thread::sleep(d) } \n"),
             ("crates/server/src/api/kv.rs", "use crate::grpc;\n"),
             ("README.md", "[gone](gone.md)\n"),
+            (".github/workflows/ci.yml", "- uses: a/b@v1\n"),
             ("docs/README.md", ""),
             ("docs/unlisted.md", ""),
             ("crates/raft/src/trail.rs", "/// What it is.\nstruct Roster;\n"),
@@ -127,6 +130,7 @@ mod tests {
             "lints",
             "trailing blank",
             "thread::sleep",
+            "a/b@v1 can change",
             "gone.md",
             "unlisted.md",
             "`trail`",
