@@ -87,7 +87,7 @@ func startKubelet(c *cluster) *kubelet {
 	// The folder `image` has the only programs on the PATH of a container. As in the real image,
 	// they come from BusyBox if it is installed.
 	_, err := output(shell(c.Context(), `cd "$1"; mkdir image; ln -s "$2" image/quorate
-		for program in sh sleep mv rm; do
+		for program in sh sleep mv rm cat tr grep; do
 			ln -s "$(command -v busybox || command -v $program)" image/$program
 		done
 		ip link add name pods type bridge; ip address add 198.51.100.1/24 dev pods; ip link set pods up

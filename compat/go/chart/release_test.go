@@ -268,3 +268,14 @@ func (i *installation) refuses(reason string, size int, flags ...string) {
 		}
 	})
 }
+
+// applyRendered applies the objects of `helm template` that contain one of these lines.
+func (i *installation) applyRendered(lines ...string) {
+	i.Helper()
+	for _, object := range i.render(i.values) {
+		hasLine := func(line string) bool { return strings.Contains(object, "\n"+line+"\n") }
+		if slices.ContainsFunc(lines, hasLine) {
+			i.check(i.apply(object, "&force=true"))
+		}
+	}
+}

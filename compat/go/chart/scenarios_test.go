@@ -3,6 +3,7 @@
 package chart
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -45,7 +46,7 @@ func TestScaling(t *testing.T) {
 	i.verify("installed again", 3)
 }
 
-// TestFailures begins with three members, which have users.
+// TestFailures begins with three members, which have users and peer TLS.
 func TestFailures(t *testing.T) {
 	i := install(t, "default", 3)
 	i.loseVolume(1)
@@ -82,6 +83,39 @@ func TestFailures(t *testing.T) {
 	i.loseVolume(2)
 	i.verify("a later member lost its volume", 3)
 	i.update()
+}
+
+// TestClearPeers upgrades a release without peer TLS by values that have the default.
+func TestClearPeers(t *testing.T) {
+	i := install(t, "clear", 1)
+	i.values = i.chart + "/ci/default-values.yaml"
+	i.scale(3)
+	i.check(i.deploy(3, "--reuse-values"))
+	if _, err := i.secret(release + "-peer"); !errors.Is(err, errNotFound) {
+		t.Fatalf("the release has a peer certificate: %v", err)
+	}
+	notes, err := i.helm("get", "notes", release)
+	if !strings.Contains(notes, "connect without TLS") {
+		t.Fatalf("the notes have no warning: %s %v", notes, err)
+	}
+	err = i.deploy(3, "--set", "auth.peer.existingSecret=own")
+	if !strings.Contains(fmt.Sprint(err), "cannot change") {
+		t.Fatalf("the scheme of the peers has changed: %v", err)
+	}
+
+	// `helm template` does not know the installed scheme. The hook must refuse its manifests.
+	i.awaitLog("hook", "the members use http, not https", func() { i.applyRendered("kind: Job") })
+
+	// Without the hook, the update must end at its first pod.
+	restarts := i.restarts(func() {
+		i.awaitLog(podName(2), "in this volume use http, not https", func() {
+			i.applyRendered("kind: StatefulSet", "  name: "+release+"-peer")
+		})
+		i.await(func() error { _, err := i.voters(0, 3); return err })
+	})
+	if restarts[podName(0)] != 0 || restarts[podName(1)] != 0 {
+		t.Fatalf("the update has continued: %v", restarts)
+	}
 }
 
 // TestOldVolumes grows a new cluster of one member onto the volumes of an earlier cluster.

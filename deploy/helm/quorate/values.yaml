@@ -46,8 +46,9 @@ auth:
     # It is required if you set both existingSecret and enableAuthentication.
     existingRootSecret: ""
   peer:
-    # Connects the members over mutual TLS. This value cannot change after the installation.
-    secureTransport: false
+    # Connects the members over mutual TLS. Without it, anyone who reaches the peer port bypasses
+    # the users. A release keeps the choice of its installation.
+    secureTransport: true
     # Your own Secret for the members, with tls.crt, tls.key and ca.crt.
     existingSecret: ""
   certManager:

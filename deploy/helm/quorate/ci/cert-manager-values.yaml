@@ -2,7 +2,6 @@
 replicaCount: 5
 auth:
   client: {secureTransport: true, enableAuthentication: true, extraDnsNames: [store.example.com]}
-  peer: {secureTransport: true}
   certManager: {enabled: true}
 metrics:
   serviceMonitor: {enabled: true, additionalLabels: {release: prometheus}}

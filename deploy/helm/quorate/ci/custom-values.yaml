@@ -8,7 +8,7 @@ auth:
     enableAuthentication: true
     existingSecret: own-server
     existingRootSecret: own-root
-  peer: {secureTransport: true, existingSecret: own-peer}
+  peer: {existingSecret: own-peer}
 logLevel: debug
 autoCompactionMode: revision
 autoCompactionRetention: 1000000

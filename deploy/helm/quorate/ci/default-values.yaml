@@ -1,1 +1,1 @@
-# The defaults: three members with users.
+# The defaults: three members with users, and with TLS between them.

@@ -1,4 +1,3 @@
 # Mutual TLS with the CAs of the chart.
 auth:
   client: {secureTransport: true, enableAuthentication: true}
-  peer: {secureTransport: true}

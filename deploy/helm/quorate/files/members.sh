@@ -7,6 +7,14 @@ ATTEMPTS=15
 
 # Some tools also run the hook before the installation.
 [ -n "${MEMBERS:-}" ] || exit 0
+
+# `helm template` cannot read the installed scheme, so its manifests may have the other one.
+if [ "${PEER_SCHEME_INSTALLED:-$PEER_SCHEME}" != "$PEER_SCHEME" ]; then
+    echo "stopping the upgrade, because the members use $PEER_SCHEME_INSTALLED, not $PEER_SCHEME;" \
+        "set auth.peer.secureTransport to true for https, or to false for http"
+    exit 1
+fi
+
 [ -z "${QUORATE_PASSWORD:-}" ] || export QUORATE_USER=root
 kept=$((MEMBERS < WANTED ? MEMBERS : WANTED))
 

@@ -33,5 +33,19 @@ if [ "$ordinal" -ge "$MEMBERS" ]; then
     export QUORATE_INITIAL_CLUSTER_STATE=existing
 fi
 
+# The peers dial the URL in the data. With the other scheme, an update would cut off each member in
+# turn. It ends at the first pod that fails, so the others keep their quorum.
+has_url() {
+    # BusyBox's grep ignores the rest of a line after a zero byte.
+    cat "$files"/snapshot-* "$files"/log-*.seg 2>/dev/null | tr -d '\000' 2>/dev/null |
+        grep -qF "$1://$NAME-$ordinal.$DOMAIN:2380"
+}
+if [ "$PEER_SCHEME" = https ]; then other=http; else other=https; fi
+if ! has_url "$PEER_SCHEME" && has_url "$other"; then
+    echo "the members in this volume use $other, not $PEER_SCHEME;" \
+        "set auth.peer.secureTransport to true for https, or to false for http" >&2
+    exit 1
+fi
+
 export QUORATE_INITIAL_CLUSTER="$cluster" QUORATE_INITIAL_ADVERTISE_PEER_URLS="${own#*=}"
 exec quorate serve

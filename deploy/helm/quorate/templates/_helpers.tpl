@@ -45,9 +45,17 @@ labels:
   {{- end }}
 {{- end }}
 
-{{/* Takes `auth.client` or `auth.peer`. */}}
-{{- define "quorate.scheme" -}}
-{{ ternary "https" "http" .secureTransport }}
+{{- define "quorate.clientScheme" -}}
+{{ ternary "https" "http" .Values.auth.client.secureTransport }}
+{{- end }}
+
+{{/*
+The members store each other's URLs, so an installed release keeps its scheme. `helm template`
+cannot read that scheme. There, both scripts refuse a change.
+*/}}
+{{- define "quorate.peerScheme" -}}
+{{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.fullname" .) }}
+{{- dig "data" "peer-scheme" (ternary "https" "http" .Values.auth.peer.secureTransport) $stored }}
 {{- end }}
 
 {{/* Takes the root context and `server`, `peer`, `root` or `password`. */}}
@@ -95,7 +103,7 @@ client-ca:
   {{- end }}
 {{- end }}
 {{- end }}
-{{- if and .Values.auth.peer.secureTransport (not .Values.auth.peer.existingSecret) }}
+{{- if and (eq (include "quorate.peerScheme" .) "https") (not .Values.auth.peer.existingSecret) }}
 peer-ca:
   peer:
     commonName: quorate peer
@@ -149,5 +157,5 @@ env:
   - name: DOMAIN
     value: {{ include "quorate.domain" $root }}
   - name: PEER_SCHEME
-    value: {{ include "quorate.scheme" $root.Values.auth.peer }}
+    value: {{ include "quorate.peerScheme" $root }}
 {{- end }}

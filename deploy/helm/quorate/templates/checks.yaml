@@ -1,10 +1,15 @@
 {{- /* Rejects values that contradict each other. values.schema.json checks the single values. */}}
+{{- $hasPeerTLS := eq (include "quorate.peerScheme" .) "https" }}
 {{- with .Values.auth }}
 {{- if and (not .client.secureTransport) (or .client.enableAuthentication .client.existingSecret) }}
 {{- fail "certificates for clients need TLS; set auth.client.secureTransport" }}
 {{- end }}
 {{- if and (not .peer.secureTransport) .peer.existingSecret }}
 {{- fail "certificates for peers need TLS; set auth.peer.secureTransport" }}
+{{- end }}
+{{- /* The default is true, so that value alone does not ask an installed release to change. */}}
+{{- if ternary (not .peer.secureTransport) (not (empty .peer.existingSecret)) $hasPeerTLS }}
+{{- fail "auth.peer.secureTransport cannot change; restore a backup into a new release instead" }}
 {{- end }}
 {{- if and .client.enableAuthentication .client.existingSecret (not .client.existingRootSecret) }}
 {{- fail "scaling needs a client certificate for root; set auth.client.existingRootSecret" }}

@@ -4,7 +4,7 @@
 {{- $endpoints := list }}
 {{- range until (int .Values.replicaCount) }}
 {{- $host := printf "%s-%d.%s" $name . (include "quorate.domain" $) }}
-{{- $endpoints = append $endpoints (printf "%s://%s:2379" (include "quorate.scheme" $client) $host) }}
+{{- $endpoints = append $endpoints (printf "%s://%s:2379" (include "quorate.clientScheme" $) $host) }}
 {{- end }}
 # This hook is the only part of the chart that adds or removes members. It runs before Helm changes
 # anything, so the ConfigMap still has the old size, and new Secrets do not exist yet.
@@ -36,6 +36,9 @@ spec:
             - name: MEMBERS
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: members, optional: true}
+            - name: PEER_SCHEME_INSTALLED
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: peer-scheme, optional: true}
             - name: WANTED
               value: {{ .Values.replicaCount | quote }}
             - name: QUORATE_ENDPOINTS

@@ -1,13 +1,14 @@
 {{- $name := include "quorate.fullname" . }}
 {{- $auth := .Values.auth }}
 {{- $selector := dict "matchLabels" (include "quorate.memberLabels" . | fromYaml) }}
-{{- $client := include "quorate.scheme" $auth.client }}
+{{- $client := include "quorate.clientScheme" . }}
+{{- $peer := include "quorate.peerScheme" . }}
 {{- $secrets := list }}
 {{- $backup := .Values.backup | default dict }}
 {{- $settings := dict
   "DATA_DIR" "/var/lib/quorate/data"
   "LISTEN_CLIENT_URLS" (print $client "://0.0.0.0:2379")
-  "LISTEN_PEER_URLS" (print (include "quorate.scheme" $auth.peer) "://0.0.0.0:2380")
+  "LISTEN_PEER_URLS" (print $peer "://0.0.0.0:2380")
   "LISTEN_METRICS_URLS" "http://0.0.0.0:2381"
   "ADVERTISE_CLIENT_URLS" (printf "%s://$(QUORATE_NAME).%s:2379" $client (include "quorate.domain" .))
   "LOG_LEVEL" .Values.logLevel
@@ -31,7 +32,7 @@
   "TRUSTED_CA_FILE" "/etc/quorate/server/ca.crt"
   "CLIENT_CERT_AUTH" "true") }}
 {{- end }}
-{{- if $auth.peer.secureTransport }}
+{{- if eq $peer "https" }}
 {{- $secrets = append $secrets "peer" }}
 {{- /* The address is not verified, because DNS can lag behind the new address of a pod. */}}
 {{- $settings = merge $settings (dict

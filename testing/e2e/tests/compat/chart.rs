@@ -56,8 +56,8 @@ fn wrong_values_are_rejected() {
         ("persistence.enabled=false", "persistence"),
         ("auth.client.useAutoTLS=true", "useAutoTLS"),
         ("auth.client.enableAuthentication=true", "set auth.client.secureTransport"),
-        ("auth.peer.existingSecret=own", "set auth.peer.secureTransport"),
-        ("auth.certManager.enabled=true", "nothing to issue"),
+        ("auth.peer.secureTransport=false,auth.peer.existingSecret=own", "peers need TLS"),
+        ("auth.peer.secureTransport=false,auth.certManager.enabled=true", "nothing to issue"),
         ("auth.rbac.create=false,auth.rbac.rootPassword=secret", "has no effect"),
         ("metrics.prometheusRule.enabled=true", "set metrics.serviceMonitor.enabled"),
     ] {
@@ -83,6 +83,22 @@ fn the_values_of_a_parent_chart_have_an_effect() {
         assert_eq!(secrets, [Some("first"), Some("second")]);
         assert!(pod["containers"][0]["image"].as_str().unwrap().starts_with("mirror/quorate:"));
         assert!(format!("{pod:?}").contains("root-password"));
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn peers_need_a_certificate_by_default() {
+    let objects = render("");
+    let variables = &spec(&objects, "StatefulSet")["template"]["spec"]["containers"][0]["env"];
+    let variables = variables.as_vec().unwrap();
+
+    for (name, expected) in [
+        ("QUORATE_LISTEN_PEER_URLS", "https://0.0.0.0:2380"),
+        ("QUORATE_PEER_CLIENT_CERT_AUTH", "true"),
+    ] {
+        let variable = variables.iter().find(|entry| entry["name"].as_str() == Some(name));
+        assert_eq!(variable.expect(name)["value"].as_str(), Some(expected));
     }
 }
 
