@@ -177,7 +177,8 @@ def debian_package(prefix, architecture, work, is_optimised):
     (share / "zsh/site-functions").rename(share / "zsh/vendor-completions")
     (share / "doc/quorate/LICENSE").rename(share / "doc/quorate/copyright")
     install(source / "quorate.service", root / "usr/lib/systemd/system/quorate.service")
-    install(source / "default", root / "etc/default/quorate")
+    # The settings can hold passwords and keys. Only systemd reads them, as root.
+    install(source / "default", root / "etc/default/quorate", 0o600)
     control = string.Template((source / "control").read_text()).substitute(
         # In Debian's order, only a tilde sorts a release candidate before its release.
         version=version().replace("-", "~"),
