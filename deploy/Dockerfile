@@ -20,10 +20,11 @@ WORKDIR /empty
 FROM ${RUNTIME_BASE} AS member
 # The user ID is numeric so that Kubernetes can verify that it is not root.
 COPY --from=empty --chown=65532:65532 /empty /var/lib/quorate
+# The peer URL is only a default, so a single member without peer settings closes that port.
 ENV PATH=/usr/local/bin:/usr/bin:/bin \
     QUORATE_DATA_DIR=/var/lib/quorate/data \
     QUORATE_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
-    QUORATE_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
+    QUORATE_LISTEN_PEER_URLS_DEFAULT=http://0.0.0.0:2380 \
     QUORATE_LISTEN_METRICS_URLS=http://127.0.0.1:2381
 USER 65532:65532
 WORKDIR /var/lib/quorate

@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import socket
+import stat
 import subprocess
 import sys
 import tarfile
@@ -39,6 +40,11 @@ def free_url():
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         return f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+def is_listening(url):
+    with socket.socket() as caller:
+        return caller.connect_ex(("127.0.0.1", int(url.rpartition(":")[2]))) == 0
 
 
 def encode(text):
@@ -101,12 +107,14 @@ class Member:
 
 def serve(command, environment, supervisor=None):
     """Checks that a command runs a single member. Only its ports differ from the environment."""
-    url = free_url()
-    ports = {"QUORATE_LISTEN_CLIENT_URLS": url, "QUORATE_LISTEN_PEER_URLS": free_url()}
+    url, peer = free_url(), free_url()
+    expect("QUORATE_LISTEN_PEER_URLS" not in environment, "no setting that opens the peer port")
+    ports = {"QUORATE_LISTEN_CLIENT_URLS": url, "QUORATE_LISTEN_PEER_URLS_DEFAULT": peer}
     with Member(command, url, {**environment, **ports}) as member:
         if supervisor:
             expect(supervisor.recv(100) == b"READY=1", "the notification READY=1")
         member.check_put()
+        expect(not is_listening(peer), "a closed peer port")
         member.stop()
 
 
@@ -119,6 +127,10 @@ def unpack(work, processor, system=LINUX):
 def expect_files(folder, names):
     for name in names:
         expect((folder / name).is_file() and (folder / name).stat().st_size, f"the file {name}")
+
+
+def expect_private(file):
+    expect(stat.S_IMODE(file.stat().st_mode) == 0o600, f"the mode 0600 of {file.name}")
 
 
 def check_archive(work):
@@ -163,6 +175,7 @@ def check_debian(work):
     shutil.copy(OUTPUT / package, root)
     run("chroot", root, "dpkg", "--install", package)
     expect_files(root / "usr/share/doc/quorate", ["copyright", *DOCUMENTS])
+    expect_private(root / "etc/default/quorate")
     analyse = ["chroot", root, "systemd-analyze"]
     warnings = run(*analyse, "verify", "--man=no", "quorate.service", stderr=subprocess.STDOUT)
     expect("quorate.service" not in warnings, f"a valid unit, but: {warnings}")
@@ -183,9 +196,11 @@ def check_debian(work):
         environment = dict(re.findall(r"^(\w+)=(.*)", settings, re.M))
         serve(command, {**environment, "NOTIFY_SOCKET": f"@{work}"}, supervisor)
 
-    # An upgrade keeps the settings, and a purge keeps the data.
+    # An upgrade keeps the settings, but not their mode from 0.2.0. A purge keeps the data.
     build.write(root / "etc/default/quorate", "QUORATE_NAME=n1\n")
+    (root / "etc/default/quorate").chmod(0o644)
     run("chroot", root, "dpkg", "--install", package)
+    expect_private(root / "etc/default/quorate")
     expect((root / "etc/default/quorate").read_text() == "QUORATE_NAME=n1\n", "the same settings")
     run("chroot", root, "dpkg", "--purge", "quorate")
     expect((root / state[1:] / "data/member").is_dir(), "the data after a purge")

@@ -50,9 +50,14 @@ pub struct Settings {
     #[arg(long, value_name = "URLS", env = "QUORATE_ADVERTISE_CLIENT_URLS")]
     pub advertise_client_urls: Option<String>,
 
-    /// URLs to listen on for peers, comma-separated [default: http://localhost:2380]
+    /// URLs to listen on for peers, comma-separated [default: --listen-peer-urls-default]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS")]
     pub listen_peer_urls: Option<String>,
+
+    /// URLs to listen on only if the member has peers, --initial-cluster or
+    /// --initial-advertise-peer-urls [default: http://localhost:2380]
+    #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS_DEFAULT")]
+    pub listen_peer_urls_default: Option<String>,
 
     /// URLs to advertise to peers [default: the listen URLs]
     #[arg(long, value_name = "URLS", env = "QUORATE_INITIAL_ADVERTISE_PEER_URLS")]

@@ -58,6 +58,9 @@ pub(crate) struct Serve {
     flags: ServeFlags,
 }
 
+/// The purpose of a peer listener, in the log.
+const PEERS: &str = "peers";
+
 /// A member with valid settings.
 pub(crate) struct Planned {
     plan: Plan,
@@ -145,7 +148,12 @@ impl Summary {
     /// Logs the addresses and the ids of a member that has started.
     fn log_started(&self, server: &Server) {
         for &ListenAddress { serves, address } in &self.listeners {
-            tracing::info!(serves, %address, "listening");
+            if serves != PEERS || server.listens_for_peers() {
+                tracing::info!(serves, %address, "listening");
+            }
+        }
+        if !server.listens_for_peers() {
+            tracing::info!("the peer port is closed, because no peer or peer URL is known");
         }
 
         let name = self.name.as_str();
@@ -188,7 +196,7 @@ fn listen_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
 
     for socket in config.peer_listeners.iter().chain(&config.peer_tls_listeners) {
         if let Some(address) = socket.tcp_address() {
-            addresses.push(ListenAddress { serves: "peers", address });
+            addresses.push(ListenAddress { serves: PEERS, address });
         }
     }
 

@@ -64,8 +64,12 @@ impl Urls {
         let client = settings.listen_client_urls.as_deref().unwrap_or(&default_client);
         let client = problems.check(required_urls("listen-client-urls", client));
 
-        let peer = settings.listen_peer_urls.as_deref().unwrap_or(&default_peer);
-        let peer = problems.check(required_urls("listen-peer-urls", peer));
+        let peer = match (&settings.listen_peer_urls, &settings.listen_peer_urls_default) {
+            (Some(list), _) => required_urls("listen-peer-urls", list),
+            (None, Some(list)) => required_urls("listen-peer-urls-default", list),
+            (None, None) => Ok(vec![default_peer]),
+        };
+        let peer = problems.check(peer);
 
         let http = settings.listen_client_http_urls.as_deref().unwrap_or_default();
         let http = problems.check(checked_urls("listen-client-http-urls", http));
@@ -92,6 +96,16 @@ impl Urls {
     pub(super) fn data(&self) -> Vec<String> {
         [self.client.as_slice(), &self.http].concat()
     }
+}
+
+/// Returns whether the operator has named a peer URL, and so expects peers.
+///
+/// Such a member listens even while it is alone. It may be a founder that has lost its disk, and
+/// only a call from its cluster keeps it from founding a second one.
+pub(super) fn expects_peers(settings: &Settings) -> bool {
+    settings.listen_peer_urls.is_some()
+        || settings.initial_advertise_peer_urls.is_some()
+        || settings.initial_cluster.is_some()
 }
 
 /// Splits and validates a comma-separated list. Removes trailing slashes and duplicates.
@@ -195,6 +209,26 @@ pub(super) fn bind_clients(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_member_with_a_peer_url_listens_while_it_is_alone() {
+        const IMAGE: &str = "QUORATE_LISTEN_PEER_URLS_DEFAULT=http://0.0.0.0:2380";
+        const CLUSTER: &str = "--initial-cluster default=http://localhost:2380";
+        const ADVERTISED: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS=http://n1:2380";
+
+        for (line, url, listens_alone) in [
+            ("quorate serve".to_owned(), "http://localhost:2380", false),
+            (format!("quorate serve {CLUSTER}"), "http://localhost:2380", true),
+            (format!("{IMAGE} quorate serve"), "http://0.0.0.0:2380", false),
+            (format!("{IMAGE} etcd --name n1"), "http://0.0.0.0:2380", false),
+            (format!("{IMAGE} {ADVERTISED} quorate serve"), "http://0.0.0.0:2380", true),
+            (format!("{IMAGE} etcd --listen-peer-urls http://n1:1"), "http://n1:1", true),
+        ] {
+            let plan = crate::sources::tests::run(&line).unwrap().plan().unwrap();
+            assert_eq!(plan.peer_urls, [url], "{line}");
+            assert_eq!(plan.config.listens_alone, listens_alone, "{line}");
+        }
+    }
 
     #[test]
     fn a_port_in_use_is_named() {

@@ -27,7 +27,7 @@ use self::data_dir::Directories;
 pub use self::history::{CompactionMode, Retention};
 pub(crate) use self::limits::REQUEST_BYTES;
 pub use self::listen::{BindError, address_of};
-use self::listen::{Urls, bind, bind_clients, routable_address};
+use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
 use self::security::Security;
 use self::timers::{Timers, ValidTimers};
 use crate::sources::Origins;
@@ -223,6 +223,7 @@ fn server_config(
         data_dir: directories.data,
         etcd_wal_dir: directories.etcd_wal,
         peer_local_address,
+        listens_alone: expects_peers(settings),
         advertise_peer_urls: identity.peer_urls,
         advertise_client_urls: urls.advertised_client.clone(),
         joins: settings.initial_cluster_state == Some(ClusterState::Existing),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -94,7 +95,7 @@ pub(crate) fn start_in_memory<M: Machine>(
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     let disk = network.disk(config.member);
-    let driver = Driver::open(config, machine, shared, disk, |local, shared| {
+    let driver = Driver::open(config, machine, shared, disk, |local, _, shared| {
         Ok(Transport::in_memory(local, network, shared.peers.clone(), &shared.inbox))
     })?;
     let local = driver.transport.local().clone();
@@ -216,8 +217,7 @@ impl<M: Machine> Driver<M> {
         let disk = Storage::Real(disk);
         warn_if_exposed(&data_dir);
 
-        let listeners = Listeners::of(&config);
-        let driver = Self::open(config, machine, shared, disk, |local, shared| {
+        let driver = Self::open(config, machine, shared, disk, |local, listeners, shared| {
             Transport::start(local, listeners, shared.peers.clone(), &shared.inbox)
         })?;
 
@@ -229,17 +229,24 @@ impl<M: Machine> Driver<M> {
 
     /// Opens the replica on `disk`, and starts the transport and the workers.
     fn open(
-        config: NodeConfig,
+        mut config: NodeConfig,
         machine: M,
         shared: Shared<M>,
         disk: Storage,
-        start_transport: impl FnOnce(LocalIdentity, &Shared<M>) -> io::Result<Transport<M>>,
+        serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared<M>) -> io::Result<Transport<M>>,
     ) -> Result<Self, StartError> {
         let opened = OpenedReplica::open(&config, disk, machine, &shared.peers)?;
 
+        // The settings may omit the other members, so only the log shows whether there are any.
+        if !config.listens_alone && opened.is_only_member() {
+            config.listeners.clear();
+            config.tls_listeners.clear();
+            shared.peers.has_closed_listeners.store(true, Ordering::Relaxed);
+        }
+
         let local = opened.local_identity(&config);
-        let transport =
-            start_transport(local, &shared).map_err(io_error("cannot serve the peer URL"))?;
+        let transport = serve_peers(local, Listeners::of(&config), &shared)
+            .map_err(io_error("cannot serve the peer URL"))?;
         let workers = Workers::start(&shared.inbox, &shared.metrics, transport.is_in_memory())
             .map_err(io_error("cannot start a thread"))?;
         let mut driver = Self::new(config, shared, opened, transport, workers);
@@ -334,6 +341,13 @@ impl<M: Machine> OpenedReplica<M> {
         }
 
         Ok(Self { replica, clock, initial_contexts })
+    }
+
+    /// Returns whether the membership lists this member, and no other voter or learner.
+    fn is_only_member(&self) -> bool {
+        let own_number = self.replica.raft().id().value();
+        let numbers = self.replica.members().membership.members().map(NodeId::value);
+        numbers.eq([own_number])
     }
 
     /// Returns the identity and the greeting with which this replica meets its peers.

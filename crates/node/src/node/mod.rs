@@ -327,6 +327,12 @@ where
         outcome.await.unwrap_or(Err(LeadershipTransferError::Stopped))
     }
 
+    /// Returns whether this member closed its listeners, as [`NodeConfig::listens_alone`] allows.
+    #[must_use]
+    pub fn has_closed_listeners(&self) -> bool {
+        self.inner.peers.has_closed_listeners.load(Ordering::Relaxed)
+    }
+
     /// Returns the membership as this member knows it.
     ///
     /// # Errors

@@ -369,6 +369,8 @@ pub(crate) struct Peers {
     pub(crate) network: OnceLock<crate::testing::Network>,
     /// True while all Raft messages from and to the peers are dropped.
     pub(crate) is_isolated: AtomicBool,
+    /// True if this member started as the only one, and therefore closed its listeners.
+    pub(crate) has_closed_listeners: AtomicBool,
     names: Names,
 }
 

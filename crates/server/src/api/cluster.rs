@@ -6,9 +6,11 @@
 //! not started, and it serves only once it votes.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_auth::Access;
+use quorate_net::{Address, Url};
 use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade, random_bytes};
 use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::{
@@ -158,7 +160,8 @@ async fn commit(call: &Call, change: Change) -> Result<(), Error> {
 /// Applies the server's own rules for an addition or a promotion. The node checks all others.
 async fn check_change(member: &LocalMember, change: &Change) -> Result<(), Error> {
     match change {
-        Change::Add { promote, .. } => {
+        Change::Add { urls, promote, .. } => {
+            check_reachable(member, urls).await?;
             if *promote {
                 check_voter_limit(member).await?;
             }
@@ -191,6 +194,48 @@ async fn change_in_turn(member: &LocalMember, change: &Change) -> Result<(), Cha
             result => return result,
         }
     }
+}
+
+/// Fails if this member is the only one, and a new member at `new_urls` could not reach it.
+async fn check_reachable(member: &LocalMember, new_urls: &[String]) -> Result<(), Error> {
+    let name = &member.identity.name;
+
+    if member.node.has_closed_listeners() {
+        return Err(Error::Conflict(format!(
+            "quorate: {name} has no peer port, because it started alone and without peer URLs. \
+             Restart it with --listen-peer-urls and --initial-advertise-peer-urls. Then pass the \
+             advertised URLs to 'quorate member update {name} --peer-urls'"
+        )));
+    }
+
+    // A restart does not change the URLs in the membership, so they can still be the default.
+    let members = member.members().await?;
+    let advertised = &member.settings.advertise_peer_urls;
+    if let [only] = &members[..]
+        && are_local(&only.peer_ur_ls)
+        && !are_local(advertised)
+        && !are_local(new_urls)
+    {
+        return Err(Error::Conflict(format!(
+            "quorate: the cluster lists {name} at {}, which other hosts cannot reach; first run \
+             'quorate member update {name} --peer-urls {}'",
+            only.peer_ur_ls.join(","),
+            advertised.join(","),
+        )));
+    }
+
+    Ok(())
+}
+
+/// Returns whether each of `urls` leads a caller to its own host.
+fn are_local(urls: &[String]) -> bool {
+    urls.iter().filter_map(|url| Url::parse(url).ok()).all(|url| {
+        match (url.address, url.host().parse::<IpAddr>()) {
+            (Address::Unix(_), _) => true,
+            (Address::Tcp(..), Ok(address)) => address.is_loopback() || address.is_unspecified(),
+            (Address::Tcp(..), Err(_)) => url.host() == "localhost",
+        }
+    })
 }
 
 /// Fails if the cluster has [`VOTERS_MAX`] voters. Another would wait for its promotion forever.
@@ -283,6 +328,17 @@ fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_url_of_another_host_makes_a_member_reachable() {
+        let local = ["http://localhost:1", "https://0.0.0.0:1", "http://[::1]:1", "unix:peer"];
+        let local = local.map(str::to_owned);
+        assert!(are_local(&local));
+
+        for other in ["http://n1:1", "https://10.0.0.1:1"] {
+            assert!(!are_local(&[&local[..], &[other.to_owned()]].concat()), "{other}");
+        }
+    }
 
     #[test]
     fn urls_are_sorted_deduplicated_and_validated() {

@@ -39,6 +39,8 @@ pub(crate) struct Settings {
     pub(crate) election_timeout: Duration,
     pub(crate) watch_progress_interval: Duration,
     pub(crate) strict_reconfig_check: bool,
+    /// The peer URLs in the settings. The other members use those in the membership instead.
+    pub(crate) advertise_peer_urls: Vec<String>,
     /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: Limits,

@@ -44,8 +44,7 @@ pub(super) async fn start_member(
     let memory = host.memory;
 
     // This step reads the peer listeners, which the node then takes.
-    let security =
-        Security::new(config.client_tls.as_ref(), config.peer_tls.as_ref(), exposures(config));
+    let peer_exposures = peer_exposures(config);
 
     let store = Store::new().with_watch_limits(memory.watch_limits());
     let lessor = store.lessor(config.timing.election_timeout);
@@ -60,6 +59,12 @@ pub(super) async fn start_member(
     let node_config = node_config(config, data.names.clone(), memory).await?;
     let id = node_config.member.value();
     let node = host.start_node(node_config, machine).await?;
+
+    let mut exposures = client_exposures(config);
+    if !node.has_closed_listeners() {
+        exposures.extend(peer_exposures);
+    }
+    let security = Security::new(config.client_tls.as_ref(), config.peer_tls.as_ref(), exposures);
 
     tasks.spawn(watches::dispatch(data.reader.clone(), applied));
     let lease_timers = LeaseTimers::start(node.clone(), lessor, tasks);
@@ -149,14 +154,15 @@ fn settings(config: &ServerConfig) -> Settings {
         election_timeout: config.timing.election_timeout,
         watch_progress_interval: config.watch_progress_interval,
         strict_reconfig_check: config.strict_reconfig_check,
+        advertise_peer_urls: config.advertise_peer_urls.clone(),
         request_bytes_max: config.request_bytes_max,
         limits: Limits { txn_ops_max: config.txn_ops_max },
         controls_url: config.controls_url.clone(),
     }
 }
 
-/// Describes the unprotected listeners that other hosts can reach.
-fn exposures(config: &ServerConfig) -> Vec<String> {
+/// Describes the unprotected client listeners that other hosts can reach.
+fn client_exposures(config: &ServerConfig) -> Vec<String> {
     let mut warnings = Vec::new();
 
     // Metrics and probes reveal no keys, so their listeners need no protection.
@@ -166,6 +172,13 @@ fn exposures(config: &ServerConfig) -> Vec<String> {
             warnings.extend(exposure(&client.socket, risk));
         }
     }
+
+    warnings
+}
+
+/// Describes the unprotected peer listeners that other hosts can reach.
+fn peer_exposures(config: &ServerConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
 
     for peer in &config.peer_listeners {
         let risk = "serves peers in clear text, so anyone can act as a member; use an https URL";

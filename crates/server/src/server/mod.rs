@@ -77,6 +77,8 @@ pub struct ServerConfig {
     pub peer_listeners: Vec<Listener>,
     /// The listeners for peer connections with TLS, which need `peer_tls`.
     pub peer_tls_listeners: Vec<Listener>,
+    /// True to listen for peers even if this member starts as the only one.
+    pub listens_alone: bool,
     /// True to accept a peer whose certificate does not name its address.
     pub peer_skip_client_san_verification: bool,
     /// The source address of connections to peers, if it is fixed.
@@ -336,6 +338,12 @@ impl Server {
     #[must_use]
     pub fn id(&self) -> u64 {
         self.member.identity.id
+    }
+
+    /// Returns false if this member has closed its peer port, because it has no peers.
+    #[must_use]
+    pub fn listens_for_peers(&self) -> bool {
+        !self.member.node.has_closed_listeners()
     }
 
     /// Returns true if this member is the leader.

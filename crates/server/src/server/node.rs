@@ -55,6 +55,10 @@ pub(super) async fn node_config(
     let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
     let peers = initial_peers(config, id);
 
+    // A log that has lost entries is replaced by an empty one, which does not list the peers yet.
+    let data_dir = files(&config.data_dir);
+    let listens_alone = config.listens_alone || quorate_node::has_lost_entries(&data_dir);
+
     Ok(NodeConfig {
         cluster,
         token: config.cluster.token,
@@ -67,11 +71,12 @@ pub(super) async fn node_config(
         accept_data_loss: config.accept_data_loss,
         listeners: mem::take(&mut config.peer_listeners),
         tls_listeners: mem::take(&mut config.peer_tls_listeners),
+        listens_alone,
         shared_port: None,
         tls: config.peer_tls.clone(),
         local_address: config.peer_local_address,
         skip_client_san_verification: config.peer_skip_client_san_verification,
-        data_dir: files(&config.data_dir),
+        data_dir,
         timing: config.timing,
         snapshots: config.snapshots,
         upgrades: UpgradePolicy { delay: config.upgrade_delay, release: quorate_state::RELEASE },

@@ -100,10 +100,10 @@ mod tests {
         let first = member("0");
         assert_eq!(first.name.as_deref(), Some("0"));
         assert_eq!(first.listen_client_urls.as_deref(), Some("http://127.0.0.1:5000"));
-        assert_eq!(first.listen_peer_urls.as_deref(), Some("http://127.0.0.1:6000"));
+        assert_eq!(first.listen_peer_urls_default.as_deref(), Some("http://127.0.0.1:6000"));
 
         let last = member("2");
-        assert_eq!(last.listen_peer_urls.as_deref(), Some("http://[::1]:15002"));
+        assert_eq!(last.listen_peer_urls_default.as_deref(), Some("http://[::1]:15002"));
         assert_eq!(last.plan().unwrap().config.cluster, first.plan().unwrap().config.cluster);
     }
 

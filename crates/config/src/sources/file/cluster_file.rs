@@ -48,10 +48,11 @@ const TIMING_KEYS: [&str; 5] = [
 ];
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
-const RESERVED_KEYS: [&str; 16] = [
+const RESERVED_KEYS: [&str; 17] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
+    "listen-peer-urls-default",
     "advertise-client-urls",
     "initial-advertise-peer-urls",
     "initial-cluster",
@@ -310,7 +311,7 @@ impl ClusterFile {
             Setting::new("name", &member.name, origin.clone()),
             Setting::new("listen-client-urls", &client_url, origin.clone()),
             Setting::new("advertise-client-urls", &client_url, origin.clone()),
-            Setting::new("listen-peer-urls", &peer_url, origin.clone()),
+            Setting::new("listen-peer-urls-default", &peer_url, origin.clone()),
             Setting::new("initial-advertise-peer-urls", &peer_url, origin.clone()),
             Setting::new("initial-cluster", founders.join(","), origin.clone()),
         ];
@@ -420,7 +421,7 @@ client = '10.0.0.3:2379'
             let settings = settings("c.toml", &text, Some(chosen)).unwrap();
             assert_eq!(settings.name.as_deref(), Some("n2"));
             assert_eq!(settings.listen_client_urls.as_deref(), Some("http://host2:2379"));
-            assert_eq!(settings.listen_peer_urls.as_deref(), Some("http://host2:2380"));
+            assert_eq!(settings.listen_peer_urls_default.as_deref(), Some("http://host2:2380"));
             assert_eq!(settings.data_dir.as_deref(), Some("/srv/two".as_ref()));
             assert_eq!(settings.max_txn_ops, Some(5));
             let plan = settings.plan().unwrap();

@@ -1,7 +1,9 @@
-//! The files in `deploy/` with mutual TLS and users, as processes. These tests need no containers.
+//! The files in `deploy/`, as processes. These tests need no containers.
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::fs::symlink;
+use std::process::Command;
 
 use quorate_cluster::process::{Process, quorate, run_command};
 use quorate_cluster::programs::program;
@@ -77,4 +79,60 @@ fn compose_is_healthy_under_mutual_tls() {
             .map(|file| assignments(&yaml(file)["services"][host]["environment"]))
             .concat()
     });
+}
+
+/// Returns the command of a container with the image's variables, and with `settings`.
+fn container(site: &Site, host: &str, settings: &str) -> Command {
+    let words = IMAGE.split_whitespace().chain(settings.split_whitespace());
+    let variables: Vec<_> = words.filter(|word| word.starts_with("QUORATE_")).collect();
+    site.command(host, "etcd serve", &variables)
+}
+
+fn start_ready(command: &mut Command) -> Process {
+    let member = Process::spawn(command);
+    member.stderr.wait_for(READY);
+    member
+}
+
+#[test]
+fn a_single_member_has_no_peer_port_until_it_grows() {
+    let site = Site::quorate();
+    let url = |host| site.localize(host, &format!("http://{host}:2380"));
+    let has_peer_port = || TcpStream::connect(("127.0.0.1", site.port("n1", 2380))).is_ok();
+    let add = |name: &str, url: &str| {
+        site.client("n1", 2379, &["member", "add", name, "--peer-urls", url])
+    };
+
+    let mut first = start_ready(&mut container(&site, "n1", ""));
+    site.assert_one_store(&["n1"]);
+    assert!(!has_peer_port());
+    let refused = add("n2", &url("n2"));
+    assert!(refused.stderr.contains("has no peer port"), "{refused:?}");
+    first.kill();
+
+    // The membership still has the default URL. Nobody dials these two addresses of other hosts.
+    let advertised = ("QUORATE_INITIAL_ADVERTISE_PEER_URLS", "http://192.0.2.1:2380");
+    let mut first = start_ready(container(&site, "n1", "").envs([advertised]));
+    assert!(has_peer_port());
+    let refused = add("n2", "http://192.0.2.2:2380");
+    assert!(refused.stderr.contains("quorate member update default"), "{refused:?}");
+
+    let mut founders = format!("default={}", url("n1"));
+    let _others = ["n2", "n3"].map(|host| {
+        assert_eq!(add(host, &url(host)).code, Some(0));
+        founders += &format!(",{host}={}", url(host));
+
+        let mut command = container(&site, host, &format!("QUORATE_NAME={host}"));
+        start_ready(command.args([
+            "--initial-cluster-state=existing",
+            "--initial-cluster",
+            &founders,
+        ]))
+    });
+
+    // The data lists peers now, so the member listens even without any peer setting.
+    first.kill();
+    let _first = start_ready(&mut container(&site, "n1", ""));
+    assert!(has_peer_port());
+    site.assert_one_store(&["n1", "n2", "n3"]);
 }
