@@ -180,6 +180,12 @@ impl NodeConfig {
         self.timing.check()
     }
 
+    /// Returns whether the member listens for peers, and only for those with a certificate.
+    pub(crate) fn requires_certificates(&self) -> bool {
+        let has_only_tls = self.listeners.is_empty() && !self.tls_listeners.is_empty();
+        has_only_tls && self.tls.as_ref().is_some_and(Tls::requires_client_certificate)
+    }
+
     /// Checks that all ids are valid and unique, and that each peer has valid URLs.
     fn check_members(&self) -> Result<(), ConfigError> {
         if self.member == NodeId::ZERO || self.peers.iter().any(|peer| peer.id == NodeId::ZERO) {

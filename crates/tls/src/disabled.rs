@@ -22,6 +22,11 @@ impl Tls {
         match self.0 {}
     }
 
+    /// Returns whether incoming connections need a certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        match self.0 {}
+    }
+
     pub async fn accept<IO>(&self, _: IO) -> io::Result<TlsStream<IO>> {
         match self.0 {}
     }

@@ -32,7 +32,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::BoxFuture;
 use tonic::transport::server::Connected;
 
-use super::invitations::{Guest, INVITED, Invitations};
 use super::{Dialer, member_number};
 
 /// The maximum number of connections in each stage, for each listener.
@@ -95,7 +94,6 @@ impl Acceptor {
         let stage = Arc::new(FirstStage {
             tls: dialer.tls.clone(),
             requires_tls,
-            invitations: dialer.invitations.clone(),
             driver: self.handshakes.driver.clone(),
             unidentified: Limiter::new(UNIDENTIFIED_MAX),
             identify_timeout: STAGE_TIMEOUT + dialer.timeouts.list(),
@@ -175,7 +173,6 @@ struct FirstStage {
     tls: Option<Tls>,
     /// False if callers may also use clear text. They can then move to TLS on the same port.
     requires_tls: bool,
-    invitations: Arc<Invitations>,
     driver: Handle,
     /// The limit on the connections in the second stage.
     unidentified: Limiter,
@@ -225,18 +222,12 @@ impl FirstStage {
             return Ok(());
         };
 
-        let mut stream = self.register_with_driver(stream)?;
+        let stream = self.register_with_driver(stream)?;
 
-        // A guest is a peer without TLS settings, which presents an invitation from this member.
+        // At a TLS port, the handshake rejects clear text.
         let mut caller = Caller::at(address);
-        if first == [INVITED] {
-            caller.guest = self.read_invitation(&mut stream).await?;
-        }
-
-        // At a TLS port, the handshake rejects clear text from any caller but a guest.
-        let needs_tls = self.requires_tls && caller.guest.is_none();
         let io: Box<dyn Io> = match &self.tls {
-            Some(tls) if needs_tls || first == [HANDSHAKE_RECORD] => {
+            Some(tls) if self.requires_tls || first == [HANDSHAKE_RECORD] => {
                 let stream = tls.accept(stream).await?;
                 caller.certificate = stream.certificate();
                 caller.is_tls = true;
@@ -253,21 +244,6 @@ impl FirstStage {
     fn register_with_driver(&self, stream: TcpStream) -> io::Result<TcpStream> {
         let _driver = self.driver.enter();
         TcpStream::from_std(stream.into_std()?)
-    }
-
-    /// Consumes the invitation with which a connection begins. Returns `None` if this port accepts
-    /// clear text anyway, and otherwise fails unless the invitation is valid.
-    async fn read_invitation(&self, stream: &mut TcpStream) -> io::Result<Option<Guest>> {
-        let guest = timeout(STAGE_TIMEOUT, self.invitations.read(stream)).await??;
-        if !self.requires_tls {
-            return Ok(None);
-        }
-
-        if guest.is_none() {
-            let reason = "the caller uses clear text, and has no valid invitation";
-            return Err(io::Error::other(reason));
-        }
-        Ok(guest)
     }
 
     /// Queues a connection for the driver thread, with the limits of the second stage.
@@ -290,8 +266,6 @@ pub(super) struct Caller {
     pub(super) is_tls: bool,
     /// The member to which this member has offered the connection, if it runs through a tunnel.
     tunnel: Option<NodeId>,
-    /// The invitation, if the caller uses clear text at a TLS port.
-    guest: Option<Guest>,
     /// The member that the caller has proven to be.
     pub(super) member: SetOnce<NodeId>,
     verdict: SetOnce<Verdict>,
@@ -316,7 +290,6 @@ impl Caller {
             certificate: None,
             is_tls: false,
             tunnel: None,
-            guest: None,
             member: SetOnce::new(),
             verdict: SetOnce::new(),
             calls: AtomicUsize::new(0),
@@ -336,11 +309,10 @@ impl Caller {
         self.verdict.get() == Some(&Verdict::Refused)
     }
 
-    /// Fails if the caller has the invitation or the tunnel of a member other than `from`.
-    pub(super) fn check_invitation(&self, from: NodeId) -> Result<(), String> {
-        let invited = self.guest.as_ref().map(|guest| guest.member).or(self.tunnel);
-        if invited.is_some_and(|invited| invited != member_number(from)) {
-            return Err("the caller has the invitation of another member".to_owned());
+    /// Fails if the caller uses the tunnel of a member other than `from`.
+    pub(super) fn check_tunnel(&self, from: NodeId) -> Result<(), String> {
+        if self.tunnel.is_some_and(|owner| owner != member_number(from)) {
+            return Err("the caller uses the tunnel of another member".to_owned());
         }
         Ok(())
     }
@@ -402,10 +374,6 @@ impl Socket {
 
     /// Returns the stream, unless the caller has exceeded a limit.
     fn io(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut dyn Io>> {
-        if self.caller.guest.as_ref().is_some_and(|guest| !guest.is_invited()) {
-            return Err(io::Error::other("the caller's invitation has ended"));
-        }
-
         self.check_limits(context)?;
         Ok(Pin::new(&mut *self.io))
     }

@@ -1,7 +1,9 @@
 //! The opening of connections to peers, in clear text or with TLS.
 //!
-//! **Invariant.** A failed TLS connection is never retried in clear text. A member with TLS
-//! settings always uses TLS for an `https://` URL.
+//! **Invariants**
+//! - A failed TLS connection is never retried in clear text. An `https://` URL always needs TLS.
+//! - A member that requires a certificate from each caller also requires one from each peer that it
+//!   dials. No URL in the membership can make it send its log in clear text.
 
 use std::io;
 use std::net::IpAddr;
@@ -13,7 +15,6 @@ use hyper_util::rt::TokioIo;
 use quorate_net::{Connection, Connector, Url, is_tls_url};
 use quorate_raft::{Config, NodeId};
 use quorate_tls::Tls;
-use tokio::io::AsyncWriteExt;
 use tonic::Status;
 use tonic::codegen::http::uri::Scheme;
 use tonic::metadata::MetadataMap;
@@ -22,7 +23,6 @@ use tower::service_fn;
 
 use super::accept::Handshakes;
 use super::certificates::check_name;
-use super::invitations::Invitations;
 use super::outbound::causes;
 use super::{SharedPort, Timeouts};
 use crate::config::{Names, NodeConfig, Timing};
@@ -31,6 +31,8 @@ use crate::config::{Names, NodeConfig, Timing};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dialer {
     pub(super) tls: Option<Tls>,
+    /// True if `http://` URLs are dialled with TLS too. A peer with a certificate accepts that.
+    pub(super) requires_certificates: bool,
     local_address: Option<IpAddr>,
     /// The peer URLs of this member.
     pub(super) own_urls: Arc<[String]>,
@@ -41,7 +43,6 @@ pub(crate) struct Dialer {
     names: Names,
     /// The port whose secret the peers require.
     shared_port: Option<SharedPort>,
-    pub(super) invitations: Arc<Invitations>,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
 }
@@ -50,7 +51,12 @@ impl Dialer {
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let dialer =
             Self::new(config.tls.as_ref(), &config.urls, config.timing, config.local_address);
-        Self { names: config.names.clone(), shared_port: config.shared_port.clone(), ..dialer }
+        Self {
+            requires_certificates: config.requires_certificates(),
+            names: config.names.clone(),
+            shared_port: config.shared_port.clone(),
+            ..dialer
+        }
     }
 
     /// Returns the dialer of a member with the `own` URLs, which knows no names yet.
@@ -93,15 +99,7 @@ impl Dialer {
         tcp.set_local_address(self.local_address);
         tcp.set_connect_timeout(Some(self.timeouts.silence_max));
         let connector = Connector::with_tcp(tcp, self.tls.clone()).at(url.address);
-
-        // Without TLS settings, this member can call a TLS port only with the peer's invitation.
-        let needs_invitation = url.is_tls && !self.has_tls();
-        let preface = match peer {
-            Some(peer) if needs_invitation => self.invitations.preface(peer),
-            Some(_) | None => None,
-        };
-
-        Dial { dialer: self.clone(), peer, connector, preface }
+        Dial { dialer: self.clone(), peer, connector }
     }
 }
 
@@ -111,8 +109,6 @@ pub(super) struct Dial {
     dialer: Dialer,
     peer: Option<NodeId>,
     connector: Connector,
-    /// The invitation that replaces TLS, if any.
-    preface: Option<Vec<u8>>,
 }
 
 impl Dial {
@@ -141,16 +137,8 @@ impl Dial {
 
     /// Opens the socket, and checks the name in the peer's certificate.
     async fn open(self, uri: Uri) -> io::Result<TokioIo<Connection>> {
-        let Self { dialer, peer, connector, preface } = self;
-
-        // Without TLS settings, this member calls a TLS port in clear text. The preface holds the
-        // peer's invitation, which replaces the handshake.
-        if let Some(preface) = preface {
-            let uri = in_clear_text(uri)?;
-            let mut connection = connector.connect(uri).await?;
-            connection.write_all(&preface).await?;
-            return Ok(TokioIo::new(connection));
-        }
+        let Self { dialer, peer, connector } = self;
+        let uri = if dialer.requires_certificates { with_tls(uri)? } else { uri };
 
         // A TLS handshake would delay the driver, so it runs on the accept thread if there is one.
         let is_tls = uri.scheme_str() == Some("https");
@@ -170,9 +158,9 @@ impl Dial {
     }
 }
 
-/// Returns `uri` with the scheme `http`.
-fn in_clear_text(uri: Uri) -> io::Result<Uri> {
+/// Returns `uri` with the scheme `https`.
+fn with_tls(uri: Uri) -> io::Result<Uri> {
     let mut parts = uri.into_parts();
-    parts.scheme = Some(Scheme::HTTP);
+    parts.scheme = Some(Scheme::HTTPS);
     Uri::from_parts(parts).map_err(io::Error::other)
 }

@@ -165,10 +165,8 @@ impl<M: Machine> Gate<M> {
         let is_confirmed = self.check_membership(&claim, caller).await?;
         let Claim { route, urls, .. } = claim;
 
-        if is_confirmed {
-            self.local.dialer.invitations.receive(route.from, metadata);
-        } else if !method.starts_with("Raft/") {
-            // An unconfirmed caller may only lead and campaign.
+        // An unconfirmed caller may only lead and campaign.
+        if !is_confirmed && !method.starts_with("Raft/") {
             return Err(Status::permission_denied(Denial::NotAMember(route.from).to_string()));
         }
 
@@ -286,7 +284,7 @@ impl<M: Machine> Gate<M> {
         if caller.member.get() == Some(&from) {
             return Ok(true);
         }
-        caller.check_invitation(from).map_err(Denial::Credentials)?;
+        caller.check_tunnel(from).map_err(Denial::Credentials)?;
 
         let known = self.states.members.lock().clone();
         if let Err(denial) = self.check_member(caller, from, &known).await {
@@ -321,7 +319,7 @@ impl<M: Machine> Gate<M> {
         from: NodeId,
         urls: &[String],
     ) -> Result<(), String> {
-        caller.check_invitation(from)?;
+        caller.check_tunnel(from)?;
 
         let Some(certificate) = &caller.certificate else { return Ok(()) };
         let names_member = check_name(certificate, from, &self.states.names)?;
@@ -424,7 +422,7 @@ fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) 
 enum Denial {
     #[error("{:x} is not a member of the cluster; add it first ('quorate member add')", .0.value())]
     NotAMember(NodeId),
-    /// The caller's certificate or invitation does not fit the member.
+    /// The caller's certificate or tunnel does not fit the member.
     #[error("{0}")]
     Credentials(String),
 }

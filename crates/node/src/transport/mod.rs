@@ -30,7 +30,6 @@ mod dialer;
 mod gate;
 mod identity;
 mod inbound;
-mod invitations;
 pub(crate) mod members;
 mod outbound;
 mod tunnel;

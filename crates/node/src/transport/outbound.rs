@@ -22,7 +22,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::dialer::Dial;
-use super::invitations::Invitation;
 use super::services::raft_client::RaftClient;
 use super::tunnel::{self, Offer, RELEASE_WITH_TUNNELS};
 use super::{
@@ -95,8 +94,6 @@ struct Direct {
     url: String,
     dials: ByClass<Dial>,
     streams: ByClass<Streams>,
-    /// The permission for the peer to call in clear text too, if `url` selects that.
-    invitation: Option<Invitation>,
 }
 
 /// The reason why an attempt to connect failed.
@@ -146,10 +143,11 @@ impl<M: Machine> Link<M> {
 
     /// Passes messages and offers tunnels on dialled connections, until one of them ends.
     async fn serve_direct(&self, direct: Direct) {
-        let Direct { url, dials, streams, invitation } = direct;
+        let Direct { url, dials, streams } = direct;
+        let dialer = &self.local.dialer;
 
         tracing::info!(peer = %self.state.name(), "{}", log_texts::CONNECTED);
-        if invitation.is_some() && self.local.dialer.has_tls() {
+        if dialer.has_tls() && !dialer.requires_certificates && !is_tls_url(&url) {
             let peer = self.state.name();
             tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
         }
@@ -166,9 +164,6 @@ impl<M: Machine> Link<M> {
             never = offer(control, ConnectionClass::Control) => match never {},
             never = offer(data, ConnectionClass::Data) => match never {},
         };
-
-        // An invitation must end with the connection that delivered it.
-        drop(invitation);
 
         // If a TLS failure has ended either connection, it is reported instead of the call's error.
         let ended = dials.control.explain(dials.data.explain(ended));
@@ -195,7 +190,7 @@ impl<M: Machine> Link<M> {
             match dialled {
                 Ok(direct) => return direct,
                 Err(Failure::Broken(status) | Failure::Untrusted(status)) => {
-                    self.report("cannot connect to a peer", url, &status);
+                    self.on_unreachable(url, &status);
                 }
                 Err(Failure::Rejected(status)) => self.on_rejected(url, &status).await,
             }
@@ -224,16 +219,32 @@ impl<M: Machine> Link<M> {
         );
         let (control, data) = connected.map_err(|status| Failure::of(status, &dials))?;
 
-        // The metadata of the streams delivers the invitation, so it is issued before they open.
-        let is_clear = !parsed.is_tls || !dialer.has_tls();
-        let invitation = if is_clear { Some(dialer.invitations.issue(self.id)) } else { None };
-
         match self.open_streams(ByClass { control, data }, Path::Direct).await {
-            Ok(streams) => Ok(Direct { url: url.to_owned(), dials, streams, invitation }),
+            Ok(streams) => Ok(Direct { url: url.to_owned(), dials, streams }),
             Err(status) => {
                 self.state.disconnects.increment();
                 Err(Failure::of(status, &dials))
             }
+        }
+    }
+
+    /// Logs a new reason why the peer cannot be dialled at `url`.
+    fn on_unreachable(&self, url: &str, status: &Status) {
+        const SUMMARY: &str = "cannot connect to a peer";
+        if is_tls_url(url) || !self.local.dialer.requires_certificates {
+            return self.report(SUMMARY, url, status);
+        }
+
+        // The URL is probably a mistake. The cluster's status shows this text too.
+        let reason = format!(
+            "the peer's URL selects clear text, but this member requires peer certificates, and \
+             TLS failed ({}). Start the peer with a certificate, and give it an https URL with \
+             'quorate member update'",
+            reason(status)
+        );
+        let is_new = self.state.record_failure(&reason);
+        if is_new {
+            tracing::warn!(peer = %self.state.name(), url, reason, "{SUMMARY}");
         }
     }
 
@@ -486,9 +497,8 @@ impl<M: Machine> Link<M> {
             identity::name_url(&mut request, url);
         }
 
-        // The peer needs these to call back, if its log lacks this member or it has no TLS.
+        // The peer needs these to call back, if its log lacks this member.
         identity::advertise_urls(&mut request, &self.local.dialer.own_urls);
-        self.local.dialer.invitations.send(self.id, request.metadata_mut());
         request
     }
 }

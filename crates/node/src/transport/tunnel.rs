@@ -8,6 +8,8 @@
 //! - A member offers a tunnel only at a URL that the membership lists for the peer. It accepts
 //!   only that peer's calls from the tunnel.
 //! - A tunnel in clear text never replaces a connection that needs TLS.
+//! - A caller in a tunnel shows no certificate, because the connection around it has checked one. A
+//!   member that requires certificates dials only with TLS, so its tunnels admit nobody else.
 
 use std::io;
 

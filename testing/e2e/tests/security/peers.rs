@@ -17,10 +17,9 @@ use quorate_tls::pki::{LIFETIME, Subject, Validity};
 use quorate_tls::{Tls, TlsConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::body::Body;
-use tonic::codegen::{Bytes, Service};
+use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -348,15 +347,20 @@ async fn restart_with_tls(cluster: &mut Cluster, index: usize) {
     }
 }
 
-#[tokio::test]
-async fn a_running_cluster_moves_to_tls_with_the_certificates_first() {
-    let mut cluster = Cluster::start(3);
-    let pki = Pki::new(3);
+/// Restarts each member with a certificate, but with its `http://` URLs.
+fn add_certificates(cluster: &mut Cluster, pki: &Pki) {
     for member in &mut cluster.members {
-        add_certificate(member, &pki);
+        add_certificate(member, pki);
         start_at(member, &[&member.peer_url()]);
         member.wait_until_ready();
     }
+}
+
+#[tokio::test]
+async fn a_running_cluster_moves_to_tls_step_by_step() {
+    let mut cluster = Cluster::start(3);
+    let pki = Pki::new(3);
+    add_certificates(&mut cluster, &pki);
     for member in &cluster.members {
         update_to_tls(member).await;
     }
@@ -366,85 +370,30 @@ async fn a_running_cluster_moves_to_tls_with_the_certificates_first() {
 }
 
 #[tokio::test]
-async fn a_running_cluster_moves_to_tls_with_each_url_first() {
+async fn a_running_cluster_moves_to_tls_member_by_member() {
     let mut cluster = Cluster::start(3);
     let pki = Pki::new(3);
+    add_certificates(&mut cluster, &pki);
     for index in 0..3 {
         update_to_tls(&cluster.members[index]).await;
-        add_certificate(&mut cluster.members[index], &pki);
         restart_with_tls(&mut cluster, index).await;
         let claim = Claim::new(&cluster.members[index], id(&cluster.members[2]).await).await;
         claim.expect(&pki.peer("n3"), CALL, "requires TLS").await;
     }
 }
 
-/// Waits for a call of a member at `listener`. Returns its connection and its invitation.
-async fn receive_invitation(listener: &TcpListener) -> (impl Sized + use<>, u128) {
-    loop {
-        let Ok(mut connection) = h2::server::handshake(listener.accept().await.unwrap().0).await
-        else {
-            continue;
-        };
-        if let Some(Ok(call)) = connection.accept().await
-            && let Some(token) = call.0.headers().get("quorate-invitation")
-        {
-            let token = token.to_str().unwrap().parse().unwrap();
-            let answers = async move {
-                let mut calls = vec![call];
-                while let Some(Ok(call)) = connection.accept().await {
-                    calls.push(call);
-                }
-            };
-            return (JoinSet::from_iter([answers]), token);
-        }
-    }
-}
-
-/// Calls the peer port in clear text after an invitation. Returns the reason for a refusal.
-async fn call_invited(claim: Claim<'_>, sender: &mut h2::client::SendRequest<Bytes>) -> String {
-    let mut request = hyper::Request::post(format!("http://peer{CALL}"));
-    let ids = [("cluster", claim.cluster), ("from", claim.from), ("to", claim.to)];
-    for (key, value) in ids.into_iter().chain([("directory", 1), ("protocol", PROTOCOL)]) {
-        request = request.header(format!("quorate-{key}"), format!("{value:x}"));
-    }
-    let call = async { sender.send_request(request.body(()).unwrap(), true)?.0.await };
-    call.await.map_or("closed".to_owned(), |response: hyper::Response<_>| {
-        let status = Status::from_header_map(response.headers());
-        let refusal = status.filter(|status| status.code() != Code::Internal);
-        refusal.map_or("admitted".to_owned(), |status| status.message().to_owned())
-    })
-}
-
 #[tokio::test]
-async fn an_invitation_admits_one_member_while_its_connection_lasts() {
-    let mut cluster = Cluster::new_tls(1);
+async fn a_clear_peer_url_receives_no_clear_text_and_is_explained() {
+    let mut cluster = Cluster::start_tls(1);
     let member = &mut cluster.members[0];
-    member.timing = Some(Timing::SLOW);
-    member.start();
-    member.wait_until_ready();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let guest = add_learner(member, &format!("http://{}", listener.local_addr().unwrap())).await;
-    let claim = Claim::new(member, guest).await;
-    let (connection, token) = receive_invitation(&listener).await;
-    let connect = async |token: u128| {
-        let mut stream = TcpStream::connect(("127.0.0.1", claim.at.peer_port)).await.unwrap();
-        stream.write_all(&[&[1][..], &token.to_be_bytes()].concat()).await.unwrap();
-        let (sender, connection) = h2::client::handshake(stream).await.ok()?;
-        tokio::spawn(connection);
-        Some(sender)
-    };
-    if let Some(mut guessed) = connect(token ^ 1).await {
-        assert_eq!(call_invited(claim, &mut guessed).await, "closed");
-    }
-    let mut sender = connect(token).await.unwrap();
-    let refusal = call_invited(Claim { from: guest ^ 1, ..claim }, &mut sender).await;
-    assert!(refusal.contains("invitation of another member"), "{refusal}");
-    assert_eq!(call_invited(claim, &mut sender).await, "admitted");
-    drop((connection, listener));
-    wait_for("the end", async || {
-        (call_invited(claim, &mut sender).await == "closed").then_some(())
-    })
-    .await;
+    add_learner(member, &format!("http://{}", listener.local_addr().unwrap())).await;
+
+    let (mut stream, _) = timeout(WAIT_MAX, listener.accept()).await.unwrap().unwrap();
+    assert_eq!(stream.read_u8().await.unwrap(), quorate_tls::HANDSHAKE_RECORD);
+
+    drop((stream, listener));
+    member.process().stderr.wait_for("but this member requires peer certificates");
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use quorate_client::message::{
     Member as ApiMember, MemberAddResponse, MemberListResponse, ResponseHeader,
 };
 use quorate_client::{Client, MemberListOptions};
+use quorate_net::is_tls_url;
 use serde::Serialize;
 
 use super::move_leader::{self, find};
@@ -12,6 +13,7 @@ use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Report, Style, Table, text};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -115,6 +117,7 @@ impl Member {
             }
             Self::Add { name, peer_urls, learner } => {
                 let response = client.member_add(&peer_urls, learner).await?;
+                warn_of_clear_text(&peer_urls, &response.members);
                 added(&name, response, style)
             }
             Self::Remove { target } => {
@@ -130,11 +133,23 @@ impl Member {
             Self::Update { target, peer_urls } => {
                 let id = resolve(client, &target).await?;
                 let response = client.member_update(id, &peer_urls).await?;
+                warn_of_clear_text(&peer_urls, &response.members);
                 changed(id, "updated in", response.header, &response.members, style)
             }
         };
 
         session.print(&outcome)
+    }
+}
+
+/// Warns if a member has received only `urls` in clear text, although other members use TLS.
+fn warn_of_clear_text(urls: &[String], members: &[ApiMember]) {
+    let has_tls = |urls: &[String]| urls.iter().any(|url| is_tls_url(url));
+    if !has_tls(urls) && members.iter().any(|member| has_tls(&member.peer_ur_ls)) {
+        note(
+            "Warning: the peer URL selects clear text, but other members use TLS. They may refuse \
+             a member without a certificate. Set an https URL with 'quorate member update'.",
+        );
     }
 }
 
