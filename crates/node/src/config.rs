@@ -186,6 +186,12 @@ impl NodeConfig {
         has_only_tls && self.tls.as_ref().is_some_and(Tls::requires_client_certificate)
     }
 
+    /// Returns whether each caller needs a certificate, or the secret of the shared port.
+    pub(crate) fn authenticates_peers(&self) -> bool {
+        let has_listeners = !self.listeners.is_empty() || !self.tls_listeners.is_empty();
+        !has_listeners || self.requires_certificates()
+    }
+
     /// Checks that all ids are valid and unique, and that each peer has valid URLs.
     fn check_members(&self) -> Result<(), ConfigError> {
         if self.member == NodeId::ZERO || self.peers.iter().any(|peer| peer.id == NodeId::ZERO) {

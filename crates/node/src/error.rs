@@ -170,6 +170,10 @@ pub enum Halted {
          it again to rejoin that cluster"
     )]
     MustRejoin,
+    /// An unauthenticated caller reports that this only voter's cluster runs elsewhere. Start the
+    /// node again: it serves its data once such calls have ended. The text contains the details.
+    #[error("{0}")]
+    Contested(String),
     /// The node hit a fatal error. The text contains the cause and the fix.
     #[error("{0}")]
     Failed(String),

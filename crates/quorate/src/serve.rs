@@ -235,13 +235,20 @@ async fn stop(server: Server) -> Result<()> {
     Ok(())
 }
 
+/// Logs `message`, and replaces the process by a new one. Returns only if that fails.
+fn restart(message: &str) {
+    tracing::warn!("{message}");
+    let error = supervisor::restart();
+    tracing::error!(%error, "cannot restart; start this member again");
+}
+
 /// Returns the command's result for a member that stopped without a signal. If the member can
-/// rejoin the cluster at its next start, this restarts the program instead.
+/// recover at its next start, this restarts the program instead.
 fn on_halted(halted: &Halted, files: &Path, was_ready: bool) -> Result<()> {
     if *halted == Halted::MustRejoin || has_lost_entries(files) {
-        tracing::warn!("restarting to rejoin the cluster");
-        let error = supervisor::restart();
-        tracing::error!(%error, "cannot restart; start this member again");
+        restart("restarting to rejoin the cluster");
+    } else if matches!(halted, Halted::Contested(_)) {
+        restart("restarting to wait until the calls have ended");
     }
 
     let is_removed = *halted == Halted::Removed;

@@ -52,6 +52,9 @@ pub struct Setup {
     /// The maximum payload bytes of this member's pending proposals. A leader accepts twice this
     /// amount from all members together.
     pub proposal_bytes_max: u64,
+    /// True if only the cluster's members can call this member, for example because callers need a
+    /// certificate. Otherwise a caller that is not listed as a member never prevents a start.
+    pub authenticates_peers: bool,
     /// The sizes of batches and tables.
     pub limits: Limits,
 }
@@ -150,6 +153,11 @@ pub enum Notice {
         peer: NodeId,
         /// Both histories.
         conflict: HistoryConflict,
+    },
+    /// This member does not elect itself yet, because of a call that caused [`Fatal::Contested`].
+    Contested {
+        /// The time without such calls after which the member elects itself.
+        wait: Duration,
     },
     /// [`Setup::force_new_cluster`] was ignored because it took effect at an earlier start.
     NewClusterAlreadyForced,
@@ -264,6 +272,7 @@ impl Notice {
             | Self::NewClusterAlreadyForced
             | Self::Rejoining { .. }
             | Self::OtherHistory { .. }
+            | Self::Contested { .. }
             | Self::Replaced { .. }
             | Self::DeltaReplaced { .. }
             | Self::NotTaken { .. }
@@ -308,6 +317,12 @@ impl fmt::Display for Notice {
                 conflict.peer,
                 conflict.own,
                 conflict.advice()
+            ),
+            Self::Contested { wait } => write!(
+                f,
+                "an unauthenticated caller reports that this member's cluster runs elsewhere. This \
+                 member keeps its data, and serves again after {wait:?} without such a call. \
+                 {CONTESTED_ADVICE}"
             ),
             Self::SnapshotUnusable { error } => write!(f, "a snapshot is unusable: {error}"),
             Self::StateMissing { base } => write!(
@@ -439,9 +454,14 @@ pub enum EnqueueError {
 }
 
 /// The two ways out for a member whose real cluster exists elsewhere.
-const SUPERSEDED_ADVICE: &str = "To rejoin that cluster, start its members, move the data \
-    directory away, and start this member again. \
-    To keep this data as a separate cluster, start it with --force-new-cluster";
+const SUPERSEDED_ADVICE: &str = "Check which of the two has the data that you need. To keep this \
+    data as a separate cluster, start this member with --force-new-cluster. To rejoin the other \
+    cluster, start its members, move the data directory away, and start this member again";
+
+/// The advice for a member that cannot know whether a caller is its real cluster.
+const CONTESTED_ADVICE: &str = "The log names the caller's address. If it is no member of yours, \
+    block it or require peer certificates. Otherwise see 'A contested member' in \
+    docs/operating/operations.md";
 
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
@@ -621,6 +641,17 @@ pub enum Fatal {
     SupersededByEtcd {
         /// The peer URLs of the caller.
         urls: String,
+    },
+    /// An unauthenticated caller reports that this member's cluster exists elsewhere. A marker file
+    /// makes the next start wait until such calls have ended.
+    #[error(
+        "an unauthenticated caller reports that {statement}. This member has stopped serving, so \
+         that clients do not see two stores. It keeps its data. After a restart, it serves again \
+         once such calls have ended. {CONTESTED_ADVICE}"
+    )]
+    Contested {
+        /// The caller's statement, as a clause.
+        statement: String,
     },
     /// The log lacks an entry that this member has acknowledged. A marker file now makes each start
     /// treat the log as damaged.

@@ -10,6 +10,7 @@
 //! - Restored members found a history only with members that restored the same state.
 //! - Only a sole founder that never added a member stops because of a peer. After a restore or a
 //!   fork, it does not stop.
+//! - Only an authenticated peer prevents its restart. See `startup/contested.rs` for the others.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -172,7 +173,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     /// Handles a call from `peer`, and returns whether the two may exchange messages. The peer must
-    /// be authenticated, but need not be a member.
+    /// have passed this member's checks of certificates, if any, but need not be a member.
     ///
     /// A founded or restored peer prevents a second founding. If this member has already founded
     /// one alone, the next [`Self::poll`] fails.
@@ -197,7 +198,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         false
     }
 
-    /// Handles a call from an authenticated member of etcd with this cluster's id, and these URLs.
+    /// Handles a call from a member of etcd with this cluster's id, and these URLs.
     /// If this member founds or has founded its cluster alone, [`Self::poll`] fails.
     pub fn contacted_by_etcd(&mut self, urls: String) {
         self.history.etcd_peer = Some(urls);
@@ -214,7 +215,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
-    /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
+    /// Fails if this member founded a cluster alone, although its cluster exists elsewhere. If the
+    /// caller is not authenticated, the member is only contested.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
         if self.raft.is_blank() {
             return Ok(());
@@ -222,19 +224,48 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let own = self.history();
         let witness = self.history.witness.take().filter(|(_, theirs)| own != *theirs);
-        let fatal = match (witness, self.history.etcd_peer.take()) {
-            (Some((peer, theirs)), _) => Fatal::Superseded { own, peer, theirs },
-            (None, Some(urls)) => Fatal::SupersededByEtcd { urls },
+        let rival = match (witness, self.history.etcd_peer.take()) {
+            (Some((peer, theirs)), _) => Rival::Member { peer, theirs },
+            (None, Some(urls)) => Rival::Etcd { urls },
             (None, None) => return Ok(()),
         };
         if !self.members().is_only_founder(self.raft.id()) {
             return Ok(());
         }
 
+        if !self.authenticates_peers() {
+            self.contest.statement = Some(rival.statement());
+            return Ok(());
+        }
+
+        let fatal = match rival {
+            Rival::Member { peer, theirs } => Fatal::Superseded { own, peer, theirs },
+            Rival::Etcd { urls } => Fatal::SupersededByEtcd { urls },
+        };
         Err(match marker::write(&self.snapshots.disk, SUPERSEDED, format!("{fatal}\n")) {
             Ok(()) => fatal,
             Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
         })
+    }
+}
+
+/// A caller that belongs to a sole founder's cluster, but has other data.
+enum Rival {
+    Member { peer: NodeId, theirs: HistoryId },
+    Etcd { urls: String },
+}
+
+impl Rival {
+    /// Returns the caller's statement, for [`Fatal::Contested`].
+    fn statement(&self) -> String {
+        match self {
+            Self::Member { peer, theirs } => {
+                format!("member {:x} has {theirs} of the same cluster", peer.value())
+            }
+            Self::Etcd { urls } => {
+                format!("the etcd member at {urls:?} still runs a cluster with the same id")
+            }
+        }
     }
 }
 

@@ -74,6 +74,7 @@
 //!     incarnation: 7,
 //!     proposals_max: 1024,
 //!     proposal_bytes_max: 64 << 20,
+//!     authenticates_peers: true,
 //!     limits: quorate_replica::Limits::default(),
 //! };
 //! let now = Instant::new(Duration::ZERO);
@@ -153,6 +154,7 @@ pub use snapshot::job::{SnapshotDone, SnapshotJob};
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::bootstrap;
+pub use startup::contested::CONTESTED;
 pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
 pub use startup::salvage::{Salvaged, salvage};

@@ -55,6 +55,7 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
         incarnation: member,
         proposals_max: 64,
         proposal_bytes_max: 1 << 16,
+        authenticates_peers: true,
         limits: quorate_replica::Limits::default(),
     }
 }

@@ -57,13 +57,13 @@ pub(crate) enum Event<M: RawStateMachine> {
     Flush(oneshot::Sender<()>),
     /// A message from a peer arrived.
     Message(PeerMessage),
-    /// An authenticated peer called, and its history differs from this member's.
+    /// A peer called, and its history differs from this member's.
     Contacted(NodeId, HistoryId),
-    /// An authenticated peer with these URLs expects this member under another id or cluster id.
+    /// A peer with these URLs expects this member under another id or cluster id.
     Expected(NodeId, HistoryId, Vec<String>),
-    /// An authenticated peer with these URLs has this history, but is no known member.
+    /// A peer with these URLs has this history, but is no known member.
     Unlisted(NodeId, Vec<String>),
-    /// An authenticated member of etcd with these URLs called, and has this member's cluster id.
+    /// A member of etcd with these URLs called, and has this member's cluster id.
     EtcdCalled(String),
     /// The member cannot continue, for this reason.
     Failed(String),
@@ -107,7 +107,7 @@ pub(crate) struct MembersView {
     pub(crate) current: Members,
     /// The membership at the applied index.
     pub(crate) applied: Members,
-    /// The leader that this member currently hears from.
+    /// The leader that this member currently hears from. An only voter always names itself.
     pub(crate) leader: Option<NodeId>,
 }
 

@@ -110,11 +110,19 @@ impl MembershipState {
 
 impl<M: Machine> Driver<M> {
     pub(super) fn members_view(&self) -> MembersView {
+        // An only voter needs no other leader, so the gate must admit none before its election.
+        let raft = self.replica.raft();
+        let own = self.is_only_voter_with_data().then(|| raft.id());
+
         MembersView {
             current: self.current_members(),
             applied: self.membership.complete(self.replica.members_applied()),
-            leader: self.replica.raft().active_leader(self.clock.now()),
+            leader: raft.active_leader(self.clock.now()).or(own),
         }
+    }
+
+    fn is_only_voter_with_data(&self) -> bool {
+        self.replica.is_only_voter() && !self.replica.raft().is_blank()
     }
 
     /// Returns the members in effect, completed with the metadata known at startup.
@@ -430,7 +438,8 @@ impl<M: Machine> Driver<M> {
         }
 
         // The next start finds these URLs, and joins the cluster through them.
-        self.reason = match save_rejoin_urls(&self.data_dir, urls) {
+        let is_authenticated = self.replica.authenticates_peers();
+        self.reason = match save_rejoin_urls(&self.data_dir, urls, is_authenticated) {
             Ok(()) => Halted::MustRejoin,
             Err(error) => Halted::Failed(format!(
                 "cannot prepare to rejoin the cluster ({error}); check the disk"
@@ -467,14 +476,13 @@ impl<M: Machine> Driver<M> {
     /// Asks `peers` for the current members, because one of them contradicts this member's log. An
     /// old copy of the only voter follows no leader, so no heartbeat reveals it.
     pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
-        let raft = self.replica.raft();
-        let is_only_voter_with_data = self.replica.is_only_voter() && !raft.is_blank();
-        if !is_only_voter_with_data || !self.can_check() {
+        if !self.is_only_voter_with_data() || !self.can_check() {
             return;
         }
 
         // During this leader's own change, a list may still show the earlier membership. Before its
         // election, the check must not wait, because nothing is applied yet.
+        let raft = self.replica.raft();
         let membership_index = raft.membership_index();
         let is_changing = raft.is_leader() && self.replica.applied().index < membership_index;
         if is_changing {

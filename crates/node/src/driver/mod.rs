@@ -25,8 +25,8 @@ use futures_util::FutureExt;
 use quorate_log::{DiskSpace, SyncFailure, Synced};
 use quorate_raft::{Event as CoreEvent, Instant, Message, NodeId, ReadTicket, Status};
 use quorate_replica::{
-    AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Notice, PeerMessage, Pulled,
-    RawStateMachine, Replica,
+    AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Fatal, Notice, PeerMessage,
+    Pulled, RawStateMachine, Replica,
 };
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{oneshot, watch};
@@ -141,7 +141,7 @@ impl<M: Machine> Driver<M> {
                 Ok(NextRound::Now) => yield_now().await,
                 Ok(NextRound::Later) => self.wait(timer.as_mut()).await,
                 Ok(NextRound::Never) => break self.reason.clone(),
-                Err(failure) => break Halted::Failed(failure.to_string()),
+                Err(failure) => break halted_by(&failure),
             }
         };
 
@@ -758,6 +758,13 @@ impl Clock {
 pub(crate) trait Machine: RawStateMachine<Reply: Send + 'static> + Send + 'static {}
 
 impl<M: RawStateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
+
+/// Returns the stop reason for the failure of a round.
+fn halted_by(failure: &Failure) -> Halted {
+    let text = failure.to_string();
+    let is_contested = matches!(failure.downcast_ref(), Some(Fatal::Contested { .. }));
+    if is_contested { Halted::Contested(text) } else { Halted::Failed(text) }
+}
 
 /// An empty state machine for tests.
 #[cfg(test)]

@@ -18,7 +18,7 @@ impl<M: Machine> Driver<M> {
             self.on_late_event(event, &mut reason);
         }
 
-        if let Halted::Failed(reason) = &reason {
+        if let Halted::Failed(reason) | Halted::Contested(reason) = &reason {
             tracing::error!(reason, "stopping after a fatal error");
             // Reads from the failed round may have seen a wrong state, so discard their results.
             self.answers.fail_reads();
@@ -37,7 +37,7 @@ impl<M: Machine> Driver<M> {
         self.answers.is_last = true;
         self.shared.outbox.deliver(&mut self.answers);
 
-        if !matches!(reason, Halted::Failed(_)) {
+        if !matches!(reason, Halted::Failed(_) | Halted::Contested(_)) {
             close_log(self.replica.into_log(), &self.data_dir, &reason);
         }
         reason

@@ -472,6 +472,7 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
         incarnation: u64::from_le_bytes(crate::random_bytes()),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
+        authenticates_peers: config.authenticates_peers(),
         limits: Limits::default(),
     }
 }

@@ -1,11 +1,14 @@
 //! Tests of the transport over a link that stalls partway through a large append.
 
+mod certificates;
+
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener as StdListener};
 
 use quorate_log::{BlockBuilder, EntryKind};
 use quorate_raft::{EntryId, Index, Instant, Message as RaftMessage, Term};
 use quorate_replica::{Append, Body};
+use quorate_tls::Tls;
 use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -31,11 +34,21 @@ pub(super) fn start(member: NodeId) -> Started {
 }
 
 pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
+    start_dialling(member, dialer(timeouts, None))
+}
+
+fn dialer(timeouts: Timeouts, tls: Option<&Tls>) -> Dialer {
+    let mut dialer = Dialer::default();
+    dialer.timeouts = timeouts;
+    dialer.tls = tls.cloned();
+    dialer
+}
+
+fn start_dialling(member: NodeId, dialer: Dialer) -> Started {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
 
-    let mut local = LocalIdentity::for_test(1, member);
-    local.dialer.timeouts = timeouts;
+    let local = LocalIdentity { dialer, ..LocalIdentity::for_test(1, member) };
     local.publish_history(HistoryId::from_numbers([0xa, 0, 0]));
 
     let inbox = Arc::new(Inbox::new());

@@ -23,6 +23,7 @@ use core::time::Duration;
 
 use crate::core::Core;
 use crate::membership::quorum;
+use crate::roles::Role;
 use crate::{Config, Event, Instant, Membership, NodeId, Raft, Source};
 
 impl Config {
@@ -39,6 +40,18 @@ impl Raft {
     /// a blank log stops founding and waits for that cluster's leader.
     pub fn on_founded_peer(&mut self, peer: NodeId) {
         self.core.maybe_abort_founding(peer);
+    }
+
+    /// Makes a sole founder or the only voter wait at least until `due` before it elects itself.
+    /// Returns false if this member needs other votes, or is no follower.
+    pub fn postpone_election(&mut self, due: Instant) -> bool {
+        let Role::Follower(follower) = &mut self.role else { return false };
+        if !self.core.is_only_voter() {
+            return false;
+        }
+
+        follower.election_due = follower.election_due.max(due);
+        true
     }
 }
 

@@ -40,6 +40,7 @@ use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::Install;
+use crate::startup::contested::Contest;
 use crate::state_machine::RawStateMachine;
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
@@ -60,6 +61,7 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     /// The cluster id, which is constant within an incarnation.
     pub(crate) cluster: u64,
     pub(crate) history: HistoryState,
+    pub(crate) contest: Contest,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     /// The state machine, or `None` while a job or `install` owns it.
@@ -137,6 +139,7 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
 pub(crate) struct Parts<D: Disk, M> {
     pub(crate) cluster: u64,
     pub(crate) history: HistoryState,
+    pub(crate) contest: Contest,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     pub(crate) machine: M,
@@ -160,6 +163,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Self {
             cluster: parts.cluster,
             history: parts.history,
+            contest: parts.contest,
             raft: parts.raft,
             log: parts.log,
             machine: Some(Box::new(parts.machine)),

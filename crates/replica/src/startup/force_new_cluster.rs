@@ -24,6 +24,7 @@ use quorate_raft::{HardState, Index, Membership, NodeId, Run};
 use crate::effects::{Notice, OpenError};
 use crate::history::{SUPERSEDED, derive_id};
 use crate::membership::Members;
+use crate::startup::contested::CONTESTED;
 use crate::startup::fork::Fork;
 use crate::startup::{marker, sync};
 
@@ -100,6 +101,7 @@ fn force_new_cluster<D: Disk>(
     };
 
     marker::remove(disk, SUPERSEDED)?;
+    marker::remove(disk, CONTESTED)?;
     marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
     Ok(Notice::NewClusterForced { removed, last: log.last(), cluster: fork.cluster })
 }

@@ -51,14 +51,24 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     ///
     /// # Errors
     /// If this member has been the only voter since then, no other voter can exist. If one does,
-    /// the log is an old copy, and the data directory is marked.
-    pub fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
+    /// the log is an old copy, and the data directory is marked. Without
+    /// [`crate::Setup::authenticates_peers`], anyone may have sent the list, so the member is only
+    /// contested at the next poll.
+    pub fn check_only_voter(&mut self, since: Index, current: &Members) -> Result<(), Fatal> {
         let is_settled = since == self.raft.membership_index();
         let is_other = |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
-        if is_settled && self.is_only_voter() && current.membership.incoming.iter().any(is_other) {
+        let has_other_voter = current.membership.incoming.iter().any(is_other);
+        let is_old_copy = is_settled && self.is_only_voter() && has_other_voter;
+        if !is_old_copy {
+            return Ok(());
+        }
+
+        if self.authenticates_peers() {
             return Err(self.mark_lost_entries(self.log.last().index.next(), current));
         }
 
+        let statement = "the cluster has other voters, and this data directory is an old copy";
+        self.contest.statement = Some(statement.to_owned());
         Ok(())
     }
 

@@ -10,6 +10,7 @@
 //!   peer. This requires that one of those snapshots still has a readable membership.
 //! - With any worse damage, the log is replaced (`replace_log.rs`) or the replica does not start.
 
+pub(crate) mod contested;
 mod force_new_cluster;
 pub(crate) mod fork;
 pub(crate) mod lost_entries;
@@ -37,6 +38,7 @@ use crate::snapshot::Snapshots;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
+use crate::startup::contested::{CONTESTED, Contest};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
 use crate::state_machine::{RawStateMachine, WriteSnapshot};
@@ -154,6 +156,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             force,
         )?);
 
+        let is_contested = marker::exists(&disk, CONTESTED)?;
         let cluster = cluster_ids.persist(&disk, &history)?;
         let restored = Restored {
             hard_state: recovered.hard_state,
@@ -187,6 +190,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let parts = Parts {
             cluster,
             history: HistoryState::new(fork, backup, election_timeout),
+            contest: Contest::new(setup.authenticates_peers, election_timeout),
             raft,
             log,
             machine,
@@ -203,7 +207,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             proposal_bytes_max: setup.proposal_bytes_max,
             limits: setup.limits,
         };
-        Ok((Self::new(parts), notices))
+
+        let mut replica = Self::new(parts);
+        if is_contested {
+            replica.wait_for_callers(now);
+        }
+        Ok((replica, notices))
     }
 }
 

@@ -58,6 +58,7 @@ fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
         incarnation: 1,
         proposals_max: 10,
         proposal_bytes_max: 1 << 20,
+        authenticates_peers: true,
         limits: quorate_replica::Limits::default(),
     }
 }

@@ -4,6 +4,7 @@ use std::{fs, io, mem};
 
 use quorate_node::{
     JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
+    abandon_rejoin,
 };
 use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
@@ -131,7 +132,11 @@ impl Identity {
         // A founder joins instead if an existing cluster has called it during an earlier start.
         let rejoin_urls = quorate_node::rejoin_urls(&directory);
         if config.joins || !rejoin_urls.is_empty() {
-            return Self::join(config, rejoin_urls).await;
+            match Self::join(config, rejoin_urls).await {
+                Ok(joined) => return Ok(joined),
+                Err(error) if config.joins => return Err(StartError::Join(error).into()),
+                Err(error) => abandon_rejoin(&directory, error).map_err(StartError::Join)?,
+            }
         }
 
         let member = NodeId::new(initial.id);
@@ -158,7 +163,7 @@ impl Identity {
     }
 
     /// Requests the identity from a running cluster, at `rejoin_urls` and at the configured URLs.
-    async fn join(config: &ServerConfig, rejoin_urls: Vec<String>) -> Result<Self, ServerError> {
+    async fn join(config: &ServerConfig, rejoin_urls: Vec<String>) -> Result<Self, JoinError> {
         if let Some(url) = rejoin_urls.first() {
             tracing::warn!(
                 "joining the cluster that called this member from {url}; to found a new cluster \
@@ -171,9 +176,8 @@ impl Identity {
 
         let own_urls = &config.advertise_peer_urls;
         let tls = config.peer_tls.as_ref();
-        let joined = Joined::find(&urls, own_urls, config.timing, tls, config.peer_local_address)
-            .await
-            .map_err(StartError::Join)?;
+        let joined =
+            Joined::find(&urls, own_urls, config.timing, tls, config.peer_local_address).await?;
 
         Ok(Self {
             cluster: joined.cluster,

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use quorate_client::{CompactOptions, DeleteOptions, PutOptions, RangeOptions};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
-use quorate_cluster::{Cluster, Member, Timing, wait_for};
+use quorate_cluster::{Cluster, Member, READY, Timing, wait_for};
 use rustix::process::Signal;
 
 async fn put(member: &Member, key: &str, bytes: usize) {
@@ -96,7 +96,7 @@ fn a_member_founds_no_cluster_beside_the_remains_of_data() {
 }
 
 #[tokio::test]
-async fn a_sole_founder_stops_for_good_when_an_etcd_member_of_its_cluster_calls() {
+async fn a_sole_founder_pauses_when_an_unauthenticated_etcd_member_of_its_cluster_calls() {
     let mut cluster = Cluster::start(1);
     let member = &mut cluster.members[0];
     let id = member.status().await.unwrap().header.unwrap().cluster_id;
@@ -111,8 +111,12 @@ async fn a_sole_founder_stops_for_good_when_an_etcd_member_of_its_cluster_calls(
 
     drop(call(id).send(member.peer_port));
     member.process().stderr.wait_for("still runs a cluster with the same id");
-    assert_eq!(member.ended().code(), Some(1));
-    assert_eq!(run_command(&mut member.command()).code, Some(1));
+    member.process().stderr.wait_for("serves again after");
+
+    // The process has restarted itself.
+    member.process().stderr.wait_for_times(READY, 2);
+    let found = member.client(WAIT_MAX).get("key/a", RangeOptions::new()).await.unwrap();
+    assert_eq!(found.kvs.len(), 1);
 }
 
 #[tokio::test]

@@ -352,6 +352,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
         incarnation: mix(random),
         proposals_max: settings.proposals,
         proposal_bytes_max: settings.limits.proposal_bytes,
+        authenticates_peers: true,
         limits: Limits {
             batch_entries_max: settings.limits.batch_entries,
             batch_bytes_max: settings.limits.batch_bytes,

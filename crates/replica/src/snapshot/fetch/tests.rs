@@ -76,6 +76,7 @@ fn setup(bootstrap: Members) -> Setup {
         incarnation: 1,
         proposals_max: 10,
         proposal_bytes_max: 1 << 20,
+        authenticates_peers: true,
         limits: crate::Limits::default(),
     }
 }

@@ -7,6 +7,9 @@ use quorate_cluster::{READY, ports};
 
 use super::*;
 
+/// A part of the notice of a contested member.
+const WAITS: &str = "serves again after";
+
 fn write(member: &Member, value: &str) {
     member.wait_until_ready();
     runtime().block_on(async { put(&member.client(WAIT_MAX), "key", value).await });
@@ -72,12 +75,16 @@ fn directories_of_two_foundings_refuse_each_other() {
     assert_eq!(read(&cluster.members[2]), "first");
 }
 
+fn add(at: &Member, new: &Member) {
+    let urls = [new.peer_url()];
+    runtime().block_on(async { at.client(WAIT_MAX).member_add(&urls, false).await.unwrap() });
+}
+
 /// Adds all members to the cluster of the first one.
 fn add_others(cluster: &mut Cluster) {
-    let endpoint = cluster.members[0].client_url();
-    for new in &mut cluster.members[1..] {
-        let url = new.peer_url();
-        succeeds(&["member", "add", &new.name, "--peer-urls", &url, "--endpoints", &endpoint]);
+    let (first, others) = cluster.members.split_first_mut().unwrap();
+    for new in others {
+        add(first, new);
         new.flags = vec!["--initial-cluster-state".into(), "existing".into()];
         new.start();
         runtime().block_on(new.votes());
@@ -86,7 +93,10 @@ fn add_others(cluster: &mut Cluster) {
 
 /// Returns three members, of which the first founded the cluster alone and still lists only itself.
 fn grown() -> Cluster {
-    let mut cluster = Cluster::new(3);
+    grow(Cluster::new(3))
+}
+
+fn grow(mut cluster: Cluster) -> Cluster {
     cluster.members[0].initial_cluster = format!("n1={}", cluster.members[0].peer_url());
     cluster.members[0].start();
     cluster.members[0].wait_until_ready();
@@ -187,15 +197,39 @@ fn a_founder_rejoins_its_forced_cluster() {
     assert_eq!(read(&cluster.members[0]), "kept");
 }
 
-#[test]
-fn a_sole_founder_stops_if_its_cluster_appears_later() {
-    let mut cluster = grown();
+/// Lets the first member found an empty cluster and accept a write, and then starts the others.
+fn found_again(cluster: &mut Cluster) {
     cluster.members[1..].iter_mut().for_each(Member::kill);
     unmount(&mut cluster.members[0], "lost");
     cluster.members[0].start();
     write(&cluster.members[0], "alone");
 
     cluster.members[1..].iter_mut().for_each(Member::start);
+}
+
+#[test]
+fn without_certificates_a_sole_founder_waits_while_its_cluster_calls() {
+    let mut cluster = grown();
+    found_again(&mut cluster);
+    cluster.members[0].process().stderr.wait_for(WAITS);
+
+    // The notice repeats every ten election timeouts, so six of them outlast the wait.
+    cluster.members[0].kill();
+    cluster.members[0].start();
+    let log = cluster.members[0].process().stderr.clone();
+    log.wait_for_times(WAITS, 6);
+    assert!(!log.text().contains(READY), "{}", log.text());
+    assert_eq!(read(&cluster.members[1]), "kept");
+
+    unmount(&mut cluster.members[0], "alone");
+    cluster.members[0].start_slow();
+    assert_eq!(read(&cluster.members[0]), "kept");
+}
+
+#[test]
+fn a_sole_founder_stops_if_its_cluster_appears_later() {
+    let mut cluster = grow(Cluster::new_tls(3));
+    found_again(&mut cluster);
     for reason in ["It has stopped serving", "superseded records"] {
         let output = cluster.members[0].process().stderr.clone();
         assert!(!cluster.members[0].ended().success());
@@ -282,10 +316,9 @@ fn a_member_that_starts_from_an_old_copy_rejoins_by_itself() {
     }
 }
 
-/// Such a copy elects itself, so no leader's heartbeat reaches it.
-#[test]
-fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
-    let mut cluster = Cluster::new(3);
+/// Starts the first member from a copy that is older than the growth of its cluster. Such a copy
+/// elects itself, so no leader's heartbeat reaches it.
+fn mount_copy_of_only_voter(cluster: &mut Cluster) {
     let first = &mut cluster.members[0];
     first.initial_cluster = format!("n1={}", first.peer_url());
     first.start();
@@ -293,11 +326,27 @@ fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
     stop_and_copy(first);
     first.start();
     first.wait_until_ready();
-    add_others(&mut cluster);
+    add_others(cluster);
     write(&cluster.members[1], "new");
 
     unmount(&mut cluster.members[0], "current");
     mount(&mut cluster.members[0], "copy");
+}
+
+#[test]
+fn without_certificates_an_old_copy_of_the_only_voter_keeps_its_log_and_waits() {
+    let mut cluster = Cluster::new(3);
+    mount_copy_of_only_voter(&mut cluster);
+    cluster.members[0].process().stderr.wait_for(WAITS);
+
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    assert_eq!(read(&cluster.members[0]), "old");
+}
+
+#[test]
+fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
+    let mut cluster = Cluster::new_tls(3);
+    mount_copy_of_only_voter(&mut cluster);
     cluster.members[0].process().stderr.wait_for("the log was quarantined");
     runtime().block_on(cluster.members[0].votes());
     assert_eq!(read(&cluster.members[0]), "new");
@@ -306,15 +355,12 @@ fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
 /// The learners know only the directory that has since replaced the copy's, so they reject it.
 #[test]
 fn an_old_copy_whose_learners_have_become_voters_rejoins_or_stops() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new_tls(3);
     let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
     first.initial_cluster = format!("n1={}", first.peer_url());
     first.start();
     first.wait_until_ready();
-    let endpoint = format!("--endpoints={}", first.client_url());
-    for new in &*others {
-        succeeds(&["member", "add", &new.name, "--peer-urls", &new.peer_url(), &endpoint]);
-    }
+    others.iter().for_each(|new| add(first, new));
     write(first, "old");
     stop_and_copy(first);
     first.start();

@@ -292,8 +292,9 @@ async fn a_second_import_does_not_serve_beside_the_cluster_that_grew_from_the_fi
     first.kill();
     fs::remove_dir_all(first.files()).unwrap();
     fs::rename(first.files().with_extension("etcd"), first.files()).unwrap();
-    let outcome = run_command(&mut first.command());
-    assert!(outcome.stderr.contains("It has stopped serving"), "{outcome:?}");
+    first.start();
+    first.process().stderr.wait_for("has stopped serving");
+    first.process().stderr.wait_for("serves again after");
 }
 
 #[tokio::test]

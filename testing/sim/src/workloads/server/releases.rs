@@ -262,6 +262,7 @@ fn serve(disk: &MemDisk, release: Release, bodies: &[Bytes]) -> String {
         incarnation: bodies.len() as u64 + 1,
         proposals_max: 1024,
         proposal_bytes_max: 1 << 20,
+        authenticates_peers: true,
         limits: quorate_replica::Limits::default(),
     };
 

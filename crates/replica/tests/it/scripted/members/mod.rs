@@ -1,5 +1,6 @@
 //! Tests of the contexts and outcomes of membership changes, and of replaced data directories.
 
+mod contested;
 mod lost_entries;
 mod versions;
 
