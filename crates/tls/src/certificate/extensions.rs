@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use x509_parser::asn1_rs::{FromDer, Oid, Sequence, oid};
+use x509_parser::asn1_rs::{Any, FromDer, Oid, Sequence, oid};
 use x509_parser::oid_registry as id;
 use x509_parser::prelude::{
     BasicConstraints, GeneralName, GeneralSubtree, KeyUsage, NameConstraints, PolicyConstraints,
@@ -20,6 +20,9 @@ const ANY_POLICY: Oid<'static> = oid!(2.5.29.32.0);
 const ANY_USAGE: Oid<'static> = oid!(2.5.29.37.0);
 const SERVER_AUTH: Oid<'static> = oid!(1.3.6.1.5.5.7.3.1);
 const CLIENT_AUTH: Oid<'static> = oid!(1.3.6.1.5.5.7.3.2);
+
+/// The tag of the optional first field of an authority key identifier.
+const KEY_ID_TAG: u8 = 0x80;
 
 /// The meaning of a certificate's extensions. The default is that of version 1.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -37,9 +40,12 @@ pub(crate) struct Extensions {
     pub(crate) names_der: Vec<u8>,
     pub(crate) constraints: Option<Constraints>,
     /// The identifiers of all policies but `anyPolicy`.
-    pub(crate) policies: Vec<Vec<u8>>,
+    pub(crate) policies: BTreeSet<Vec<u8>>,
     pub(crate) requires_policy: bool,
     pub(crate) maps_policies: bool,
+    /// The identifiers of the subject's and the issuer's key. A missing one is empty.
+    pub(crate) subject_key_id: Vec<u8>,
+    pub(crate) authority_key_id: Vec<u8>,
     pub(crate) has_unknown_critical: bool,
 }
 
@@ -105,12 +111,12 @@ static KINDS: [Kind; 13] = [
     Kind {
         id: id::OID_X509_EXT_SUBJECT_KEY_IDENTIFIER,
         grammar: grammar::SUBJECT_KEY_IDENTIFIER,
-        read: refuse_if_critical,
+        read: Extensions::read_subject_key_id,
     },
     Kind {
         id: id::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
         grammar: grammar::AUTHORITY_KEY_IDENTIFIER,
-        read: refuse_if_critical,
+        read: Extensions::read_authority_key_id,
     },
     Kind {
         id: id::OID_PKIX_AUTHORITY_INFO_ACCESS,
@@ -217,7 +223,7 @@ impl Extensions {
             }
 
             if id != ANY_POLICY {
-                self.policies.push(id.as_bytes().to_vec());
+                self.policies.insert(id.as_bytes().to_vec());
             }
         }
         Some(())
@@ -240,6 +246,22 @@ impl Extensions {
         self.requires_policy |= constraints.require_explicit_policy.is_some();
         Some(())
     }
+
+    fn read_subject_key_id(&mut self, extension: &X509Extension<'_>) -> Option<()> {
+        let key_id: Any<'_> = decode(extension.value)?;
+        self.subject_key_id = key_id.data.to_vec();
+        refuse_if_critical(self, extension)
+    }
+
+    fn read_authority_key_id(&mut self, extension: &X509Extension<'_>) -> Option<()> {
+        // Go ignores the other fields, so they stay undecoded.
+        let fields: Sequence<'_> = decode(extension.value)?;
+        if fields.content.first() == Some(&KEY_ID_TAG) {
+            let key_id: Any<'_> = decode(&fields.content)?;
+            self.authority_key_id = key_id.data.to_vec();
+        }
+        refuse_if_critical(self, extension)
+    }
 }
 
 /// Accepts an extension that changes no verdict.
@@ -247,7 +269,7 @@ fn ignore(_: &mut Extensions, _: &X509Extension<'_>) -> Option<()> {
     Some(())
 }
 
-/// Accepts an extension that changes no verdict, and that RFC 5280 forbids to be critical.
+/// Refuses a critical extension of a kind that RFC 5280 forbids to be critical.
 fn refuse_if_critical(_: &mut Extensions, extension: &X509Extension<'_>) -> Option<()> {
     if extension.critical { None } else { Some(()) }
 }

@@ -8,6 +8,9 @@ use std::net::{IpAddr, Ipv6Addr};
 /// The characters that end the scheme or the authority of a URI.
 const URI_DELIMITERS: [char; 3] = ['/', '?', '#'];
 
+/// The length of a text that takes about as long to compare as a whole short name.
+const BYTES_PER_COMPARISON: usize = 64;
+
 /// A subject alternative name, or the base of a name constraint.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Name {
@@ -32,6 +35,16 @@ impl Constraints {
     /// Returns whether the CA may issue `name`.
     pub(crate) fn allow(&self, name: &Name) -> bool {
         name.is_comparable() && self.permit(name) && !self.exclude(name)
+    }
+
+    /// Returns a bound on the work of [`Self::allow`] for `names`, in comparisons of short names.
+    pub(crate) fn comparisons<'a>(&self, names: impl Iterator<Item = &'a Name>) -> usize {
+        let name_weights: usize = names.map(Name::weight).sum();
+        let base_weights: usize =
+            self.permitted.iter().chain(&self.excluded).map(Name::weight).sum();
+
+        // The form of each name is checked too, even if no constraint has a supported kind.
+        name_weights.saturating_mul(1 + base_weights)
     }
 
     fn permit(&self, name: &Name) -> bool {
@@ -68,6 +81,16 @@ impl Name {
             (Self::Ip { address, .. }, Some(host)) => address.to_canonical() == host.to_canonical(),
             (Self::Dns(pattern), None) => matches_pattern(pattern, host),
             _ => false,
+        }
+    }
+
+    /// Returns the factor by which the length of this name slows a comparison.
+    fn weight(&self) -> usize {
+        match self {
+            Self::Dns(text) | Self::Email(text) | Self::Uri(text) => {
+                1 + text.len() / BYTES_PER_COMPARISON
+            }
+            Self::Ip { .. } => 1,
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod fixture;
 mod handshakes;
+mod paths;
 mod reloads;
 
 use self::fixture::{Fixture, assert_refused, connect};

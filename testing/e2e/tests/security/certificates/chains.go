@@ -315,6 +315,9 @@ func issue(subject, issuer party, isCA bool) []byte {
 }
 
 func generate() (roots, chain [][]byte) {
+	if theme == "crowd" {
+		return generateCrowd()
+	}
 	parties := []party{newParty("root")}
 	roots = [][]byte{issue(parties[0], parties[0], true)}
 	for depth := range pick(0, 0, 1, 1, 2, 3) {
@@ -336,6 +339,40 @@ func generate() (roots, chain [][]byte) {
 		}
 	}
 	return roots, chain
+}
+
+// Returns a certificate with key identifiers, of which an empty one is omitted.
+func issuePlain(subject, issuer party, serial int, subjectID, authorityID string) []byte {
+	list := sequence(oid(2, 5, 29, 19), element(4, sequence(yes)))
+	if subjectID != "" {
+		list = append(list, sequence(oid(2, 5, 29, 14), element(4, text(4, subjectID)))...)
+	}
+	if authorityID != "" {
+		value := sequence(text(0x80, authorityID))
+		list = append(list, sequence(oid(2, 5, 29, 35), element(4, value))...)
+	}
+
+	id, options := algorithm(issuer.key)
+	body := sequence(element(0xa0, integer(2)), integer(serial), id, issuer.name,
+		sequence(date(-1000), date(1000)), subject.name,
+		must(x509.MarshalPKIXPublicKey(subject.key.Public())), element(0xa3, sequence(list)))
+	signature := must(crypto.SignMessage(issuer.key, secure.Reader, body, options))
+	return sequence(body, id, element(3, []byte{0}, signature))
+}
+
+// Hides the real issuer among about 100 namesakes, so that the order of the search decides.
+func generateCrowd() (roots, chain [][]byte) {
+	root, issuer := party{name("root"), fast[0]}, party{name("ca"), fast[1]}
+	namesake, stranger := party{issuer.name, fast[2]}, party{name("other"), fast[3]}
+	keyID := func() string { return pick("", "1", "2") }
+
+	chain = [][]byte{issuePlain(party{name("leaf"), fast[4]}, issuer, 1, "", keyID())}
+	namesakeID := keyID()
+	for serial := range 97 + random.Intn(4) {
+		chain = append(chain, issuePlain(namesake, stranger, 2+serial, namesakeID, ""))
+	}
+	chain = slices.Insert(chain, pick(1, len(chain)), issuePlain(issuer, root, 1, keyID(), ""))
+	return [][]byte{issuePlain(root, root, 1, "", "")}, chain
 }
 
 // Reports whether the names of the intermediate CAs form a cycle, and a subject occurs twice.
@@ -386,7 +423,7 @@ func verify(roots, chain [][]byte, usage x509.ExtKeyUsage, host string) (string,
 	if err != nil {
 		return "", err
 	}
-	// quorate refuses a large tangle of issuers, even if Go finds a path before its own limit.
+	// Go leaves a cycle at the first wrong signature, so quorate can reach the limit earlier.
 	isExotic = isExotic || hasCycle(chain)
 	return leaf.Subject.CommonName, nil
 }
@@ -429,7 +466,7 @@ func reportGenerated(output io.Writer, seed, count int) {
 		isExotic = false
 		theme = pick("basic", "basic", "usage", "role", "names", "names", "names", "domains",
 			"domains", "host", "host", "policy", "other", "key", "shape", "dates",
-			"version", "signature", "text", "bytes", "bytes")
+			"version", "signature", "text", "bytes", "bytes", "crowd")
 		roots, chain := generate()
 		usage, host := pick(x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth), ""
 		if theme == "host" {
