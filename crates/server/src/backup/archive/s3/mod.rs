@@ -200,10 +200,11 @@ impl Bucket {
     /// Deletes an object, if it exists.
     pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
         let path = self.path(path)?;
-        match self.plain.delete(&path).await {
+        let last = LastAttempt::default();
+
+        match last.record_deletion(self.plain.delete(&path)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            // The library's deletion takes no extensions.
-            Err(error) => Err(self.failed("delete", &path, &error, &LastAttempt::default())),
+            Err(error) => Err(self.failed("delete", &path, &error, &last)),
         }
     }
 

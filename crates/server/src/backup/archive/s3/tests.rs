@@ -157,6 +157,15 @@ async fn objects_are_deleted_one_by_one() {
 }
 
 #[tokio::test]
+async fn a_denied_deletion_advises_a_permission_instead_of_other_credentials() {
+    let server = Server::start(|_, stream| respond(stream, 403, "<Code>AccessDenied</Code>"));
+
+    let error = server.bucket(&KEYS).delete("a").await.unwrap_err().to_string();
+    let advice = "AccessDenied; allow these credentials to list, get, put and delete objects";
+    assert!(error.ends_with(advice), "{error}");
+}
+
+#[tokio::test]
 async fn each_request_uses_the_current_credentials_file() {
     let server = Server::start(|_, stream| respond(stream, 204, ""));
     let directory = tempfile::tempdir().unwrap();

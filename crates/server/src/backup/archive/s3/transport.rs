@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -46,6 +46,11 @@ pub(super) struct BytesMax(pub(super) u64);
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastAttempt(Arc<Mutex<Option<Attempt>>>);
 
+tokio::task_local! {
+    /// The receiver of the outcomes of the deletion that is being polled.
+    static DELETION: LastAttempt;
+}
+
 /// The outcome of sending a request once.
 #[derive(Clone, Debug)]
 pub(super) enum Attempt {
@@ -68,6 +73,20 @@ impl Attempt {
 }
 
 impl LastAttempt {
+    /// Runs a deletion, and receives its outcomes. The library gives that request no extensions.
+    pub(super) async fn record_deletion<F: Future>(&self, deletion: F) -> F::Output {
+        DELETION.scope(self.clone(), deletion).await
+    }
+
+    /// Returns the receiver of a request's outcome, if it has one.
+    fn of(request: &HttpRequest) -> Option<Self> {
+        // A deletion may first request credentials, but never with this method.
+        if request.method() == Method::DELETE {
+            return DELETION.try_with(Self::clone).ok();
+        }
+        request.extensions().get().cloned()
+    }
+
     /// Returns `None` if the request was never sent, because it got no credentials.
     pub(super) fn get(&self) -> Option<Attempt> {
         self.0.lock().clone()
@@ -151,7 +170,7 @@ impl HttpService for Transport {
     /// outcome in the request's [`LastAttempt`], if it has one.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let object_bytes = request.extensions().get().map(|BytesMax(bytes)| *bytes);
-        let last_attempt = request.extensions().get::<LastAttempt>().cloned().unwrap_or_default();
+        let last_attempt = LastAttempt::of(&request).unwrap_or_default();
         let client = self.client(request.uri().host().unwrap_or_default()).map_err(http_error)?;
 
         // The deadline covers the transfers in both directions.
