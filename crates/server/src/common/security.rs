@@ -28,6 +28,8 @@ pub(crate) struct Security {
     pub(crate) ports: Vec<TlsPort>,
     /// One warning for each unprotected listener.
     pub(crate) exposures: Vec<String>,
+    /// True if clients that use TLS need a certificate.
+    pub(crate) requires_client_certificate: bool,
     window: Mutex<FailureWindow>,
 }
 
@@ -77,7 +79,12 @@ impl Security {
             ports.push(TlsPort { name: "peer", tls: tls.clone() });
         }
 
-        Arc::new(Self { ports, exposures, window: Mutex::new(FailureWindow::begin()) })
+        Arc::new(Self {
+            ports,
+            exposures,
+            requires_client_certificate: client.is_some_and(Tls::requires_client_certificate),
+            window: Mutex::new(FailureWindow::begin()),
+        })
     }
 
     /// Returns all current warnings.

@@ -122,6 +122,11 @@ impl Cors {
         check(request, is_allowed, |host| self.is_own(host)).is_ok()
     }
 
+    /// Returns true unless a request may result from DNS rebinding. Probes are served anyway.
+    pub(super) fn allows_host<B>(&self, request: &Request<B>) -> bool {
+        check_host(request, |host| self.is_own(host)).is_ok()
+    }
+
     /// Returns the `Origin` of a request, if that origin [may read](Self::may_read) the response.
     fn allowed_origin<'r>(&self, request: &'r Request) -> Option<&'r HeaderValue> {
         let origin = request.headers().get(header::ORIGIN)?;

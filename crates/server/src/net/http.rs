@@ -20,7 +20,7 @@ use crate::member::{Arrival, Call, LocalMember};
 use crate::rest;
 use crate::rest::error::ApiError;
 use crate::rest::request::{is_long_poll, parameters};
-use crate::status::{self, dashboard};
+use crate::status::{self, MayListTopics, dashboard};
 
 /// The size of a body that fits one frame of HTTP/2.
 const SHORT_BODY_BYTES_MAX: u64 = 16 * 1024;
@@ -53,8 +53,22 @@ pub(super) fn router(cors: &Arc<Cors>) -> axum::Router {
 }
 
 /// Runs a request, unless it comes from a web page that may not use this member.
-async fn serve(State(cors): State<Arc<Cors>>, request: Request, next: Next) -> Response {
+async fn serve(State(cors): State<Arc<Cors>>, mut request: Request, next: Next) -> Response {
+    if request.uri().path() == "/metrics" && may_list_topics(&cors, &request) {
+        request.extensions_mut().insert(MayListTopics);
+    }
+
     cors.guard(request, |request| run_unless_draining(&cors.member, request, next)).await
+}
+
+/// Returns true if a scrape passes the checks that protect the topics of a cluster without users.
+/// A metrics URL may lack TLS, and a probe is served for any host.
+fn may_list_topics(cors: &Cors, request: &Request) -> bool {
+    let unchecked = request.extensions().get::<Unchecked>();
+    let has_certificate = unchecked.is_some_and(|call| call.arrival.source.certificate.is_some());
+    let needs_certificate = cors.member.security.requires_client_certificate;
+
+    (has_certificate || !needs_certificate) && cors.allows_host(request)
 }
 
 /// Runs a request, unless the member is draining.

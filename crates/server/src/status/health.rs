@@ -1,14 +1,16 @@
 //! The monitoring endpoints: version, health, metrics, and the liveness and readiness probes.
+//!
+//! They need no credentials. So a reason names at most a member, and quotes no error of a disk.
 
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Json, Response};
 use quorate_node::{Availability, Halted, Impairment, MemberKind};
 use serde_json::json;
 
-use super::Shared;
+use super::{MayListTopics, Shared};
 use crate::API_VERSION;
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
@@ -98,8 +100,11 @@ async fn health_failure(member: &LocalMember, uri: &Uri) -> Option<String> {
 }
 
 /// Handles `GET /metrics`, regardless of the member's state.
-pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
-    super::metrics::answer(&shared.member, &shared.scrapes).await
+pub(crate) async fn metrics(
+    State(shared): State<Arc<Shared>>,
+    may_list_topics: Option<Extension<MayListTopics>>,
+) -> Response {
+    super::metrics::answer(&shared, may_list_topics.is_some()).await
 }
 
 /// A condition of a probe, under the name by which a request selects or excludes it.
@@ -202,24 +207,38 @@ async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
 /// Returns a reason if the member has stopped, or if its driver thread is stuck.
 fn running_failure(member: &LocalMember) -> Option<String> {
     if let Some(halted) = member.node.halted() {
-        return Some(halted.to_string());
+        return Some(public_reason(&halted));
     }
 
     let is_stuck = member.availability().impairment() == Some(Impairment::Unresponsive);
     if is_stuck { member.problem() } else { None }
 }
 
+/// Returns the reason for a halt, as far as anyone may read it.
+fn public_reason(halted: &Halted) -> String {
+    match halted {
+        // The cause can quote paths, keys and the messages of peers.
+        Halted::Failed(_) => "the member has failed; its log has the cause".to_owned(),
+        Halted::Contested(_) => "the member is contested; its log has the cause".to_owned(),
+        Halted::Requested
+        | Halted::Removed
+        | Halted::Replaced
+        | Halted::NotAFounder
+        | Halted::MustRejoin => halted.to_string(),
+    }
+}
+
 /// Returns a reason if the member has failed. A member that detects damage or a diverged state
 /// stops, instead of raising an alarm.
 fn intact_failure(member: &LocalMember) -> Option<String> {
     let halted = member.node.halted()?;
-    if matches!(halted, Halted::Failed(_)) { Some(halted.to_string()) } else { None }
+    if matches!(halted, Halted::Failed(_)) { Some(public_reason(&halted)) } else { None }
 }
 
 /// Returns a reason if the member cannot serve reads from its local state.
 fn caught_up_failure(member: &LocalMember) -> Option<String> {
     if let Some(halted) = member.node.halted() {
-        return Some(halted.to_string());
+        return Some(public_reason(&halted));
     }
     if !member.lifecycle.has_caught_up() {
         return Some("the log is still being applied".to_owned());
@@ -318,6 +337,12 @@ mod tests {
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), 1000).await.unwrap();
         (status, String::from_utf8(body.into()).unwrap())
+    }
+
+    #[test]
+    fn a_probe_does_not_quote_the_cause_of_a_failure() {
+        let reason = public_reason(&Halted::Failed("cannot write /secret".to_owned()));
+        assert!(reason.contains("its log") && !reason.contains("secret"), "{reason}");
     }
 
     #[tokio::test]

@@ -6,7 +6,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
@@ -19,7 +18,7 @@ use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::v1::Topic;
 use quorate_tls::Tls;
 
-use super::scrapes::Scrapes;
+use super::Shared;
 use crate::API_VERSION;
 use crate::backup::archive::ArchiveConfig;
 use crate::common::diagnostics::LOST_LOG_LINES;
@@ -35,13 +34,19 @@ const TOPICS_MAX: usize = 100;
 
 const MILLIS_PER_SECOND: f64 = 1e3;
 
-/// Returns the metrics page.
-pub(super) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Response {
+/// The extension of a scrape whose sender could also list the topics, unless users are enabled.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MayListTopics;
+
+/// Returns the metrics page. It names topics only with `has_names`.
+pub(super) async fn answer(shared: &Shared, has_names: bool) -> Response {
+    let member = &shared.member;
+    let scrapes = if has_names { &shared.scrapes_with_names } else { &shared.scrapes };
     let metrics = &member.telemetry.metrics;
     let _active = metrics.scrapes_active.raise();
 
     let member = member.clone();
-    let render = move || collect(&member).text().map_err(|error| error.to_string());
+    let render = move || collect(&member, has_names).text().map_err(|error| error.to_string());
 
     match scrapes.page(render).await {
         Ok(text) => {
@@ -56,7 +61,7 @@ pub(super) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Resp
 }
 
 /// Collects all metrics, in the order in which the page lists them.
-fn collect(member: &LocalMember) -> Page {
+fn collect(member: &LocalMember, has_names: bool) -> Page {
     let mut page = Page::default();
 
     page.table(member.node.metrics(), &[]);
@@ -72,7 +77,7 @@ fn collect(member: &LocalMember) -> Page {
     // A restarted member has an old state until it has caught up.
     if member.lifecycle.has_caught_up() {
         add_store(&mut page, member);
-        add_topics(&mut page, member);
+        add_topics(&mut page, member, has_names);
     }
 
     add_backup(&mut page, member);
@@ -288,8 +293,8 @@ fn add_store(page: &mut Page, member: &LocalMember) {
     );
 }
 
-/// Adds the totals of all topics, and the lengths of the [`TOPICS_MAX`] longest ones.
-fn add_topics(page: &mut Page, member: &LocalMember) {
+/// Adds the totals of all topics, and with `has_names` the lengths of the [`TOPICS_MAX`] longest.
+fn add_topics(page: &mut Page, member: &LocalMember, has_names: bool) {
     let mut topics = member.data.topics.topics();
     let messages: u64 = topics.iter().map(|topic| topic.length).sum();
     let bytes: u64 = topics.iter().map(|topic| topic.bytes).sum();
@@ -301,7 +306,7 @@ fn add_topics(page: &mut Page, member: &LocalMember) {
     page.gauge("quorate_queue_in_flight", "The number of unacknowledged messages.", in_flight);
 
     // This page needs no credentials, but the names of topics need a permission.
-    if member.access.auth.is_enabled() {
+    if !has_names || member.access.auth.is_enabled() {
         return;
     }
 

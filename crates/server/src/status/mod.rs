@@ -28,6 +28,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use self::log_entries::Entry;
+pub(crate) use self::metrics::MayListTopics;
 use self::scrapes::Scrapes;
 use crate::API_VERSION;
 use crate::common::Error;
@@ -49,7 +50,9 @@ pub(crate) struct Shared {
     member: Arc<LocalMember>,
     /// The latest response to `GET /cluster`.
     cluster: cluster::Cache,
+    /// The metrics pages without and with the names of topics.
     scrapes: Scrapes,
+    scrapes_with_names: Scrapes,
     /// The sizes of the latest responses to `GET /status` and `GET /cluster`.
     status_bytes: AtomicUsize,
     cluster_bytes: AtomicUsize,
@@ -61,6 +64,7 @@ pub(crate) fn routes(member: &Arc<LocalMember>) -> [(&'static str, MethodRouter)
         member: member.clone(),
         cluster: cluster::Cache::default(),
         scrapes: Scrapes::default(),
+        scrapes_with_names: Scrapes::default(),
         status_bytes: AtomicUsize::new(0),
         cluster_bytes: AtomicUsize::new(0),
     });
@@ -84,7 +88,7 @@ pub(crate) fn table() -> [(&'static str, MethodRouter<Arc<Shared>>); 9] {
     ]
 }
 
-/// The response body.
+/// The response body. Only administrators see a field that `redaction.rs` does not list.
 #[derive(Serialize)]
 pub(crate) struct Body {
     role: &'static str,

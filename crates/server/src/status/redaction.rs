@@ -1,5 +1,7 @@
-//! The removal of keys, topics and the backup's target from a status, which may come from another
-//! member or a cache.
+//! The reduction of a status to the parts that its caller may see.
+//!
+//! **Invariant:** only an administrator sees a field that [`STATUS`] or [`CLUSTER`] does not list.
+//! The lists apply to JSON, because a status may come from a cache or from a later release.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -13,33 +15,132 @@ use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;
 
-/// The fields of the backup's status that every user may see.
-const PUBLIC_BACKUP_FIELDS: [&str; 8] = [
-    "is_encrypted",
-    "is_uploader",
-    "age_ms",
-    "first_revision",
-    "revision",
-    "retention_ms",
-    "checkpoint_age_ms",
-    "problems",
-];
+/// The public fields of `/status`. The log entries name keys and users, and the backup's target and
+/// errors can contain secrets.
+#[rustfmt::skip]
+const STATUS: Shape = Shape::Object {
+    scalars: &[
+        "id", "name", "cluster", "role", "is_learner", "availability", "clock_offset_ms",
+        "term", "leader", "voted_for", "last_term",
+        "commit_index", "applied_index", "durable_index", "last_index", "snapshot_index",
+        "watchers", "slow_watchers", "watch_revisions_behind", "leases", "revision",
+        "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
+    ],
+    nested: &[
+        ("election_timer", Shape::Object { scalars: &["elapsed_ms", "limit_ms"], nested: &[] }),
+        ("peers", Shape::List(&PEER)),
+        ("log", Shape::List(&Shape::Private)),
+        ("topics", Shape::List(&Shape::Topic)),
+        ("backup", BACKUP),
+        ("problems", TEXTS),
+        ("warnings", TEXTS),
+    ],
+};
 
-/// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
-pub(crate) async fn redact(call: &Call, body: Bytes) -> Result<Response, ApiError> {
+const PEER: Shape = Shape::Object {
+    scalars: &["id", "name", "state", "match_index", "next_index", "silent_ms"],
+    nested: &[],
+};
+
+const TOPIC: Shape = Shape::Object { scalars: &["topic", "length"], nested: &[] };
+
+#[rustfmt::skip]
+const BACKUP: Shape = Shape::Object {
+    scalars: &[
+        "is_encrypted", "is_uploader", "first_revision", "revision",
+        "age_ms", "retention_ms", "checkpoint_age_ms",
+    ],
+    nested: &[("problems", TEXTS)],
+};
+
+/// The public fields of `/cluster`.
+const CLUSTER: Shape =
+    Shape::Object { scalars: &["cluster", "asked"], nested: &[("members", Shape::List(&MEMBER))] };
+
+/// The public fields of a member in `/cluster`. Its `error` can quote the other side.
+const MEMBER: Shape = Shape::Object {
+    scalars: &["id", "name", "is_learner"],
+    nested: &[("client_urls", TEXTS), ("peer_urls", TEXTS), ("status", STATUS)],
+};
+
+const TEXTS: Shape = Shape::List(&Shape::Scalar);
+
+/// The part of a JSON value that a user may see. A value of another shape is private.
+enum Shape {
+    Private,
+    /// A number, a text or a boolean.
+    Scalar,
+    List(&'static Self),
+    Object {
+        scalars: &'static [&'static str],
+        nested: &'static [(&'static str, Self)],
+    },
+    /// A [`TOPIC`], if the user may read it.
+    Topic,
+}
+
+impl Shape {
+    /// Removes the private parts of `value`. Returns false if the whole value is private.
+    fn reduce(&self, value: &mut Value, may_read: &impl Fn(&str) -> bool) -> bool {
+        match (self, value) {
+            (_, Value::Null)
+            | (Self::Scalar, Value::Bool(_) | Value::Number(_) | Value::String(_)) => true,
+            (Self::List(shape), Value::Array(elements)) => {
+                elements.retain_mut(|element| shape.reduce(element, may_read));
+                true
+            }
+            (Self::Object { .. }, Value::Object(fields)) => {
+                fields.retain(|name, field| self.of_field(name).reduce(field, may_read));
+                true
+            }
+            (Self::Topic, topic) => {
+                topic["topic"].as_str().is_some_and(may_read) && TOPIC.reduce(topic, may_read)
+            }
+            (Self::Private | Self::Scalar | Self::List(_) | Self::Object { .. }, _) => false,
+        }
+    }
+
+    /// Returns the shape of an object's field.
+    fn of_field(&self, name: &str) -> &Self {
+        let Self::Object { scalars, nested } = self else { return &Self::Private };
+        if scalars.contains(&name) {
+            return &Self::Scalar;
+        }
+
+        let listed = nested.iter().find(|(listed, _)| *listed == name);
+        listed.map_or(&Self::Private, |(_, shape)| shape)
+    }
+}
+
+/// Returns the response to `/status` or `/cluster` with only the parts that the caller may see.
+pub(crate) async fn redact(call: &Call, mut body: Bytes) -> Result<Response, ApiError> {
     call.authorize_read(Access::AnyUser).await?;
 
-    let mut json: Value = serde_json::from_slice(&body)
-        .map_err(|_| ApiError::unavailable("a member sent an invalid status; check its log"))?;
+    let invalid = || ApiError::unavailable("a member sent an invalid status; check its log");
+    let mut json: Value = serde_json::from_slice(&body).map_err(|_| invalid())?;
 
     // The body of `/cluster` has one status for each member, and that of `/status` is one itself.
-    let removed = match json.get_mut("members").and_then(Value::as_array_mut) {
-        Some(rows) => rows.iter_mut().map(|row| remove_private(call, &mut row["status"])).sum(),
-        None => remove_private(call, &mut json),
+    let rows = json["members"].as_array();
+    let shape = if rows.is_some() { &CLUSTER } else { &STATUS };
+    let auth_revision = match rows {
+        Some(rows) => rows.iter().filter_map(|row| row["status"]["auth_revision"].as_u64()).max(),
+        None => json["auth_revision"].as_u64(),
     };
 
-    // An unchanged body keeps its bytes, which it may share with the cache.
-    let body = if removed == 0 { body } else { response::line_of(&json).into() };
+    // A member that is behind cannot decide who may see newer data. A missing revision is `None`,
+    // which compares as the oldest.
+    let is_current = auth_revision <= call.member.access.auth_revision();
+    let may_see = |access: Access<'_>| is_current && call.is_allowed(access);
+
+    // An administrator's body keeps its bytes, which it may share with the cache.
+    if !may_see(Access::Admin) {
+        let may_read = |topic: &str| may_see(Access::ReadTopic(topic));
+        if !shape.reduce(&mut json, &may_read) {
+            return Err(invalid());
+        }
+        body = response::line_of(&json).into();
+    }
+
     call.delivery().shrink_to(body.len());
     Ok(response::of_bytes(StatusCode::OK, body))
 }
@@ -67,44 +168,40 @@ fn involves_users(detail: &EntryDetail) -> bool {
     matches!(entry.principal, Principal::User(_)) || matches!(entry.operation, Operation::Auth(_))
 }
 
-/// Removes the parts of one status that the caller may not see, and returns their number.
-fn remove_private(call: &Call, status: &mut Value) -> usize {
-    // A member that is behind cannot decide who may see newer data. A missing revision is `None`,
-    // which compares as the oldest.
-    let is_current = status["auth_revision"].as_u64() <= call.member.access.auth_revision();
-    let may_see = |access: Access<'_>| is_current && call.is_allowed(access);
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
 
-    let mut removed = 0;
+    use super::*;
 
-    // The log entries name keys and users, so only an administrator may see them.
-    if let Some(Value::Array(entries)) = status.get_mut("log") {
-        removed += entries.extract_if(.., |_| !may_see(Access::Admin)).count();
-    }
+    #[test]
+    fn a_field_is_private_at_any_depth_until_it_is_listed() {
+        let status = json!({
+            "new": "secret",
+            "name": {"was_a_text": "secret"},
+            "term": 2,
+            "election_timer": {"limit_ms": 1, "new": "secret"},
+            "peers": [{"id": "2", "new": "secret"}],
+            "log": [{"entry": "secret"}],
+            "topics": [{"topic": "own", "new": "secret"}, {"topic": "secret"}, {"length": 1}],
+            "backup": {"revision": 3, "url": "secret", "error": "secret"},
+            "problems": ["late", {"new": "secret"}],
+            "controls_url": "secret",
+        });
+        let members = json!([{"status": status, "new": "secret"}, {"error": "secret"}]);
+        let mut cluster = json!({"asked": "1", "new": "secret", "members": members});
 
-    if let Some(Value::Array(topics)) = status.get_mut("topics") {
-        removed += topics.extract_if(.., |topic| !may_see(topic_access(topic))).count();
-    }
+        assert!(CLUSTER.reduce(&mut cluster, &|topic| topic == "own"));
 
-    if let Some(Value::Object(backup)) = status.get_mut("backup")
-        && !may_see(Access::Admin)
-    {
-        // The list names the public fields, so that a new one is private.
-        for (name, value) in backup {
-            if !PUBLIC_BACKUP_FIELDS.contains(&name.as_str()) {
-                *value = Value::Null;
-                removed += 1;
-            }
-        }
-    }
-
-    removed
-}
-
-/// Returns the access that an element of `topics` requires. Without a name, only an administrator
-/// may see it.
-fn topic_access(topic: &Value) -> Access<'_> {
-    match topic["topic"].as_str() {
-        Some(name) => Access::ReadTopic(name),
-        None => Access::Admin,
+        let status = json!({
+            "term": 2,
+            "election_timer": {"limit_ms": 1},
+            "peers": [{"id": "2"}],
+            "log": [],
+            "topics": [{"topic": "own"}],
+            "backup": {"revision": 3},
+            "problems": ["late"],
+        });
+        assert_eq!(cluster, json!({"asked": "1", "members": [{"status": status}, {}]}));
     }
 }

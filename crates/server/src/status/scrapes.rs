@@ -21,7 +21,7 @@ const PAGES_MAX: usize = 4;
 /// The age up to which a page is recent.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The state that all scrapes of a member share.
+/// The state that all scrapes of one kind of page share.
 #[derive(Debug, Default)]
 pub(crate) struct Scrapes {
     /// The latest page. The lock is held while the next one is rendered.

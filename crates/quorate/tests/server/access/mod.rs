@@ -5,6 +5,7 @@ mod inspect;
 mod login;
 mod outage;
 mod revocation;
+mod status;
 mod sweep;
 
 use quorate_cluster::clients::caller::Caller;

@@ -62,6 +62,18 @@ async fn cross_site_requests_are_rejected() {
     check(member, "GET /message/jobs", None, (200, r#"{"success":true,"message":"first"}"#)).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn metrics_name_no_topic_for_a_foreign_host() {
+    let (cluster, port) = Cluster::start_on_loopback(&[]).await;
+    check(&cluster.members[0], "PUT /topic", Some(r#"{"topic":"private-topic"}"#), DONE).await;
+
+    for (host, has_name) in [("localhost", true), ("evil.example", false)] {
+        let page = send(port, Request::to(host, "GET", "/metrics")).await;
+        assert_eq!(page.status, 200, "{host}");
+        assert_eq!(page.body.contains("private-topic"), has_name, "{host}");
+    }
+}
+
 /// The browser checks must not reject plain curl requests, such as those in the tour.
 #[tokio::test(start_paused = true)]
 async fn curl_needs_no_headers() {

@@ -40,6 +40,8 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
     let raft_index = if is_stale { 0 } else { node.commit_index };
     let errors = status_errors(member, node.leader.is_some(), is_stale);
 
+    // Every user may read this response, so it lists each field, and none may name data or quote
+    // the error of another system. Such details belong into the private part of `GET /status`.
     Ok(StatusResponse {
         header: Some(member.header(revision)),
         version: API_VERSION.to_owned(),

@@ -52,6 +52,21 @@ fn range() -> tonic::Request<RangeRequest> {
 }
 
 #[tokio::test]
+async fn metrics_name_topics_only_for_a_client_with_a_certificate() {
+    let clear = ports::free();
+    let cluster = start(&format!("--listen-metrics-urls http://{HOST}:{clear}"));
+    let member = &cluster.members[0];
+    let create = Request::new("PUT", "/topic").body(r#"{"topic":"private-topic"}"#);
+    send(&cluster.pki().root, member.client_port, create).await.unwrap();
+
+    assert!(get(member, "/metrics").await.body.contains("private-topic"));
+
+    let open = Request::new("GET", "/metrics").send(clear).unwrap().body;
+    assert_eq!(Page::parse(&open).value("quorate_queue_topics"), 1.0);
+    assert!(!open.contains("private-topic"));
+}
+
+#[tokio::test]
 async fn only_an_http_metrics_url_serves_clients_without_a_certificate() {
     let clear = ports::free();
     let secure = ports::free();
