@@ -143,10 +143,30 @@ fn a_clock_past_the_retention_deletes_nothing() {
     site.restart(0, &format!("{flags} 16s"));
     site.wait_for_log("uploaded a checkpoint");
 
-    site.set_clock(0, 30 * 86_400);
+    site.set_clock(0, 0);
     site.restart(0, &format!("{flags} 1h"));
-    site.put(1, "v");
     site.wait_for_upload();
+    let checkpoints = site.find("-checkpoint-");
+
+    // The clock first jumps while the member runs, and then while it is stopped.
+    for (days, restarts) in [(30, false), (60, true)] {
+        if restarts {
+            site.cluster.members[0].stop();
+        }
+        site.set_clock(0, days * 86_400);
+        if restarts {
+            site.cluster.start_all();
+        }
+        site.wait_for_log("the clock has jumped");
+        site.put(1, "v");
+
+        // A deletion could come at any later time, so the test checks the age that decides it. Only
+        // a new checkpoint could have reset that age.
+        let age_ms = site.wait_for_upload()["backup"]["checkpoint_age_ms"].as_u64().unwrap();
+        assert!(age_ms < 3_600_000, "a jump to day {days} has aged the archive by {age_ms} ms");
+        assert_eq!(site.find("-checkpoint-"), checkpoints);
+    }
+
     site.cluster.members[0].stop();
     site.expect_restorable("--at 2", 2);
 }
