@@ -14,6 +14,7 @@
 //! in `plan/mod.rs` that converts the first into the second.
 
 pub mod duration;
+pub mod escape;
 pub mod log;
 mod plan;
 mod problem;

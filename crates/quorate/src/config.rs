@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use clap::Subcommand;
 use comfy_table::{Table, TableStyle};
-use quorate_config::{Configuration, Plan, Problems};
+use quorate_config::{Configuration, Plan, Problems, escape};
 use serde::Serialize;
 
 use crate::output;
@@ -39,7 +39,11 @@ impl Config {
         let Self::Check { file, json } = self;
         let report = Report::new(&file, &plan_members(&file)?);
 
-        let text = if json { serde_json::to_string(&report)? + "\n" } else { report.text() };
+        let text = if json {
+            format!("{}\n", escape::json(&serde_json::to_string(&report)?))
+        } else {
+            escape::lines(&report.text()).into_owned()
+        };
         output::print(text)?;
         Ok(())
     }

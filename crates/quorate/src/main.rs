@@ -14,6 +14,7 @@ use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::thread::{self, available_parallelism};
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result};
@@ -29,6 +30,9 @@ const LONG_VERSION: &str =
 
 /// The exit status for a usage error, which clap also uses.
 const USAGE_ERROR: u8 = 2;
+
+/// The longest wait for blocking work at the exit of a server, such as an interrupted import.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A replicated store that speaks etcd's API.
 #[derive(Debug, Parser)]
@@ -135,7 +139,8 @@ fn print_usage(usage: &clap::Error) -> ExitCode {
     let report = usage.to_string();
     let Some(text) = report.strip_prefix("error: ") else { usage.exit() };
 
-    output::note(&format!("Error: {}", text.trim_end()));
+    // clap would quote an argument or a variable with its control characters.
+    format!("Error: {}", text.trim_end()).lines().for_each(output::note);
     ExitCode::from(USAGE_ERROR)
 }
 
@@ -331,12 +336,14 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
         _ => Builder::new_multi_thread().worker_threads(threads).enable_all().build()?,
     };
 
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         // Tokio registers signal handlers only inside a runtime.
         supervisor::ignore_harmless_signals()?;
         command.await
-    })?;
-    Ok(ExitCode::SUCCESS)
+    });
+
+    runtime.shutdown_timeout(EXIT_TIMEOUT);
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 /// Installs a hook that reports a panic in any thread and then aborts the process.

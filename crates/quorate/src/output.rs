@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+use quorate_config::escape;
+
 /// Prints to standard output. Returns false if the pipe is closed, as with `| head`, which is not
 /// an error.
 pub(crate) fn print(bytes: impl AsRef<[u8]>) -> io::Result<bool> {
@@ -15,8 +17,8 @@ pub(crate) fn print(bytes: impl AsRef<[u8]>) -> io::Result<bool> {
     }
 }
 
-/// Prints a line to standard error.
+/// Prints a line to standard error. Control characters are escaped.
 pub(crate) fn note(text: &str) {
     // A failure to write to standard error cannot be reported.
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    drop(writeln!(io::stderr().lock(), "{}", escape::line(text)));
 }

@@ -13,7 +13,7 @@ use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
 use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, data_dir};
 
-use crate::supervisor;
+use crate::supervisor::{self, ShutdownSignals};
 
 /// The file from which a start script learns that the cluster has removed this member.
 const REMOVED_FILE: &str = "removed";
@@ -86,6 +86,8 @@ impl Planned {
     /// Starts the member, announces its readiness, and runs it until it halts or a shutdown signal
     /// arrives.
     pub(crate) async fn run(self) -> Result<()> {
+        let mut signals = ShutdownSignals::catch()?;
+
         let Self { mut plan, has_etcd_defaults } = self;
         plan.bind()?;
         let config = plan.load()?;
@@ -94,7 +96,18 @@ impl Planned {
         let files_dir = data_dir::files(&config.data_dir);
         let summary = Summary::new(&config, has_etcd_defaults);
         let members_in_process = 1;
-        let server = Server::start(config, Host::detect(members_in_process)?).await?;
+        let host = Host::detect(members_in_process)?;
+
+        // A start can wait long for other members. Each of its steps is safe against a crash, so it
+        // may end at any point.
+        let server = tokio::select! {
+            biased;
+            started = Server::start(config, host) => started?,
+            signal = signals.next() => {
+                tracing::info!(signal, "stopping before the start is complete");
+                return Ok(());
+            }
+        };
 
         // A forced new cluster makes the data of a removed member valid again. Usually the file
         // does not exist, so the error is ignored.
@@ -116,7 +129,7 @@ impl Planned {
         tokio::select! {
             () = announce_readiness => {}
             halted = server.stopped() => return on_halted(&halted, &files_dir, was_ready.get()),
-            signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
+            signal = signals.next() => tracing::info!(signal, "stopping"),
         }
 
         stop(server).await

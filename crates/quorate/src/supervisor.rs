@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind, signal};
 
 /// The variable in which a supervisor passes the path of its socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
@@ -61,25 +61,42 @@ pub(crate) fn ignore_harmless_signals() -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for SIGINT, SIGTERM or SIGHUP, and returns the name of the signal.
-pub(crate) async fn shutdown_signal() -> io::Result<&'static str> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+/// The handlers of SIGINT, SIGTERM and SIGHUP. They keep a signal until [`Self::next`] returns it.
+pub(crate) struct ShutdownSignals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+    /// `None` if the signal is ignored, which `nohup` relies on.
+    hangup: Option<unix::Signal>,
+}
 
-    // `nohup` relies on the signal staying ignored.
-    let mut hangup = if quorate_os::is_ignored(Signal::HUP) {
-        None
-    } else {
-        Some(signal(SignalKind::hangup())?)
-    };
+impl ShutdownSignals {
+    /// Installs the handlers. Before that, a signal kills the process, or is lost if the process is
+    /// the first one of a container.
+    pub(crate) fn catch() -> io::Result<Self> {
+        let hangup = if quorate_os::is_ignored(Signal::HUP) {
+            None
+        } else {
+            Some(signal(SignalKind::hangup())?)
+        };
 
-    // If SIGHUP is ignored, the first branch yields `None`, which disables that branch.
-    let name = tokio::select! {
-        Some(()) = async { hangup.as_mut()?.recv().await } => "hangup",
-        _ = interrupt.recv() => "interrupt",
-        _ = terminate.recv() => "terminate",
-    };
-    Ok(name)
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            hangup,
+        })
+    }
+
+    /// Waits for a signal, and returns its name. If the call is cancelled, no signal is lost.
+    pub(crate) async fn next(&mut self) -> &'static str {
+        let Self { interrupt, terminate, hangup } = self;
+
+        // If SIGHUP is ignored, the first branch yields `None`, which disables that branch.
+        tokio::select! {
+            Some(()) = async { hangup.as_mut()?.recv().await } => "hangup",
+            _ = interrupt.recv() => "interrupt",
+            _ = terminate.recv() => "terminate",
+        }
+    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::escape;
+
 /// The target of the events that have etcd's level `fatal`, which `tracing` lacks.
 pub const FATAL: &str = "quorate::fatal";
 
@@ -83,7 +85,10 @@ impl Line {
         let message = Value::from(self.message.as_str().unwrap_or(""));
         let fields = self.fields;
 
-        format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}{fields}}}"#)
+        let object = format!(
+            r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}{fields}}}"#
+        );
+        escape::json(&object).into_owned()
     }
 }
 

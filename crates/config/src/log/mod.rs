@@ -3,18 +3,22 @@
 pub mod json;
 pub mod output;
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 
 use self::json::{FATAL, JsonLog};
 use self::output::Output;
-use crate::{Problem, Problems};
+use crate::{Problem, Problems, escape};
 
 /// The outputs that mean standard error. Under systemd, standard error goes to the journal.
 const STDERR_NAMES: [&str; 3] = ["stderr", "default", "systemd/journal"];
@@ -103,10 +107,22 @@ impl Logging {
             .log_internal_errors(false);
 
         match self.log_format {
-            Format::Text => builder.with_target(false).init(),
+            Format::Text => builder.with_target(false).fmt_fields(EscapedFields).init(),
             Format::Json => builder.event_format(JsonLog).init(),
         }
         Ok(())
+    }
+}
+
+/// The formatter of an event's message and fields as one line of text. The library alone escapes
+/// neither line feeds nor the fields with `%`.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape::line(&text))
     }
 }
 
@@ -169,4 +185,35 @@ fn check_file(path: &Path) -> io::Result<()> {
 fn cannot_open(path: &str, error: &io::Error) -> Problem {
     let cause = format!("--log-outputs: cannot open {path}: {error}");
     Problem::new("log-outputs", cause, "choose a writable file")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn log_hostile_text() {
+        let text = "forged\n\u{1b}[2J\u{9b}\u{202e}";
+        tracing::warn!(displayed = %text, quoted = text, "{text}");
+    }
+
+    #[test]
+    fn an_event_is_one_line_without_control_characters() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let builder = || {
+            let output = open_file(file.path().to_str().unwrap()).unwrap();
+            tracing_subscriber::fmt().with_ansi(false).with_writer(output)
+        };
+
+        let text_log = builder().fmt_fields(EscapedFields).finish();
+        tracing::subscriber::with_default(text_log, log_hostile_text);
+        let json_log = builder().event_format(JsonLog).finish();
+        tracing::subscriber::with_default(json_log, log_hostile_text);
+
+        let log = fs::read_to_string(file.path()).unwrap();
+        assert_eq!(log.lines().count(), 2, "{log:?}");
+        assert_eq!(log.matches("forged").count(), 6, "{log:?}");
+        assert!(!log.contains(['\u{1b}', '\u{9b}', '\u{202e}']), "{log:?}");
+    }
 }

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_server::diagnostics::LOST_LOG_LINES;
 
+use crate::escape;
+
 /// The maximum number of unwritten lines of one output.
 const QUEUED_MAX: usize = 8192;
 
@@ -81,10 +83,10 @@ impl Write for &Output {
     }
 }
 
-/// Queues a line for standard error, behind the log's lines.
+/// Queues a line for standard error, behind the log's lines. Control characters are escaped.
 pub fn note(text: &str) {
     if let Ok(output) = Output::stderr() {
-        output.push(format!("{text}\n").into_bytes());
+        output.push(format!("{}\n", escape::line(text)).into_bytes());
     }
 }
 

@@ -5,7 +5,6 @@ mod controls;
 use std::future::pending;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -18,7 +17,8 @@ use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
 use self::controls::{MemberState, Request, State};
-use crate::{output, supervisor};
+use crate::output;
+use crate::supervisor::{self, ShutdownSignals};
 
 /// The token of the cluster, from which its ids are derived.
 const TOKEN: &str = "quorate-dev";
@@ -178,6 +178,9 @@ struct StoppedServer {
 impl Dev {
     /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(mut self) -> Result<()> {
+        // A signal during the start takes effect once all members can be stopped in order.
+        let signals = ShutdownSignals::catch()?;
+
         // Removed members do not start. They stay in `--initial-cluster`, which determines the ids.
         let founders = self.founders()?;
         let mut members = founders.clone();
@@ -194,7 +197,7 @@ impl Dev {
         output::print(self.banner(&members, &servers))?;
 
         let mut cluster = LocalCluster { servers, members, host };
-        let signal = self.serve(&mut cluster, controls.requests).await?;
+        let signal = self.serve(&mut cluster, controls.requests, signals).await?;
 
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
@@ -230,9 +233,8 @@ impl Dev {
         &self,
         cluster: &mut LocalCluster,
         mut requests: Receiver<Request>,
+        mut signals: ShutdownSignals,
     ) -> Result<&'static str> {
-        // This future outlives the iterations, so that no signal is lost between them.
-        let mut shutdown = pin!(supervisor::shutdown_signal());
         let mut is_ready = false;
 
         loop {
@@ -250,7 +252,7 @@ impl Dev {
                     // The browser may have closed the connection.
                     reply.send(states).ok();
                 }
-                signal = &mut shutdown => return Ok(signal?),
+                signal = signals.next() => return Ok(signal),
             }
         }
     }

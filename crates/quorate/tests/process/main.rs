@@ -3,3 +3,5 @@
 
 mod crashes;
 mod dev;
+mod escapes;
+mod signals;

@@ -10,6 +10,7 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
 use quorate_client::message::{KeyValue, ResponseHeader};
+use quorate_config::escape;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -139,9 +140,9 @@ impl Printer {
         match self.format.unwrap_or(default_format) {
             Format::Simple => report.simple(self.style, &mut out),
             Format::Json => {
-                serde_json::to_writer(&mut out, &report.json(self.style))
+                let json = serde_json::to_string(&report.json(self.style))
                     .expect("all keys in the output are strings");
-                out.push(b'\n');
+                line(&mut out, escape::json(&json).as_bytes(), Style::Plain);
             }
             Format::Table => match report.table(self.style) {
                 Some(table) => out = table.render(columns).into_bytes(),
@@ -184,7 +185,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
 
     // After an error, the answer stays empty, which means no.
     let mut answer = String::new();
-    if write!(io::stderr(), "{question} [y/N] ").is_ok() {
+    if write!(io::stderr(), "{} [y/N] ", escape::line(question)).is_ok() {
         drop(io::stdin().read_line(&mut answer));
     }
 
@@ -194,9 +195,10 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
     }
 }
 
-/// Writes a line of text, which `--hex` does not change.
+/// Writes a line of text, which `--hex` does not change. Control characters are escaped, except
+/// for line feeds and tabs.
 pub(super) fn text(out: &mut Vec<u8>, text: impl ToString) {
-    line(out, text.to_string().as_bytes(), Style::Plain);
+    line(out, escape::lines(&text.to_string()).as_bytes(), Style::Plain);
 }
 
 /// Writes bytes and a newline.
@@ -212,32 +214,12 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
 }
 
-/// Returns whether a character controls a terminal, or changes the direction of its text.
-pub(super) fn is_control(character: char) -> bool {
-    let changes_direction = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    character.is_control() || changes_direction
-}
-
 /// Formats bytes for a table cell. Control characters are escaped.
 pub(super) fn cell(bytes: &[u8], style: Style) -> String {
     match style {
-        Style::Plain => escape_controls(&String::from_utf8_lossy(bytes)),
+        Style::Plain => escape::line(&String::from_utf8_lossy(bytes)).into_owned(),
         Style::Hex => hex(bytes),
     }
-}
-
-/// Replaces each control character by its escape sequence, such as `\n`.
-fn escape_controls(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if is_control(character) {
-            escaped.extend(character.escape_default());
-        } else {
-            escaped.push(character);
-        }
-    }
-
-    escaped
 }
 
 /// Writes a key and its value on two lines.
@@ -272,5 +254,18 @@ mod tests {
         line(&mut out, b"a\xff", Style::Hex);
         assert_eq!(out, b"a\xff\n\\x61\\xff\n");
         assert_eq!(cell(b"a\nb", Style::Plain), "a\\nb");
+    }
+
+    #[test]
+    fn no_format_lets_a_name_control_the_terminal() {
+        let name = "n\u{1b}[2J\u{9b}".to_owned();
+        let table = Table::single("NAME", &name);
+        let outcome = Outcome::new(None, [name.clone()]).field("name", name).with_table(table);
+
+        for format in [Format::Simple, Format::Json, Format::Table] {
+            let printer = Printer { format: Some(format), style: Style::Plain };
+            let shown = String::from_utf8(printer.render(&outcome, None)).unwrap();
+            assert!(shown.contains("[2J") && !shown.contains(['\u{1b}', '\u{9b}']), "{shown:?}");
+        }
     }
 }

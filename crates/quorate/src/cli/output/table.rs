@@ -3,6 +3,7 @@
 use comfy_table::{
     ColumnConstraint, ContentArrangement, ContentLineStyle, LineStyle, TableStyle, Width,
 };
+use quorate_config::escape;
 
 /// The width below which a table does not wrap a cell.
 const CELL_COLUMNS_MIN: u16 = 7;
@@ -21,7 +22,7 @@ const BORDERS: TableStyle = TableStyle::new()
     .header_separator(RULE)
     .content_lines(BARS);
 
-/// Rows under a heading.
+/// Rows under a heading. The control characters in their cells are escaped.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct Table {
     heading: Vec<String>,
@@ -33,7 +34,8 @@ impl Table {
         heading: [&str; N],
         rows: impl IntoIterator<Item = [String; N]>,
     ) -> Self {
-        let rows = rows.into_iter().map(Vec::from).collect();
+        let escaped = |cell: String| escape::line(&cell).into_owned();
+        let rows = rows.into_iter().map(|row| row.map(escaped).into()).collect();
         Self { heading: heading.map(str::to_owned).into(), rows }
     }
 

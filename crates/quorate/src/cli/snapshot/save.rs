@@ -69,7 +69,7 @@ impl Save {
 
             // The summary goes to stderr, because standard output must have only the backup.
             let summary = session.printer.render(&saved, None);
-            note(String::from_utf8_lossy(&summary).trim_end());
+            String::from_utf8_lossy(&summary).lines().for_each(note);
             return Ok(());
         }
 

@@ -18,7 +18,7 @@ use super::sample::{Cluster, PollResult, Sample};
 use super::view;
 use crate::cli::cluster::status::cause;
 use crate::cli::failure::Failure;
-use crate::supervisor;
+use crate::supervisor::ShutdownSignals;
 
 /// The capacity of the input queue.
 const QUEUE_LENGTH: usize = 16;
@@ -37,6 +37,9 @@ pub(in crate::cli) async fn run(client: Client, interval: Duration) -> Result<()
         return Err(Failure::new(text));
     }
 
+    // Catch signals first, so that the terminal is always restored.
+    let mut signals = ShutdownSignals::catch().map_err(terminal_failure)?;
+
     let mut terminal = match ratatui::try_init() {
         Ok(terminal) => terminal,
         Err(error) => {
@@ -54,8 +57,7 @@ pub(in crate::cli) async fn run(client: Client, interval: Duration) -> Result<()
     let outcome = tokio::select! {
         outcome = show(&mut terminal, inputs, started_at) => outcome.map_err(terminal_failure),
         outcome = send_samples(client, interval, sender) => outcome.map_err(Failure::from),
-        // Catch signals, so that the terminal is restored.
-        signal = supervisor::shutdown_signal() => signal.map(drop).map_err(terminal_failure),
+        _ = signals.next() => Ok(()),
     };
 
     ratatui::restore();

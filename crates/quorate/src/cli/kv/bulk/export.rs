@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::Args;
+use quorate_config::escape;
 use serde::Deserialize;
 
 use super::change::Change;
@@ -18,7 +19,7 @@ use super::write::{self, Write};
 use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
-use crate::cli::output::{self, Outcome, Style, cell, is_control};
+use crate::cli::output::{self, Outcome, Style, cell};
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -115,17 +116,7 @@ impl Export {
 fn append_pair(buffer: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     let pair = Object::new().bytes("key", key).bytes("value", value);
     let json = serde_json::to_string(&pair).expect("all keys in the output are strings");
-
-    // JSON must escape only the control characters of ASCII, but a terminal obeys more.
-    for part in json.split_inclusive(is_control) {
-        let printable = part.trim_end_matches(is_control);
-        buffer.extend_from_slice(printable.as_bytes());
-
-        if let Some(control) = part[printable.len()..].chars().next() {
-            let escape = format!("\\u{:04x}", u32::from(control));
-            buffer.extend_from_slice(escape.as_bytes());
-        }
-    }
+    buffer.extend_from_slice(escape::json(&json).as_bytes());
 }
 
 /// Write the keys in a file of `export`
