@@ -1,15 +1,26 @@
-//! A resource that clients share fairly, such as memory or pending work.
+//! A resource that clients share fairly, such as memory, threads or connections.
+//!
+//! **The rule.** If the resource is exhausted, an authenticated owner displaces a larger one that
+//! is above its fair share, idle holdings first. Strangers displace only strangers.
+//!
+//! A budget takes an [`Occupancy`] back by itself. It cannot do that with a [`Charge`], whose
+//! holder must end once it is [contended](Budget::contended) or
+//! [displaced](Charge::is_displaced). A reservation that does not fit waits in its owner's queue,
+//! and a freed amount goes to the smallest holder. Equal holders take turns.
+//!
+//! If all holdings can give way, a sole owner may use the [whole](Budget::displaceable) capacity.
+//! Others, such as watchers, can only be refused. [Their budget](Budget::new) keeps room instead:
 //!
 //! - **An owner holds at most as much as it leaves free.** One owner thus gets half of the
 //!   capacity, and each further one still finds room (Choudhury and Hahne, "Dynamic queue length
 //!   thresholds for shared-memory packet switches").
-//! - **A reservation that does not fit waits.** Each owner has its own queue.
-//! - **One charge at a time is exempt.** The waiting owners take turns to receive this exemption.
-//!   A reservation is therefore served even if it exceeds the capacity, as long as the member has
-//!   the memory for it ([`Budget::limit_exemption`]).
-//!
-//! The memory in use is at most the capacity plus the largest reservation. The budget never takes
-//! a charge back. A holder that makes no progress must end once it is [`Budget::contended`].
+//! - **One charge at a time is exempt.** The waiting owners take turns to receive this exemption,
+//!   except for strangers. A reservation is therefore served even if it exceeds the capacity, as
+//!   long as the member has the memory for it ([`Budget::limit_exemption`]). The amount in use is
+//!   at most the capacity plus the largest reservation.
+
+mod occupancy;
+mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,7 +30,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+
+use self::occupancy::Occupants;
+pub use self::occupancy::{Occupancy, Occupant};
+use self::rule::{Activity, Claim, Party};
 
 /// The interval at which a stalled holder compares its share with those of the waiting owners.
 const CONTENTION_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,6 +51,8 @@ pub enum Owner {
     Connection(u64),
     /// All callers without a user, while users are enabled.
     Anonymous,
+    /// A group of connections on which no caller is known yet. The number is a hash of its address.
+    Stranger(u64),
     /// The member's own tasks.
     #[default]
     Member,
@@ -50,6 +67,19 @@ impl Owner {
     /// Returns the owner that stands for the connection from this address.
     pub fn connection(address: RemoteAddress) -> Self {
         Self::Connection(hash(address))
+    }
+
+    /// Returns the owner that stands for the strangers with this origin.
+    pub fn stranger(origin: impl Hash) -> Self {
+        Self::Stranger(hash(origin))
+    }
+
+    /// Returns true if the owner has not proved that it may use the member.
+    pub fn is_stranger(self) -> bool {
+        match self {
+            Self::Anonymous | Self::Stranger(_) => true,
+            Self::User(_) | Self::Connection(_) | Self::Member => false,
+        }
     }
 }
 
@@ -90,6 +120,8 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
+    /// True if an owner need not leave anything free, and no exemption exists.
+    is_displaceable: bool,
     /// The part of the capacity that no owner holds.
     free: usize,
     /// The amount that the exemption covers, or 0 while no charge holds it.
@@ -102,15 +134,17 @@ struct State {
     by_need: BTreeSet<Need>,
     /// The waiting owners, in the order in which they receive the exemption.
     by_turn: BTreeMap<u64, Owner>,
-    /// The last ticket or turn that was issued.
+    occupants: Occupants,
+    /// The last number that was issued to a ticket, a turn or an occupant.
     counter: u64,
 }
 
 /// An entry of [`State::by_need`]. The order of the fields is the sort order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Need {
-    /// The free amount at which the owner's first waiter fits.
+    /// The free amount at which the owner's first waiter fits, if it must leave room.
     free: usize,
+    turn: u64,
     owner: Owner,
 }
 
@@ -123,6 +157,8 @@ struct Holding {
     queue: BTreeMap<u64, Waiter>,
     /// The owner's key in [`State::by_turn`], while it waits.
     turn: Option<u64>,
+    /// The number of waiters that were served.
+    served: u64,
 }
 
 /// A reservation that does not fit yet.
@@ -165,28 +201,27 @@ impl State {
     fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Holding) -> T) -> T {
         let holding = self.holdings.entry(owner).or_default();
         let held_before = holding.held;
-        let needed_before = holding.free_needed();
+        let need_before = holding.free_needed().zip(holding.turn);
 
         let result = change(holding);
         self.free = self.free + held_before - holding.held;
 
-        if let Some(free) = needed_before {
-            self.by_need.remove(&Need { free, owner });
+        if let Some((free, turn)) = need_before {
+            self.by_need.remove(&Need { free, turn, owner });
+            self.by_turn.remove(&turn);
         }
 
         if let Some(free) = holding.free_needed() {
             // The owner waits. It keeps its turn, or else receives the last one.
-            self.by_need.insert(Need { free, owner });
-            if holding.turn.is_none() {
+            let turn = *holding.turn.get_or_insert_with(|| {
                 self.counter += 1;
-                holding.turn = Some(self.counter);
-                self.by_turn.insert(self.counter, owner);
-            }
+                self.counter
+            });
+            self.by_need.insert(Need { free, turn, owner });
+            self.by_turn.insert(turn, owner);
         } else {
             // The owner does not wait, so it needs a holding only while it holds something.
-            if let Some(turn) = holding.turn.take() {
-                self.by_turn.remove(&turn);
-            }
+            holding.turn = None;
             if holding.held == 0 {
                 self.holdings.remove(&owner);
             }
@@ -197,6 +232,24 @@ impl State {
 
     fn held(&self, owner: Owner) -> usize {
         self.holdings.get(&owner).map_or(0, |holding| holding.held)
+    }
+
+    /// Returns the number of served waiters of an owner that still waits.
+    fn served(&self, owner: Owner) -> u64 {
+        self.holdings.get(&owner).map_or(0, |holding| holding.served)
+    }
+
+    /// Returns the claim of a waiting owner to a budget of this capacity.
+    fn claim_of(&self, owner: Owner, capacity: usize) -> Claim {
+        let holding = &self.holdings[&owner];
+
+        // If the owners must leave room, that room is as large as the share of each.
+        let shares = self.holdings.len() + usize::from(!self.is_displaceable);
+        Claim {
+            claimant: Party { owner, held: holding.held },
+            amount: holding.first_amount().unwrap_or(0),
+            fair_share: capacity / shares,
+        }
     }
 
     fn has_waiters(&self) -> bool {
@@ -211,8 +264,10 @@ impl State {
     /// Takes `amount` as if the capacity were smaller by `headroom`.
     fn try_take_leaving(&mut self, owner: Owner, amount: usize, headroom: usize) -> bool {
         let free = self.free.saturating_sub(headroom);
+        let is_displaceable = self.is_displaceable;
         self.update(owner, |holding| {
-            let fits = amount == 0 || free_needed(holding.held, amount) <= free;
+            let needed = if is_displaceable { amount } else { free_needed(holding.held, amount) };
+            let fits = amount == 0 || needed <= free;
             if fits {
                 holding.held += amount;
             }
@@ -231,9 +286,9 @@ impl State {
     fn serve_waiters(&mut self) {
         // If the smallest need does not fit, no other does.
         while let Some(&smallest) = self.by_need.first() {
-            if smallest.free <= self.free {
+            if self.fits(smallest) {
                 self.serve_first_waiter(smallest.owner, false);
-            } else if let Some(owner) = self.take_exemption_turn() {
+            } else if let Some(owner) = self.next_to_exempt() {
                 self.serve_first_waiter(owner, true);
             } else {
                 return;
@@ -241,21 +296,25 @@ impl State {
         }
     }
 
-    /// Removes the next owner that may receive the exemption from `by_turn`, and returns it.
-    fn take_exemption_turn(&mut self) -> Option<Owner> {
-        if self.exempt > 0 {
+    /// Returns true if the first waiter of an owner fits into the capacity.
+    fn fits(&self, need: Need) -> bool {
+        if !self.is_displaceable {
+            return need.free <= self.free;
+        }
+        self.holdings[&need.owner].first_amount().is_some_and(|amount| amount <= self.free)
+    }
+
+    /// Returns the next owner that may receive the exemption.
+    fn next_to_exempt(&self) -> Option<Owner> {
+        if self.exempt > 0 || self.is_displaceable {
             return None;
         }
 
         // An owner whose waiter is too large keeps its turn, but lets the others pass.
-        let holdings = &self.holdings;
-        let exempt_max = self.exempt_max;
-        let fits = |_: &u64, owner: &mut Owner| {
-            holdings[owner].first_amount().is_some_and(|amount| amount <= exempt_max)
+        let fits = |owner: &Owner| {
+            self.holdings[owner].first_amount().is_some_and(|amount| amount <= self.exempt_max)
         };
-
-        let (_, owner) = self.by_turn.extract_if(.., fits).next()?;
-        Some(owner)
+        self.by_turn.values().copied().filter(|owner| !owner.is_stranger()).find(fits)
     }
 
     /// Grants the amount of an owner's first waiter, from the exemption or from the capacity.
@@ -263,9 +322,11 @@ impl State {
         let grant = self.update(owner, |holding| {
             let (_, waiter) = holding.queue.pop_first().expect("a waiting owner has a waiter");
 
+            // The owner has used its turn. If it still waits, `update` gives it the last one.
+            holding.turn = None;
+            holding.served += 1;
+
             let grant = if is_exempt {
-                // The owner has used its turn. If it still waits, `update` gives it the last one.
-                holding.turn = None;
                 Grant { counted: 0, exempt: waiter.amount }
             } else {
                 holding.held += waiter.amount;
@@ -282,9 +343,20 @@ impl State {
 }
 
 impl Budget {
-    /// Creates a budget in which all of `capacity` is free.
+    /// Creates a budget for holdings that may not give way. Each owner leaves room for the others.
     pub fn new(capacity: usize) -> Self {
-        let state = State { free: capacity, exempt_max: usize::MAX, ..State::default() };
+        Self::of_kind(capacity, false)
+    }
+
+    /// Creates a budget for holdings that give way or end soon, such as connections or turns on a
+    /// thread. A sole owner may use all of it. It has no exemption, so no amount may exceed it.
+    pub fn displaceable(capacity: usize) -> Self {
+        Self::of_kind(capacity, true)
+    }
+
+    fn of_kind(capacity: usize, is_displaceable: bool) -> Self {
+        let state =
+            State { is_displaceable, free: capacity, exempt_max: usize::MAX, ..State::default() };
         let shared = Shared {
             state: Mutex::new(state),
             shortage: Notify::new(),
@@ -353,12 +425,42 @@ impl Budget {
         self.charge(owner, grant)
     }
 
-    /// Completes once a waiting owner has a claim to `charge`.
+    /// Reserves `amount` like [`Self::reserve`]. Returns `None` once the owner's queue has not
+    /// advanced for a whole `period`. A long queue of its own therefore fails no owner.
+    pub(crate) async fn reserve_unless_stuck(
+        &self,
+        owner: Owner,
+        amount: usize,
+        period: Duration,
+    ) -> Option<Charge> {
+        let mut ticket = self.enqueue(owner, amount);
+        loop {
+            let served = self.shared.state.lock().served(owner);
+            if let Ok(grant) = timeout(period, &mut ticket.grant).await {
+                return Some(self.charge(owner, grant.expect("only its ticket cancels a waiter")));
+            }
+            if self.shared.state.lock().served(owner) == served {
+                return None;
+            }
+        }
+    }
+
+    /// Completes once a waiting owner has a claim to `charge`, whose holder makes no progress.
     pub async fn contended(&self, charge: &Charge) {
+        self.until(|| charge.is_contended()).await;
+    }
+
+    /// Completes once `charge` [is displaced](Charge::is_displaced).
+    pub async fn displaced(&self, charge: &Charge) {
+        self.until(|| charge.is_displaced()).await;
+    }
+
+    /// Completes once `is_claimed` returns true, which it does only during a shortage.
+    async fn until(&self, is_claimed: impl Fn() -> bool) {
         loop {
             // Subscribe before the checks, so that a shortage that begins after them is not lost.
             let shortage = self.shared.shortage.notified();
-            if charge.is_contended() {
+            if is_claimed() {
                 return;
             }
 
@@ -480,30 +582,39 @@ impl Charge {
         self.is_exempt() && !self.budget.can_exempt(self.grant.exempt)
     }
 
-    /// Returns true if a waiting owner has a claim to this charge.
+    /// Returns true if a waiting owner has a claim to this charge, should it make no progress.
     ///
     /// An owner has a claim to the exemption, to its own charges, and to those of a larger holder.
     pub(crate) fn is_contended(&self) -> bool {
-        self.is_claimed(true)
+        self.is_claimed(Activity::Stalled, true)
     }
 
-    /// Returns true if an owner other than its own has a claim to this charge.
-    pub(crate) fn is_contended_by_others(&self) -> bool {
-        self.is_claimed(false)
+    /// Returns true if an owner other than its own has such a claim to this charge.
+    pub fn is_contended_by_others(&self) -> bool {
+        self.is_claimed(Activity::Stalled, false)
     }
 
-    fn is_claimed(&self, by_own_waiters: bool) -> bool {
+    /// Returns true if this charge must give way even though it is in use. Its owner is then a
+    /// stranger or above its fair share, and a smaller one waits.
+    pub fn is_displaced(&self) -> bool {
+        self.is_claimed(Activity::Busy, false)
+    }
+
+    fn is_claimed(&self, activity: Activity, by_own_waiters: bool) -> bool {
         if self.amount() == 0 {
             return false;
         }
 
+        // The exemption is beyond any share.
         let state = self.budget.shared.state.lock();
-        let held = state.held(self.owner);
+        let held = if self.is_exempt() { usize::MAX } else { state.held(self.owner) };
+        let holder = Party { owner: self.owner, held };
+
         state.by_turn.values().any(|&waiting| {
             if waiting == self.owner {
                 return by_own_waiters;
             }
-            self.is_exempt() || state.held(waiting) < held
+            state.claim_of(waiting, self.budget.capacity()).displaces(holder, activity)
         })
     }
 
@@ -616,6 +727,74 @@ mod tests {
             drop(holder);
             holder = (&mut waiters[next]).now_or_never().unwrap();
         }
+    }
+
+    #[test]
+    fn a_stranger_gets_no_exemption_and_has_no_claim_to_a_user() {
+        let budget = Budget::new(100);
+        let held = take_all(&budget, A);
+        let mut stranger = pin!(budget.reserve(Owner::Anonymous, 40));
+        assert!(stranger.as_mut().now_or_never().is_none());
+
+        let exempt = exempt(&budget, B);
+        assert!(!exempt.is_contended());
+        assert!(!held[0].is_contended());
+
+        drop(held);
+        assert!(stranger.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_sole_owner_uses_all_that_is_displaceable_until_another_waits() {
+        let budget = Budget::displaceable(50);
+        let small = budget.try_reserve(C, 10).unwrap();
+        let mut large = take_all(&budget, A);
+        assert_eq!(large.len(), 4);
+
+        let mut own = pin!(budget.reserve(A, 10));
+        assert!(own.as_mut().now_or_never().is_none());
+        assert!(!large[0].is_displaced());
+
+        let mut other = pin!(budget.reserve(B, 10));
+        assert!(other.as_mut().now_or_never().is_none());
+        assert!(large[0].is_displaced());
+        assert!(!small.is_displaced());
+
+        large.pop();
+        let granted = other.now_or_never();
+        assert!(granted.is_some());
+        assert!(own.now_or_never().is_none());
+    }
+
+    #[test]
+    fn equal_holders_and_strangers_take_turns() {
+        let budget = Budget::displaceable(1);
+        let mut holder = budget.try_reserve(A, 1).unwrap();
+        let owners = [A, A, Owner::Anonymous, Owner::Anonymous, B];
+        let mut waiters = owners.map(|owner| Box::pin(budget.reserve(owner, 1)));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+
+        for next in [0, 2, 4, 1, 3] {
+            drop(holder);
+            holder = (&mut waiters[next]).now_or_never().unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reservation_fails_only_once_its_queue_is_stuck() {
+        let budget = Budget::new(0);
+        let period = Duration::from_secs(10);
+        let hold = async |seconds| {
+            let charge = budget.reserve_unless_stuck(A, 1, period).await;
+            if charge.is_some() {
+                sleep(Duration::from_secs(seconds)).await;
+            }
+            charge.is_some()
+        };
+
+        let served = futures_util::future::join_all([7, 7, 7, 60, 7, 7].map(hold)).await;
+        assert_eq!(served, [true, true, true, true, false, false]);
+        assert_unused(&budget, 0);
     }
 
     #[test]

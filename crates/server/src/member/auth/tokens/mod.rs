@@ -184,7 +184,8 @@ impl Tokens {
         member: &LocalMember,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let work = self.signatures.run(Owner::Anonymous, work);
+        // The caller is not known yet, so all signatures share one queue.
+        let work = self.signatures.run(Owner::Member, work);
         member.in_time(work).await.map_err(|_| Error::TooManyRequests)?
     }
 }
