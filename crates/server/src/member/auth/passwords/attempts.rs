@@ -72,7 +72,8 @@ impl Attempts {
         let mut sources = self.sources.lock();
         if sources.len() >= SOURCES_MAX && !sources.contains_key(&address) {
             // If the map holds the only reference, the address has no attempt in progress.
-            sources.retain(|_, source| Arc::strong_count(source) > 1);
+            let now = Instant::now();
+            sources.retain(|_, source| Arc::strong_count(source) > 1 || source.is_delayed(now));
             if sources.len() >= SOURCES_MAX {
                 return None;
             }
@@ -83,6 +84,16 @@ impl Attempts {
             return None;
         }
         Some(source.clone())
+    }
+}
+
+impl Source {
+    /// Returns true while a delay is in effect. Forgetting the address would then reset it.
+    fn is_delayed(&self, now: Instant) -> bool {
+        self.queues.iter().any(|queue| {
+            let Ok(delay_end) = queue.try_lock() else { return true };
+            delay_end.is_some_and(|end| now < end)
+        })
     }
 }
 
@@ -134,6 +145,19 @@ mod tests {
         assert!(try_begin(&attempts, "fd00::1").is_none());
         assert!(try_begin(&attempts, "fd00::2").is_none());
         assert!(try_begin(&attempts, "fd00:0:0:1::1").is_some());
+    }
+
+    #[tokio::test]
+    async fn many_other_addresses_reset_no_delay() {
+        let attempts = Attempts::default();
+        let mut attempt = try_begin(&attempts, "fd00::1").unwrap();
+        (0..10_000).for_each(|_| attempt.fail());
+        drop(attempt);
+
+        for bits in 0..10_000 {
+            attempts.source(Some(Ipv4Addr::from_bits(bits).into())).unwrap();
+        }
+        assert!(try_begin(&attempts, "fd00::1").is_none());
     }
 
     #[test]
