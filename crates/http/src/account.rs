@@ -3,20 +3,27 @@
 //! A call that does not fit into the budget for streams is rejected, because waiting would need the
 //! same memory. The memory of each connection includes a few *spare* calls, which fit under any
 //! load. A login, an unlock or a keep-alive therefore always finds room.
+//!
+//! All strangers have one owner, which also pays for each call until its caller is checked. The
+//! calls of strangers therefore leave room for unchecked ones, and have a deadline.
 
 use std::future::poll_fn;
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
+use std::time::Duration;
 
 use http::Request;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 
 use crate::Error;
 use crate::budget::{Budgets, Charge, Owner};
 use crate::connections::Connection;
+use crate::slow_clients::REQUEST_TURN;
 
 /// The size up to which a request or a buffer is part of [`CALL_BYTES`].
 pub(crate) const PREPAID_REQUEST_BYTES: usize = 1024;
@@ -48,19 +55,30 @@ pub struct Accounts {
     budgets: Budgets,
     connection: Arc<Connection>,
     spares: Arc<Semaphore>,
+    /// The time limit for a stranger's call, and for a request whose queue does not advance.
+    wait_max: Duration,
 }
 
 impl Accounts {
     /// Creates the source for `connection`, whose calls are charged to `budgets`.
-    pub fn new(budgets: Budgets, connection: Arc<Connection>) -> Arc<Self> {
-        Arc::new(Self { budgets, connection, spares: Arc::new(Semaphore::new(SPARE_CALLS)) })
+    pub fn new(
+        budgets: Budgets,
+        connection: Arc<Connection>,
+        request_timeout: Duration,
+    ) -> Arc<Self> {
+        let spares = Arc::new(Semaphore::new(SPARE_CALLS));
+
+        // A waiting request must outlast the one that it displaces.
+        let wait_max = request_timeout.saturating_add(REQUEST_TURN);
+        Arc::new(Self { budgets, connection, spares, wait_max })
     }
 
     /// Returns the accounts of a connection without a socket, whose budgets each have `capacity`.
     #[cfg(any(test, feature = "testing"))]
     pub fn for_test(capacity: usize) -> Arc<Self> {
         let [streams, requests, responses] = [capacity; 3].map(crate::budget::Budget::new);
-        Self::new(Budgets { streams, requests, responses }, Connection::unlisted())
+        let budgets = Budgets { streams, requests, responses };
+        Self::new(budgets, Connection::unlisted(), Duration::from_secs(7))
     }
 
     /// Opens the account of a call whose state needs `bytes`. Returns `None` if it does not fit.
@@ -92,14 +110,20 @@ impl Accounts {
     }
 
     fn account(self: &Arc<Self>, owner: Owner, bytes: usize, payment: Payment) -> Arc<Account> {
-        let state = State { owner, lifetime: Lifetime::Short, payment, request: None };
-        Arc::new(Account {
+        let terms = Terms { owner, lifetime: Lifetime::Short, is_settled: false };
+        let account = Arc::new(Account {
             accounts: self.clone(),
             bytes,
-            state: Mutex::new(state),
+            state: Mutex::new(State { terms, payment, request: None }),
             has_overflowed: AtomicBool::new(false),
+            deadline: OnceLock::new(),
             task: OnceLock::new(),
-        })
+        });
+
+        if owner.is_stranger() {
+            account.start_deadline();
+        }
+        account
     }
 }
 
@@ -121,14 +145,15 @@ pub struct Account {
     state: Mutex<State>,
     /// True if received data was dropped, because no memory was left to keep it.
     has_overflowed: AtomicBool,
+    /// The handle whose drop cancels the deadline for strangers.
+    deadline: OnceLock<oneshot::Sender<()>>,
     /// The task of an HTTP/2 call. Aborting it resets the stream.
     pub task: OnceLock<AbortHandle>,
 }
 
 #[derive(Debug)]
 struct State {
-    owner: Owner,
-    lifetime: Lifetime,
+    terms: Terms,
     payment: Payment,
     request: Option<Charge>,
 }
@@ -154,7 +179,7 @@ impl Account {
         impl Drop for Executing {
             fn drop(&mut self) {
                 let mut state = self.0.state.lock();
-                if state.lifetime == Lifetime::Short {
+                if state.terms.lifetime == Lifetime::Short {
                     state.request = None;
                 }
             }
@@ -170,25 +195,32 @@ impl Account {
 
     /// Returns the owner of the call's charges.
     pub fn owner(&self) -> Owner {
-        self.state.lock().owner
+        self.terms().owner
     }
 
     /// Charges the call to its checked caller, before its request is read. Fails if neither that
     /// caller's share of the budget nor a spare call can hold it.
-    pub fn settle(&self, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
+    pub fn settle(self: &Arc<Self>, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
+        if owner.is_stranger() {
+            self.start_deadline();
+        }
+
+        let terms = Terms { owner, lifetime, is_settled: true };
         let mut state = self.state.lock();
-        if state.owner == owner && state.lifetime == lifetime {
+        let before = mem::replace(&mut state.terms, terms);
+
+        let is_paid = before.owner == owner
+            && before.lifetime == lifetime
+            && before.must_leave_room() == terms.must_leave_room();
+        if is_paid {
             return Ok(());
         }
-        state.owner = owner;
-        state.lifetime = lifetime;
 
         let streams = &self.accounts.budgets.streams;
-        let charge = match lifetime {
-            Lifetime::Short => streams.try_reserve(owner, self.bytes),
-            Lifetime::Essential | Lifetime::Lasting => {
-                streams.try_reserve_lasting(owner, self.bytes)
-            }
+        let charge = if terms.must_leave_room() || lifetime == Lifetime::Essential {
+            streams.try_reserve_lasting(owner, self.bytes)
+        } else {
+            streams.try_reserve(owner, self.bytes)
         };
 
         // The new payment replaces the one that was made for the presumed owner.
@@ -206,6 +238,37 @@ impl Account {
         Ok(())
     }
 
+    /// Ends the call at a deadline, if it then still belongs to a stranger.
+    fn start_deadline(self: &Arc<Self>) {
+        self.deadline.get_or_init(|| {
+            let (handle, dropped) = oneshot::channel();
+            let account = Arc::downgrade(self);
+            let wait_max = self.accounts.wait_max;
+
+            tokio::spawn(async move {
+                let is_late = timeout(wait_max, dropped).await.is_err();
+                if is_late && let Some(account) = account.upgrade() {
+                    account.on_deadline();
+                }
+            });
+            handle
+        });
+    }
+
+    fn on_deadline(&self) {
+        // The only essential stream that a stranger may open is a probe, which may last for ever.
+        let Terms { owner, lifetime, .. } = self.terms();
+        if !owner.is_stranger() || lifetime == Lifetime::Essential {
+            return;
+        }
+
+        // If the task has ended, only the connection still holds the response.
+        match self.task.get() {
+            Some(task) if !task.is_finished() => task.abort(),
+            Some(_) | None => self.connection().end_as_stalled(),
+        }
+    }
+
     /// Reserves the memory of a request. A short call waits its turn. Any other call would keep
     /// others waiting indefinitely, so its request is charged to its stream.
     pub(crate) async fn reserve_request(
@@ -214,7 +277,7 @@ impl Account {
         received: usize,
     ) -> Result<Charge, Error> {
         let budgets = &self.accounts.budgets;
-        let Terms { owner, lifetime } = self.terms();
+        let Terms { owner, lifetime, .. } = self.terms();
         if lifetime != Lifetime::Short {
             return budgets.streams.try_reserve_lasting(owner, bytes).ok_or(Error::Overloaded);
         }
@@ -240,9 +303,10 @@ impl Account {
         });
 
         // The overflow needs to end only a wait. After a grant, reading the body reports it.
+        let turn = budgets.requests.reserve_unless_stuck(owner, bytes, self.accounts.wait_max);
         tokio::select! {
             biased;
-            charge = budgets.requests.reserve(owner, bytes) => Ok(charge),
+            charge = turn => charge.ok_or(Error::Overloaded),
             () = overflow => Err(Error::Overloaded),
         }
     }
@@ -250,6 +314,11 @@ impl Account {
     /// Completes once another call waits for the memory of a request.
     pub(crate) async fn contended(&self, request: &Charge) {
         self.accounts.budgets.requests.contended(request).await;
+    }
+
+    /// Completes once a request must give way to another owner, even if it makes progress.
+    pub(crate) async fn displaced(&self, request: &Charge) {
+        self.accounts.budgets.requests.displaced(request).await;
     }
 
     /// Keeps the charge of a received request.
@@ -276,15 +345,24 @@ impl Account {
     }
 
     fn terms(&self) -> Terms {
-        let state = self.state.lock();
-        Terms { owner: state.owner, lifetime: state.lifetime }
+        self.state.lock().terms
     }
 }
 
 /// The conditions under which a call is charged.
+#[derive(Clone, Copy, Debug)]
 struct Terms {
     owner: Owner,
     lifetime: Lifetime,
+    /// True once the caller is checked. Until then, the owner is only presumed.
+    is_settled: bool,
+}
+
+impl Terms {
+    /// Returns true if the call's charges must leave room for other calls of the same owner.
+    fn must_leave_room(self) -> bool {
+        self.lifetime == Lifetime::Lasting || (self.is_settled && self.owner.is_stranger())
+    }
 }
 
 /// The charge for one buffer of a call. It never waits, and a small buffer is free.
@@ -308,18 +386,17 @@ impl Cover {
         }
 
         // An empty reservation always succeeds.
-        let Terms { owner, lifetime } = self.account.terms();
+        let terms = self.account.terms();
         if self.charge.is_none() {
-            self.charge = self.account.accounts.budgets.streams.try_reserve(owner, 0);
+            self.charge = self.account.accounts.budgets.streams.try_reserve(terms.owner, 0);
         }
         let Some(charge) = &mut self.charge else { return false };
 
-        // As in `Account::settle`, a lasting call has a limit of its own.
         let missing = bytes.saturating_sub(charge.amount());
         if missing == 0 {
             charge.shrink_to(bytes);
             true
-        } else if lifetime == Lifetime::Lasting {
+        } else if terms.must_leave_room() {
             charge.try_grow_lasting(missing)
         } else {
             charge.try_grow(missing)
@@ -340,8 +417,8 @@ mod tests {
         from_fn(|| open().filter(|account| account.settle(USER, lifetime).is_ok())).collect()
     }
 
-    #[test]
-    fn an_owner_with_all_watches_can_still_renew_and_unlock() {
+    #[tokio::test]
+    async fn an_owner_with_all_watches_can_still_renew_and_unlock() {
         let accounts = Accounts::for_test(160 * CALL_BYTES);
         let watches = open_all(&accounts, Lifetime::Lasting);
         let renewals = open_all(&accounts, Lifetime::Essential);
@@ -349,12 +426,49 @@ mod tests {
         assert_eq!([watches.len(), renewals.len(), unlocks.len()], [69, SPARE_CALLS, 10]);
     }
 
-    #[test]
-    fn anonymous_calls_leave_capacity_for_a_login_on_another_connection() {
+    #[tokio::test]
+    async fn the_calls_of_strangers_leave_room_for_the_first_calls_of_a_user() {
+        let accounts = Accounts::for_test(160 * CALL_BYTES);
+        let open = || accounts.open(Owner::Anonymous, CALL_BYTES);
+        let is_admitted =
+            |login: &Arc<Account>| login.settle(Owner::Anonymous, Lifetime::Short).is_ok();
+        let _logins: Vec<_> = from_fn(|| open().filter(is_admitted)).collect();
+
+        let unchecked: Vec<_> = from_fn(open).collect();
+        assert_eq!(unchecked.len(), 11);
+        assert!(unchecked.iter().all(|call| call.settle(USER, Lifetime::Short).is_ok()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_calls_of_strangers_end_at_the_deadline() {
+        let accounts = Accounts::for_test(160 * CALL_BYTES);
+        let cases = [
+            (Owner::Anonymous, None, true),
+            (Owner::Anonymous, Some((Owner::Anonymous, Lifetime::Short)), true),
+            (USER, Some((Owner::Anonymous, Lifetime::Lasting)), true),
+            (Owner::Anonymous, Some((Owner::Anonymous, Lifetime::Essential)), false),
+            (Owner::Anonymous, Some((USER, Lifetime::Lasting)), false),
+        ];
+
+        for (presumed, settled, is_ended) in cases {
+            let account = accounts.open(presumed, CALL_BYTES).unwrap();
+            let task = tokio::spawn(std::future::pending::<()>());
+            account.task.set(task.abort_handle()).unwrap();
+            if let Some((owner, lifetime)) = settled {
+                account.settle(owner, lifetime).unwrap();
+            }
+
+            let ended = timeout(2 * accounts.wait_max, task).await;
+            assert_eq!(ended.is_ok(), is_ended, "{settled:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn anonymous_calls_leave_capacity_for_a_login_on_another_connection() {
         let accounts = Accounts::for_test(160 * CALL_BYTES);
         let flood = Vec::from_iter(from_fn(|| accounts.open(Owner::Anonymous, CALL_BYTES)));
         assert_eq!(flood.len(), 80 + SPARE_CALLS);
-        let other = Accounts::new(accounts.budgets.clone(), Connection::unlisted());
+        let other = Accounts::new(accounts.budgets.clone(), Connection::unlisted(), Duration::ZERO);
         assert!(other.open(Owner::Anonymous, CALL_BYTES).is_some());
         assert!(other.open(Owner::Anonymous, SPARE_BYTES_MAX + 1).is_none());
     }

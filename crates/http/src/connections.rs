@@ -1,28 +1,20 @@
-//! The limit on client connections, and the choice of connections to close at that limit.
+//! The limit on client connections, which share their slots by the rule of a [`Budget`].
 //!
 //! Each connection uses a file descriptor and some memory. Legitimate clients stay idle for hours,
 //! so there is no idle timeout. However, a new connection must soon send a request or complete the
 //! HTTP/2 handshake.
 //!
-//! A connection is *anonymous* until it is established, and a call on it has identified a user. If
-//! users are disabled, any call on a client URL is enough. The connections of a user beyond its
-//! share stay anonymous. Near the limit, anonymous connections are closed first, even with active
-//! calls. Then idle connections are closed, beginning with those idle the longest. A new connection
-//! thus never waits for silent ones.
-//!
-//! A user's connection with an active call is closed only if it has left a response unread, and
-//! other clients need its resources ([`crate::delivery`]). The last few connections below the limit
-//! are reserved for health probes, so that a busy member is not mistaken for a dead one.
+//! A new connection is *anonymous*, and always receives a stranger's slot. Once it is established,
+//! and a call on it has identified a user, it claims a slot of that user. If users are disabled,
+//! any call on a client URL is enough, and the connection is its own owner. If the claim fails, the
+//! connection is still served, but stays anonymous. Probes and logins therefore always get in.
 //!
 //! The metrics URLs have their own, smaller table, in which all connections are anonymous.
 //!
 //! There is no per-address limit, because all clients behind a proxy or a NAT have the same
-//! address. However, the address with the most anonymous connections loses its own first.
-//! Established connections are ranked apart, so that idle gRPC channels outlast a flood.
+//! address. However, the anonymous connections of each address have their own owner. Established
+//! ones have a second owner, so that idle gRPC channels outlast a flood.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -32,7 +24,7 @@ use quorate_net::RemoteAddress;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::budget::{Budget, Charge, Owner};
+use crate::budget::{Budget, Occupancy, Occupant, Owner};
 use crate::delivery::Outgoing;
 
 /// The bounds on the number of connections to metrics URLs.
@@ -44,6 +36,12 @@ const METRICS_DIVISOR: usize = 8;
 
 /// The file descriptors reserved for the log, peer connections and other internal uses.
 const DESCRIPTORS_RESERVED: usize = 128;
+
+/// The ratio of a table's descriptors to those that it keeps for connections that are closing.
+const CLOSING_DIVISOR: usize = 32;
+
+/// The number of such descriptors in a small table.
+const CLOSING_MIN: usize = 4;
 
 /// The time in which a new connection must send a request or complete the HTTP/2 handshake.
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
@@ -76,31 +74,14 @@ impl ConnectionTables {
 /// The table of open connections.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    /// The permits, of which each open connection holds one.
-    slots: Arc<Semaphore>,
-    /// The connections of identified users. One user may have three quarters of the slots.
-    users: Budget,
-    /// The number of open connections above which some are evicted.
-    evict_threshold: usize,
-    /// The number of open connections above which new ones serve only probes.
-    probe_threshold: usize,
-    /// The number of connections to evict at a time.
-    batch: usize,
+    /// The permits, of which each connection holds one until it has closed.
+    descriptors: Arc<Semaphore>,
+    /// The slots of the connections that were not evicted.
+    slots: Budget,
     /// The time limit for the first call on a connection.
     first_call_max: Duration,
-    open: Mutex<Open>,
     /// The reference point of [`Connection::idle_since`].
     epoch: Instant,
-}
-
-/// The open connections of a table.
-#[derive(Debug, Default)]
-struct Open {
-    /// The key of the next connection.
-    next_number: u64,
-    connections: BTreeMap<u64, Arc<Connection>>,
-    /// The number of connections that were evicted, but have not closed yet.
-    ending: usize,
 }
 
 /// An open connection.
@@ -114,15 +95,18 @@ pub struct Connection {
     calls: AtomicUsize,
     /// True once a call on the connection was allowed to use the member's data.
     is_identified: AtomicBool,
-    user: OnceLock<FirstUser>,
-    /// The table's [`Connections::users`].
-    users: Budget,
+    /// The first user that has called on the connection.
+    user: OnceLock<Owner>,
+    /// The connection's part of [`Connections::slots`], while it has a [`Slot`].
+    occupancy: Mutex<Option<Occupancy>>,
+    /// True once the connection has claimed the slot of an authenticated owner.
+    has_claimed: AtomicBool,
+    /// True until such a claim succeeds.
+    is_anonymous: AtomicBool,
     /// The time when the last call ended or the connection opened, in milliseconds since `epoch`.
     idle_since: AtomicU64,
-    /// True if the connection serves only probes.
-    is_for_probes: bool,
-    /// True once the table has evicted the connection.
-    is_ending: AtomicBool,
+    /// True once another connection has received its slot.
+    is_evicted: AtomicBool,
     /// True if the client has stopped reading, so the connection closes despite active calls.
     is_stalled: AtomicBool,
     /// True once the HTTP/2 handshake, a request, or the start of a large request is complete.
@@ -131,149 +115,43 @@ pub struct Connection {
     end: Notify,
 }
 
-/// The first user that has called on a connection.
-#[derive(Debug)]
-struct FirstUser {
-    owner: Owner,
-    /// The connection's part of [`Connections::users`].
-    _charge: Charge,
-}
-
 /// An open connection's share of the connection limit, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Slot {
     connections: Arc<Connections>,
-    /// The connection's key in [`Open::connections`].
-    number: u64,
     connection: Arc<Connection>,
     /// The deadline for the first call.
     first_call_by: Instant,
-    _permit: OwnedSemaphorePermit,
+    _descriptor: OwnedSemaphorePermit,
 }
 
 impl Connections {
-    /// Creates a table for at most `slots` connections.
-    pub(crate) fn new(slots: usize, first_call_max: Duration) -> Arc<Self> {
+    /// Creates a table for at most `descriptors` connections.
+    pub(crate) fn new(descriptors: usize, first_call_max: Duration) -> Arc<Self> {
+        // A new connection should not wait until the one that it evicts has closed.
+        let closing = (descriptors / CLOSING_DIVISOR).max(CLOSING_MIN).min(descriptors / 2);
+
         Arc::new(Self {
-            slots: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
-            // An owner receives half of a budget, which gives three quarters of the slots.
-            users: Budget::new(slots + slots / 2),
-            evict_threshold: slots - slots / 10,
-            probe_threshold: slots - slots / 32,
-            // Each eviction visits all connections, so a large table evicts several at once.
-            batch: (slots / 100).max(1),
+            descriptors: Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS))),
+            slots: Budget::displaceable(descriptors - closing),
             first_call_max,
-            open: Mutex::default(),
             epoch: Instant::now(),
         })
     }
 
-    /// Waits for a free slot.
-    pub(crate) async fn reserve(&self) -> OwnedSemaphorePermit {
-        self.slots.clone().acquire_owned().await.expect("the semaphore is never closed")
-    }
+    /// Registers an accepted connection, and evicts another if the table is full. Waits while too
+    /// many evicted connections are still closing.
+    pub(crate) async fn open(self: &Arc<Self>, address: RemoteAddress) -> Slot {
+        let descriptor = self.descriptors.clone().acquire_owned().await;
+        let descriptor = descriptor.expect("the semaphore is never closed");
 
-    /// Registers an accepted connection. If too many are open, closes some others.
-    pub(crate) fn open(
-        self: &Arc<Self>,
-        permit: OwnedSemaphorePermit,
-        address: RemoteAddress,
-    ) -> Slot {
-        let mut open = self.open.lock();
-
-        // Evicted connections are excluded, because they will soon free their slots.
-        // The last slots serve only probes, so that a full member still answers its health checks.
-        let staying = open.connections.len() - open.ending;
-        let is_for_probes = staying >= self.probe_threshold;
-        let connection = Arc::new(Connection::new(self, address, is_for_probes));
-
-        // The new connection is not listed yet, so it cannot be evicted itself.
-        if staying >= self.evict_threshold {
-            open.evict(self.batch);
-        }
-
-        let number = open.next_number;
-        open.next_number += 1;
-        open.connections.insert(number, connection.clone());
+        let connection = Arc::new(Connection::new(self.epoch, address));
+        let occupancy = self.slots.occupy(connection.stranger(), connection.clone());
+        *connection.occupancy.lock() = occupancy;
 
         let first_call_by = Instant::now() + self.first_call_max;
-        Slot { connections: self.clone(), number, connection, first_call_by, _permit: permit }
+        Slot { connections: self.clone(), connection, first_call_by, _descriptor: descriptor }
     }
-}
-
-impl Open {
-    /// Closes up to `count` connections, in the order that the module's comment describes.
-    fn evict(&mut self, count: usize) {
-        // The order among the chosen ones does not matter, so they need no sorting.
-        let mut chosen = self.candidates();
-        if count < chosen.len() {
-            chosen.select_nth_unstable_by_key(count, |candidate| candidate.rank);
-            chosen.truncate(count);
-        }
-
-        let evicted = chosen.len();
-        for Candidate { connection, .. } in chosen {
-            connection.is_ending.store(true, Ordering::Relaxed);
-            connection.end.notify_one();
-        }
-        self.ending += evicted;
-    }
-
-    /// Returns the connections that may be evicted, which are the anonymous and the idle ones.
-    fn candidates(&self) -> Vec<Candidate<'_>> {
-        // The largest crowd of anonymous connections is evicted first, so all are counted first.
-        let mut crowd_sizes = BTreeMap::<Crowd, usize>::new();
-        for connection in self.staying() {
-            if connection.is_anonymous() {
-                *crowd_sizes.entry(connection.crowd()).or_default() += 1;
-            }
-        }
-
-        let mut candidates = Vec::new();
-        for connection in self.staying() {
-            let crowd_size = if connection.is_anonymous() {
-                // The connection may have become established since it was counted.
-                crowd_sizes.get(&connection.crowd()).copied().unwrap_or(0)
-            } else if connection.is_idle() {
-                // An identified connection belongs to no crowd, and is evicted last.
-                0
-            } else {
-                continue;
-            };
-
-            let idle_since = connection.idle_since.load(Ordering::Relaxed);
-            let rank = Rank { crowd_size: Reverse(crowd_size), idle_since };
-            candidates.push(Candidate { rank, connection });
-        }
-        candidates
-    }
-
-    /// Returns the connections that were not evicted.
-    fn staying(&self) -> impl Iterator<Item = &Connection> {
-        let all = self.connections.values().map(Arc::as_ref);
-        all.filter(|connection| !connection.is_ending.load(Ordering::Relaxed))
-    }
-}
-
-/// A connection that may be evicted.
-struct Candidate<'a> {
-    rank: Rank,
-    connection: &'a Connection,
-}
-
-/// The position in the order of eviction, lowest first. The order of the fields is the sort order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    /// The size of the connection's [`Crowd`], or 0 if it is not anonymous.
-    crowd_size: Reverse<usize>,
-    idle_since: u64,
-}
-
-/// A group of anonymous connections that are counted together.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Crowd {
-    address: IpAddr,
-    is_established: bool,
 }
 
 impl Slot {
@@ -311,27 +189,36 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut open = self.connections.open.lock();
-        open.connections.remove(&self.number);
-        if self.connection.is_ending.load(Ordering::Relaxed) {
-            open.ending -= 1;
-        }
+        // The budget and the connection refer to each other until now.
+        *self.connection.occupancy.lock() = None;
+    }
+}
+
+impl Occupant for Connection {
+    fn idle_since(&self) -> Option<u64> {
+        if self.is_idle() { Some(self.idle_since.load(Ordering::Relaxed)) } else { None }
+    }
+
+    fn displace(&self) {
+        self.is_evicted.store(true, Ordering::Relaxed);
+        self.end.notify_one();
     }
 }
 
 impl Connection {
-    /// Creates an anonymous and idle connection for `table`.
-    fn new(table: &Connections, address: RemoteAddress, is_for_probes: bool) -> Self {
+    /// Creates an anonymous and idle connection.
+    fn new(epoch: Instant, address: RemoteAddress) -> Self {
         Self {
-            epoch: table.epoch,
+            epoch,
             address,
             calls: AtomicUsize::new(0),
             is_identified: AtomicBool::new(false),
             user: OnceLock::new(),
-            users: table.users.clone(),
-            idle_since: AtomicU64::new(milliseconds_since(table.epoch)),
-            is_for_probes,
-            is_ending: AtomicBool::new(false),
+            occupancy: Mutex::new(None),
+            has_claimed: AtomicBool::new(false),
+            is_anonymous: AtomicBool::new(true),
+            idle_since: AtomicU64::new(milliseconds_since(epoch)),
+            is_evicted: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
             is_established: AtomicBool::new(false),
             end: Notify::new(),
@@ -341,8 +228,7 @@ impl Connection {
     /// Returns a connection that belongs to no table.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn unlisted() -> Arc<Self> {
-        let table = Connections::new(100, FIRST_CALL_MAX);
-        Arc::new(Self::new(&table, RemoteAddress::Unix(1), false))
+        Arc::new(Self::new(Instant::now(), RemoteAddress::Unix(1)))
     }
 
     /// Returns true if no call is active.
@@ -354,43 +240,66 @@ impl Connection {
         self.is_identified.load(Ordering::Relaxed)
     }
 
-    /// Returns true until the connection is both identified and established.
+    /// Returns true while the connection has a stranger's slot.
     pub fn is_anonymous(&self) -> bool {
-        !(self.is_identified() && self.is_established())
+        self.is_anonymous.load(Ordering::Relaxed)
     }
 
-    /// Returns the group in which the connection is counted while it is anonymous.
-    fn crowd(&self) -> Crowd {
-        Crowd { address: self.address.ip(), is_established: self.is_established() }
+    /// Returns the owner of the connection while it is anonymous.
+    fn stranger(&self) -> Owner {
+        Owner::stranger((self.address.ip(), self.is_established()))
     }
 
     /// Records that a caller on this connection may use the member's data.
     pub fn on_identified(&self) {
-        self.is_identified.store(true, Ordering::Relaxed);
+        if self.is_anonymous() {
+            self.is_identified.store(true, Ordering::Relaxed);
+            self.maybe_claim_slot();
+        }
     }
 
-    /// Records that a user has called. Beyond that user's share, the connection stays anonymous.
+    /// Records that a user has called.
     pub fn on_user(&self, user: Owner) {
-        let Some(charge) = self.users.try_reserve(user, 1) else { return };
-
-        // If the connection already has a user, this drops the new charge.
-        self.user.set(FirstUser { owner: user, _charge: charge }).ok();
+        self.user.get_or_init(|| user);
         self.on_identified();
     }
 
     /// Returns the first user on this connection.
     pub fn user(&self) -> Option<Owner> {
-        self.user.get().map(|user| user.owner)
+        self.user.get().copied()
+    }
+
+    /// Moves the connection to the owner that it has now, if the rule allows that.
+    fn maybe_claim_slot(&self) {
+        let mut occupancy = self.occupancy.lock();
+        let Some(occupancy) = occupancy.as_mut() else { return };
+        if !self.is_anonymous() || !self.is_established() {
+            return;
+        }
+
+        // The search for a connection to evict is costly, so later calls take only a free slot.
+        let may_claim = self.is_identified()
+            && (!self.has_claimed.load(Ordering::Relaxed) || occupancy.budget().has_vacancy());
+        if may_claim {
+            self.has_claimed.store(true, Ordering::Relaxed);
+            let owner = self.user().unwrap_or(Owner::connection(self.address));
+            let is_granted = occupancy.transfer(owner);
+            self.is_anonymous.store(!is_granted, Ordering::Relaxed);
+        }
+
+        if self.is_anonymous() {
+            occupancy.transfer(self.stranger());
+        }
     }
 
     /// Returns true if the connection was closed to make room for others.
     pub(crate) fn is_evicted(&self) -> bool {
-        self.is_ending.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed)
+        self.is_evicted.load(Ordering::Relaxed)
     }
 
     /// Returns true if the connection was evicted while anonymous. It gets no graceful shutdown.
     pub(crate) fn is_evicted_anonymous(&self) -> bool {
-        self.is_ending.load(Ordering::Relaxed) && self.is_anonymous()
+        self.is_evicted() && self.is_anonymous()
     }
 
     /// Closes the connection despite its active calls.
@@ -401,12 +310,15 @@ impl Connection {
 
     /// Returns true if the connection may be dropped after the grace period.
     pub(crate) fn can_end(&self) -> bool {
-        self.is_idle() || self.is_stalled.load(Ordering::Relaxed) || self.is_evicted_anonymous()
+        self.is_idle() || self.is_stalled.load(Ordering::Relaxed) || self.is_evicted()
     }
 
     /// Records that the client has done more than a silent or trickling one would.
     pub(crate) fn establish(&self) {
-        self.is_established.store(true, Ordering::Relaxed);
+        if !self.is_established() {
+            self.is_established.store(true, Ordering::Relaxed);
+            self.maybe_claim_slot();
+        }
     }
 
     pub(crate) fn is_established(&self) -> bool {
@@ -416,10 +328,6 @@ impl Connection {
     /// Records the start of a call.
     pub fn begin_call(self: &Arc<Self>, outgoing: Arc<Outgoing>) -> ActiveCall {
         self.calls.fetch_add(1, Ordering::Relaxed);
-        if self.is_for_probes {
-            // Close the connection after this call, to free the slot for the next probe.
-            self.end.notify_one();
-        }
         ActiveCall { connection: self.clone(), outgoing }
     }
 }
@@ -431,13 +339,6 @@ pub struct ActiveCall {
     pub connection: Arc<Connection>,
     /// The state of the call's response.
     pub outgoing: Arc<Outgoing>,
-}
-
-impl ActiveCall {
-    /// Returns true if the connection serves only probes.
-    pub fn is_for_probes(&self) -> bool {
-        self.connection.is_for_probes
-    }
 }
 
 impl Drop for ActiveCall {
@@ -455,6 +356,7 @@ fn milliseconds_since(epoch: Instant) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::pin::Pin;
+    use std::sync::atomic::AtomicU16;
     use std::task::Context;
 
     use bytes::Bytes;
@@ -464,7 +366,12 @@ mod tests {
     use super::*;
     use crate::delivery::CallBody;
 
+    /// The slots of a table of 100 descriptors, and those that authenticated owners may hold.
+    const SLOTS: usize = 96;
+    const USER_SLOTS: usize = 90;
+
     const HOST: RemoteAddress = RemoteAddress::Unix(1);
+    const ROOT: Owner = Owner::User(0);
 
     fn user_call(slot: &Slot) -> ActiveCall {
         slot.connection.establish();
@@ -472,82 +379,115 @@ mod tests {
         slot.connection.begin_call(Arc::default())
     }
 
+    /// Opens connections of one host, each from its own port.
     async fn open(connections: &Arc<Connections>, count: usize) -> Vec<Slot> {
+        static PORT: AtomicU16 = AtomicU16::new(1);
+
         let mut slots = Vec::new();
         for _ in 0..count {
-            slots.push(connections.open(connections.reserve().await, HOST));
+            let port = PORT.fetch_add(1, Ordering::Relaxed);
+            slots.push(connections.open(RemoteAddress::Tcp(([10, 0, 0, 1], port).into())).await);
         }
         slots
     }
 
-    fn ending(slots: &[Slot]) -> Vec<usize> {
-        let is_ending = |slot: &Slot| slot.connection.is_ending.load(Ordering::Relaxed);
-        (0..slots.len()).filter(|&slot| is_ending(&slots[slot])).collect()
+    /// Opens `count` connections with an active call, and closes those in `busy` that are evicted.
+    async fn flood(
+        connections: &Arc<Connections>,
+        busy: &mut Vec<(ActiveCall, Slot)>,
+        user: Option<Owner>,
+        count: usize,
+    ) {
+        for _ in 0..count {
+            let slot = connections.open(HOST).await;
+            slot.connection.establish();
+            if let Some(user) = user {
+                slot.connection.on_user(user);
+            }
+
+            busy.push((slot.connection.begin_call(Arc::default()), slot));
+            busy.retain(|(_, slot)| !slot.connection.is_evicted());
+        }
     }
 
-    fn has_been_idle_since(slot: &Slot, time: u64) {
-        drop(user_call(slot));
-        slot.connection.idle_since.store(time, Ordering::Relaxed);
+    fn evicted(slots: &[Slot]) -> Vec<usize> {
+        (0..slots.len()).filter(|&slot| slots[slot].connection.is_evicted()).collect()
+    }
+
+    fn held(busy: &[(ActiveCall, Slot)], user: Owner) -> usize {
+        let connections = busy.iter().map(|(_, slot)| &slot.connection);
+        connections.filter(|held| !held.is_anonymous() && held.user() == Some(user)).count()
     }
 
     #[tokio::test]
-    async fn idle_connections_end_only_when_there_are_many() {
+    async fn without_users_only_idle_connections_give_way_beginning_with_the_longest_idle() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
-        let mut slots = open(&connections, 90).await;
-        assert!(ending(&slots).is_empty(), "the limit is not reached");
+        let mut slots = open(&connections, USER_SLOTS + 3).await;
+        let mut calls: Vec<_> = slots[..USER_SLOTS].iter().map(user_call).collect();
 
-        for (time, slot) in slots.iter().enumerate() {
-            has_been_idle_since(slot, 100 - time as u64);
+        for (position, idle_since) in [(20, 1), (10, 2)] {
+            calls.remove(position);
+            slots[position].connection.idle_since.store(idle_since, Ordering::Relaxed);
         }
-        slots.extend(open(&connections, 1).await);
-        assert_eq!(ending(&slots), [89], "it was idle for the longest time");
+        assert!(evicted(&slots).is_empty());
 
-        let call = slots[88].connection.begin_call(Arc::default());
-        slots.extend(open(&connections, 1).await);
-        assert_eq!(ending(&slots), [89, 90], "it never had a call");
+        calls.push(user_call(&slots[USER_SLOTS]));
+        assert_eq!(evicted(&slots), [20]);
 
-        slots.truncate(90);
-        slots.extend(open(&connections, 1).await);
-        has_been_idle_since(&slots[90], 1000);
-        slots.extend(open(&connections, 1).await);
-        assert_eq!(ending(&slots), [87, 89], "the one before has a call");
-        drop(call);
+        calls.extend(slots[USER_SLOTS + 1..].iter().map(user_call));
+        assert_eq!(evicted(&slots), [10, 20]);
+
+        // The last connection has found no slot, and takes the next free one.
+        let last = slots.pop().unwrap();
+        assert!(last.connection.is_anonymous());
+        slots.remove(0);
+        drop(user_call(&last));
+        assert!(!last.connection.is_anonymous());
     }
 
     #[tokio::test]
-    async fn unused_connections_never_block_new_ones() {
+    async fn strangers_displace_only_strangers_and_the_largest_crowd_goes_first() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
-        let mut silent = open(&connections, 90).await;
+        let others = open(&connections, 2).await;
+        drop(user_call(&others[0]));
 
-        for _ in 0..1000 {
-            let new = connections.open(connections.reserve().await, HOST);
-            assert!(!new.connection.is_for_probes);
-            silent.retain(|slot| !slot.connection.is_ending.load(Ordering::Relaxed));
-            silent.push(new);
-        }
-
-        assert_eq!(silent.len(), 90);
+        let mut strangers = Vec::new();
+        flood(&connections, &mut strangers, None, 500).await;
+        assert_eq!(strangers.len(), SLOTS - others.len());
+        assert!(evicted(&others).is_empty());
     }
 
     #[tokio::test]
-    async fn anonymous_calls_keep_no_slot_and_the_largest_crowd_goes_first() {
+    async fn root_gets_in_and_stays_although_users_hold_all_slots_and_strangers_flood() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
-        let user = open(&connections, 1).await;
-        has_been_idle_since(&user[0], 0);
+        let [first, second] = [1, 2].map(Owner::User);
+        let mut busy = Vec::new();
 
-        let other_host = RemoteAddress::Tcp(([10, 0, 0, 1], 1).into());
-        let probe = connections.open(connections.reserve().await, other_host);
+        flood(&connections, &mut busy, Some(first), 200).await;
+        assert_eq!(held(&busy, first), USER_SLOTS);
+        flood(&connections, &mut busy, Some(second), 200).await;
+        assert_eq!([held(&busy, first), held(&busy, second)], [USER_SLOTS / 2; 2]);
 
-        let mut attackers: Vec<(ActiveCall, Slot)> = Vec::new();
-        for _ in 0..500 {
-            let new = connections.open(connections.reserve().await, HOST);
-            attackers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());
-            attackers.push((new.connection.begin_call(Arc::default()), new));
+        // Strangers from the same address keep arriving during the login.
+        let root = connections.open(HOST).await;
+        root.connection.establish();
+        flood(&connections, &mut busy, None, SLOTS - USER_SLOTS - 1).await;
+        root.connection.on_user(ROOT);
+
+        for user in [None, Some(first), Some(second)] {
+            flood(&connections, &mut busy, user, 200).await;
         }
+        assert!(!root.connection.is_anonymous());
+        assert!(!root.connection.is_evicted());
+        assert_eq!(held(&busy, first) + held(&busy, second), USER_SLOTS - 1);
+    }
 
-        assert_eq!(attackers.len(), 88);
-        assert!(ending(&user).is_empty());
-        assert!(ending(&[probe]).is_empty());
+    #[tokio::test]
+    async fn a_closed_connection_is_freed() {
+        let slot = Connections::new(100, FIRST_CALL_MAX).open(HOST).await;
+        let connection = Arc::downgrade(slot.connection());
+        drop(slot);
+        assert!(connection.upgrade().is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -565,41 +505,6 @@ mod tests {
         drop(written);
         assert!(timeout(Duration::from_mins(1), slots[0].end()).await.is_err());
         slots[1].end().await;
-    }
-
-    #[tokio::test]
-    async fn one_user_cannot_keep_all_slots() {
-        let connections = Connections::new(100, FIRST_CALL_MAX);
-        let mut slots = Vec::new();
-        let mut calls = Vec::new();
-        for _ in 0..500 {
-            let new = connections.open(connections.reserve().await, HOST);
-            new.connection.establish();
-            new.connection.on_user(Owner::User(1));
-            calls.push(new.connection.begin_call(Arc::default()));
-            slots.push(new);
-            slots.retain(|slot| !slot.connection.is_evicted_anonymous());
-        }
-
-        assert!(!calls.iter().any(ActiveCall::is_for_probes));
-        assert_eq!(slots.iter().filter(|slot| !slot.connection.is_anonymous()).count(), 75);
-    }
-
-    #[tokio::test]
-    async fn the_last_slots_are_for_probes() {
-        let connections = Connections::new(100, FIRST_CALL_MAX);
-        let mut busy = Vec::new();
-        let mut calls = Vec::new();
-        for position in 0..97 {
-            busy.extend(open(&connections, 1).await);
-            calls.push(user_call(&busy[position]));
-        }
-        assert!(!calls.iter().any(ActiveCall::is_for_probes));
-
-        let last = connections.open(connections.reserve().await, HOST);
-        let call = last.connection.begin_call(Arc::default());
-        assert!(call.is_for_probes());
-        last.end().await;
     }
 
     #[tokio::test]

@@ -31,6 +31,8 @@ pub(crate) enum Contention {
     CallWaits,
     /// A call of another client waits for its resource.
     OtherClientWaits,
+    /// Its owner is above its fair share, and a smaller one waits.
+    Displaced,
     /// It exceeds the budget, and the member no longer has the memory for that.
     OutOfMemory,
     /// It may keep compacted values alive, and those exceed the spare memory.
@@ -59,9 +61,14 @@ const fn limit(holder: Holder, contention: Contention, measure: Measure, seconds
     Limit { holder, contention, measure, max: Duration::from_secs(seconds) }
 }
 
+/// The time for which a request that keeps its minimum rate cannot be displaced.
+pub(crate) const REQUEST_TURN: Duration = Duration::from_secs(10);
+
 /// The limits on the calls of slow clients. `docs/using/api.md` describes them for users.
-const LIMITS: [Limit; 9] = [
+const LIMITS: [Limit; 10] = [
     limit(Holder::Request, Contention::CallWaits, Measure::Lag, 5),
+    // Progress does not restart this time, so it limits the whole duration.
+    limit(Holder::Request, Contention::Displaced, Measure::Pause, REQUEST_TURN.as_secs()),
     limit(Holder::Response, Contention::OtherClientWaits, Measure::Lag, 10),
     // One client's responses may take turns, so a slow link is enough for any number of them.
     limit(Holder::Response, Contention::CallWaits, Measure::ConnectionPause, 10),
@@ -130,6 +137,16 @@ pub async fn overdue(holder: Holder, delay: Delay, contended: impl Future<Output
     }
 }
 
+/// Completes when a holder must end despite its progress. `displaced` completes once its owner
+/// must give way.
+pub(crate) async fn turn_over(holder: Holder, displaced: impl Future<Output = ()>) {
+    match time_left(holder, Contention::Displaced, Delay::default()) {
+        Some(time) => sleep(time).await,
+        None => pending().await,
+    }
+    displaced.await;
+}
+
 /// The progress of one holder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Meter {
@@ -189,7 +206,8 @@ mod tests {
 
     use super::*;
 
-    const CONTENTIONS: [Contention; 6] = [
+    const CONTENTIONS: [Contention; 7] = [
+        Contention::Displaced,
         Contention::None,
         Contention::CallWaits,
         Contention::OtherClientWaits,
@@ -237,8 +255,9 @@ mod tests {
             let is_behind = self.credit == 0;
 
             match (self.holder, contention) {
+                (Holder::Request, Contention::Displaced) => 10 <= seconds,
                 (Holder::Request, _) => contention == Contention::CallWaits && is_behind,
-                (Holder::Response, Contention::None) => false,
+                (Holder::Response, Contention::None | Contention::Displaced) => false,
                 (Holder::Response, Contention::OtherClientWaits) => is_behind,
                 (Holder::Response, Contention::CallWaits) => 10 <= seconds,
                 (Holder::Response, Contention::RetainsValues) => 1 <= seconds,

@@ -17,7 +17,8 @@ use tonic::codegen::StdError;
 
 use crate::Error;
 use crate::account::{Account, PREPAID_REQUEST_BYTES};
-use crate::slow_clients::{Holder, Meter, overdue};
+use crate::budget::Charge;
+use crate::slow_clients::{Holder, Meter, overdue, turn_over};
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 pub const PREFIX_BYTES: usize = 5;
@@ -159,7 +160,7 @@ struct LargeRequest {
 
 impl LargeRequest {
     /// Waits for the memory of the whole request, and then receives the rest. Fails if the sender
-    /// is too slow while others need that memory.
+    /// is too slow, or holds too much, while others need that memory.
     async fn read_rest(
         self,
         body: &mut impl Upload,
@@ -172,24 +173,12 @@ impl LargeRequest {
         let mut charge = account.reserve_request(bytes, received.capacity()).await?;
         received.reserve_exact(length_max.saturating_sub(received.len()));
 
-        // The sender is not to blame for the time that it has waited for its turn.
-        let mut meter = Meter::new(Instant::now());
-        loop {
-            let delay = meter.delay(Instant::now());
-
-            // Data that has already arrived comes first, so a late poll cannot fail its sender.
-            let data = tokio::select! {
-                biased;
-                data = next(body) => data?,
-                () = overdue(Holder::Request, delay, account.contended(&charge)) => {
-                    return Err(Error::TooSlow { received: received.len() });
-                }
-            };
-            let Some(data) = data else { break };
-
-            meter.on_received(data.len(), Instant::now());
-            received.extend_from_slice(&data);
-            check(&received)?;
+        tokio::select! {
+            biased;
+            result = receive_rest(body, &mut received, account, &charge, check) => result?,
+            () = turn_over(Holder::Request, account.displaced(&charge)) => {
+                return Err(Error::Overloaded);
+            }
         }
 
         // A body without a length has reserved its limit, which is usually far too much.
@@ -197,6 +186,35 @@ impl LargeRequest {
         charge.shrink_to(received.len() * copies);
         account.hold_request(charge);
         Ok(received)
+    }
+}
+
+/// Appends the rest of a body to `received`. Fails if it stalls while others wait for `charge`.
+async fn receive_rest(
+    body: &mut impl Upload,
+    received: &mut Vec<u8>,
+    account: &Account,
+    charge: &Charge,
+    check: impl Fn(&[u8]) -> Result<usize, Error>,
+) -> Result<(), Error> {
+    // The sender is not to blame for the time that it has waited for its turn.
+    let mut meter = Meter::new(Instant::now());
+    loop {
+        let delay = meter.delay(Instant::now());
+
+        // Data that has already arrived comes first, so a late poll cannot fail its sender.
+        let data = tokio::select! {
+            biased;
+            data = next(body) => data?,
+            () = overdue(Holder::Request, delay, account.contended(charge)) => {
+                return Err(Error::TooSlow { received: received.len() });
+            }
+        };
+        let Some(data) = data else { return Ok(()) };
+
+        meter.on_received(data.len(), Instant::now());
+        received.extend_from_slice(&data);
+        check(received)?;
     }
 }
 
@@ -208,6 +226,7 @@ async fn next(body: &mut impl Upload) -> Result<Option<Bytes>, Status> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join;
     use futures_util::{FutureExt, StreamExt, stream};
     use http_body_util::StreamBody;
     use hyper::body::Frame;
@@ -225,6 +244,33 @@ mod tests {
         let frames = stream::iter(parts).chain(stream::pending().take(missing));
         let body = StreamBody::new(frames.map(|data| Ok::<_, Status>(Frame::data(data))));
         account.clone().run_handler(read_message(body, &account, 100_000)).await.unwrap().len()
+    }
+
+    /// Receives 300 kB of JSON at 10 kB a second. Returns the second at which it was refused.
+    async fn refusal_of_slow_upload(account: Arc<Account>) -> Option<u64> {
+        let begun = Instant::now();
+        let frames = stream::iter(0..30).then(async |_| {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Ok::<_, Status>(Frame::data(Bytes::from(vec![b' '; 10_000])))
+        });
+
+        let body = StreamBody::new(Box::pin(frames));
+        let error = read_json(body, &account, 300_000).await.err()?;
+        assert!(matches!(error, Error::Overloaded), "{error:?}");
+        Some(begun.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_steady_upload_gives_way_only_to_another_owner_and_waits_end() {
+        // Each upload needs the one exemption, and asks for it after a second.
+        let accounts = Accounts::for_test(100_000);
+        let upload = |owner| refusal_of_slow_upload(accounts.open_only(owner));
+
+        let refusals = join(upload(USER), upload(USER)).await;
+        assert_eq!(refusals, (None, Some(1 + 17)));
+
+        let refusals = join(upload(USER), upload(Owner::User(2))).await;
+        assert_eq!(refusals, (Some(1 + 10), None));
     }
 
     #[tokio::test]

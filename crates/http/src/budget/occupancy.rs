@@ -110,6 +110,10 @@ impl Budget {
 }
 
 impl Occupancy {
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
     /// Passes a stranger's unit to `owner`, and displaces another occupant if necessary. Returns
     /// false if the rule lets `owner` displace none, or if this occupant was displaced itself.
     pub(crate) fn transfer(&mut self, owner: Owner) -> bool {
@@ -328,7 +332,7 @@ mod tests {
             strangers.min_by_key(|&at| Reverse(self.held(self.entries[at].owner))).unwrap()
         }
 
-        /// Asserts that one of `victims` was displaced, or none if there are none, and removes it.
+        /// Asserts that one of `victims` was displaced, unless the list is empty, and removes it.
         fn expect_displaced(&mut self, victims: &[usize]) {
             let is_displaced =
                 |at: &usize| self.entries[*at].guest.is_displaced.load(Ordering::Relaxed);

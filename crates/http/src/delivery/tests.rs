@@ -29,7 +29,7 @@ type Pieces = CallBody<Pin<Box<dyn Body<Data = Bytes, Error = Infallible>>>>;
 /// Returns a response of `count` pieces, and its handle.
 async fn respond(deliveries: &Arc<Deliveries>, count: usize) -> (Delivery, Pieces) {
     let connections = Connections::new(100, FIRST_CALL_MAX);
-    let slot = connections.open(connections.reserve().await, RemoteAddress::Unix(1));
+    let slot = connections.open(RemoteAddress::Unix(1)).await;
     let call = slot.connection().begin_call(Arc::default());
     let delivery = Delivery::new(call.outgoing.clone(), deliveries.clone(), Owner::User(1));
     let pieces = (0..count).map(|_| Ok(Frame::data(vec![7; PIECE_BYTES].into())));
@@ -158,9 +158,9 @@ async fn responses_may_take_turns_on_a_slow_link() {
     let unused = Budget::new(CAPACITY);
     let deliveries = Deliveries::new(budget.clone());
     let connections = Connections::new(100, FIRST_CALL_MAX);
-    let slot = connections.open(connections.reserve().await, RemoteAddress::Unix(1));
+    let slot = connections.open(RemoteAddress::Unix(1)).await;
     let budgets = Budgets { streams: unused.clone(), requests: unused, responses: budget };
-    let accounts = Accounts::new(budgets, slot.connection().clone());
+    let accounts = Accounts::new(budgets, slot.connection().clone(), Duration::ZERO);
     let [queued, moving] = [(); 2].map(|()| {
         let outgoing = Outgoing::new(&accounts.open_only(Owner::User(1)));
         outgoing.state.lock().has_begun = true;

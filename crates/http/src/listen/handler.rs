@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
-use http::{Request, Response, Version};
+use http::{HeaderMap, Request, Response, Version};
 use quorate_net::RemoteAddress;
 use quorate_tls::Certificate;
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ pub trait Handler: Send + Sync {
     fn refuse(&self, request: &Request<()>) -> Response<()>;
 
     /// Returns the owner of a new call's charges, until the handler has checked its caller.
-    fn presumed_owner(&self, client: &Client) -> Owner;
+    fn presumed_owner(&self, client: &Client, headers: &HeaderMap) -> Owner;
 
     /// Returns the properties of the WebSocket that `request` opens. With `None`, it is passed to
     /// [`Self::respond`] like any other request.

@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
@@ -124,7 +124,7 @@ impl StreamTable {
 }
 
 /// The ended calls whose headers or resets `h2` may still hold, because the client is not reading.
-type Unread = Arc<Mutex<Vec<Arc<Account>>>>;
+type Unread = Mutex<Vec<Arc<Account>>>;
 
 /// The handles to the layers below `h2`, which owns the stream itself.
 pub(super) struct Layers {
@@ -142,7 +142,8 @@ pub(super) struct Http2Connection {
     layers: Layers,
     service: Service,
     table: StreamTable,
-    unread: Unread,
+    /// The list that exists while the socket is blocked.
+    unread: Option<Arc<Unread>>,
     /// The number of rejections that `h2` may still hold.
     unread_refusals: usize,
     pings: Option<PingPong>,
@@ -170,7 +171,7 @@ impl Http2Connection {
             layers,
             service,
             table,
-            unread: Unread::default(),
+            unread: None,
             unread_refusals: 0,
             pings,
             timer: Box::pin(sleep(KEEPALIVE_INTERVAL)),
@@ -200,7 +201,8 @@ impl Http2Connection {
         // The gateway and REST have larger futures, and buffers for JSON.
         let state_bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES };
         let bytes = state_bytes + head_bytes(&request);
-        let Some(account) = accounts.open(handler.presumed_owner(client), bytes) else {
+        let owner = handler.presumed_owner(client, request.headers());
+        let Some(account) = accounts.open(owner, bytes) else {
             // The rejection has no account, but its stream still occupies the table of streams.
             self.unread_refusals += 1;
 
@@ -215,7 +217,11 @@ impl Http2Connection {
 
         // If the client is not reading, `h2` may hold the response after the call has ended.
         let is_blocked = self.layers.socket.is_blocked();
-        let unread = if is_blocked { Some(self.unread.clone()) } else { None };
+        let unread = if is_blocked {
+            Arc::downgrade(self.unread.get_or_insert_default())
+        } else {
+            Weak::new()
+        };
 
         let Opened { request, collector } = inbox::open(request, &account, *status_of);
         let response = handler.respond(request, client, &account);
@@ -233,7 +239,8 @@ impl Http2Connection {
         let streams = accounts.open_calls() + self.unread_refusals;
 
         let capacity_before = self.table.capacity();
-        if !self.table.try_grow_to(streams, || handler.presumed_owner(client)) {
+        let owner = || handler.presumed_owner(client, &HeaderMap::new());
+        if !self.table.try_grow_to(streams, owner) {
             return Err(Reason::ENHANCE_YOUR_CALM.into());
         }
 
@@ -310,7 +317,7 @@ impl Future for Http2Connection {
 
         // If the socket has accepted everything, `h2` no longer holds the ended calls.
         if !this.layers.socket.is_blocked() {
-            *this.unread.lock() = Vec::new();
+            this.unread = None;
             this.unread_refusals = 0;
         }
 
@@ -323,8 +330,8 @@ impl Future for Http2Connection {
 struct Exchange {
     sender: SendResponse<Chunk>,
     account: Arc<Account>,
-    /// The list that keeps the account, if the call began while the client was not reading.
-    unread: Option<Unread>,
+    /// The list that keeps the account, if the client has not read since the call began.
+    unread: Weak<Unread>,
     is_grpc: bool,
     /// True once `h2` has the end of the response.
     is_complete: bool,
@@ -401,7 +408,7 @@ impl Exchange {
         // Chunks keep the account themselves, until they are written. The list of unread calls
         // would keep it for as long as other responses fill the socket.
         if has_chunks {
-            self.unread = None;
+            self.unread = Weak::new();
         }
         Some(())
     }
@@ -443,7 +450,7 @@ impl Drop for Exchange {
             self.sender.send_reset(Reason::INTERNAL_ERROR);
         }
 
-        if let Some(unread) = &self.unread {
+        if let Some(unread) = self.unread.upgrade() {
             unread.lock().push(self.account.clone());
         }
     }

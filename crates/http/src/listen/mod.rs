@@ -24,7 +24,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use http::Request;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
@@ -52,7 +53,7 @@ use crate::connections::{ConnectionTables, Connections, FIRST_CALL_MAX, Slot};
 /// The maximum number of concurrent calls on a connection to a metrics URL.
 const METRICS_STREAMS_MAX: u32 = 16;
 
-/// The size limit of HTTP/1's buffers. The longest URL has 64 KiB.
+/// The size limit of HTTP/1's buffers, and of a request's head. The longest URL has 64 KiB.
 const HTTP1_BUFFER_BYTES_MAX: usize = 72 * 1024;
 
 /// The start of the HTTP/2 connection preface, which begins no HTTP/1 request (RFC 9113, 3.4).
@@ -111,6 +112,8 @@ pub struct Settings {
     pub budgets: Budgets,
     /// The maximum number of concurrent calls on one HTTP/2 connection.
     pub streams_max: u32,
+    /// The time in which the handler answers a short call. The limits on waiting follow from it.
+    pub request_timeout: Duration,
     /// The function that gives a request's body its error, if its unread data overflows.
     pub status_of: fn(Error) -> Status,
 }
@@ -124,7 +127,7 @@ pub fn serve(
     settings: &Settings,
     handler: Arc<dyn Handler>,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
-    let Settings { tls, connections, budgets, streams_max, status_of } = settings;
+    let Settings { tls, connections, budgets, streams_max, request_timeout, status_of } = settings;
     let ClientListener { socket, scope, accepts_tls, accepts_clear_text } = listener;
     let acceptor = if accepts_tls { Some(Acceptor::new(tls.as_ref())?) } else { None };
 
@@ -146,6 +149,7 @@ pub fn serve(
         acceptor,
         accepts_clear_text,
         budgets: budgets.clone(),
+        request_timeout: *request_timeout,
         status_of: *status_of,
         http1,
         http2: http2::builder(budgets, streams_max),
@@ -175,6 +179,7 @@ struct Listener {
     acceptor: Option<Acceptor>,
     accepts_clear_text: bool,
     budgets: Budgets,
+    request_timeout: Duration,
     status_of: fn(Error) -> Status,
     http1: http1::Builder,
     http2: h2::server::Builder,
@@ -190,8 +195,6 @@ impl Listener {
         connections: Arc<Connections>,
     ) {
         loop {
-            // At the limit, new connections wait in the kernel, where they need no descriptor.
-            let permit = connections.reserve().await;
             let (stream, address) = match socket.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -200,7 +203,9 @@ impl Listener {
                     continue;
                 }
             };
-            let slot = connections.open(permit, address);
+
+            // While this waits, further connections stay in the kernel and need no descriptor.
+            let slot = connections.open(address).await;
 
             // No browser can connect to a Unix socket, which has no such address.
             let via = match stream.local_addr() {
@@ -277,7 +282,8 @@ impl Listener {
         let dismissed = pin!(dismissal.wait(handler));
         let signals = EndSignals { slot, outdated, dismissed };
 
-        let accounts = Accounts::new(self.budgets.clone(), slot.connection().clone());
+        let connection = slot.connection().clone();
+        let accounts = Accounts::new(self.budgets.clone(), connection, self.request_timeout);
         let service =
             Service { handler: self.handler.clone(), client, accounts, status_of: self.status_of };
         if is_http2 {
@@ -472,6 +478,23 @@ fn log_failure(result: Result<(), impl Display>) {
     }
 }
 
+/// Returns the error for an HTTP/1 request whose head exceeds the limit. hyper checks only an
+/// incomplete head, and one read can take it beyond the limit and complete it.
+fn reject_large_head<B>(request: &Request<B>) -> Option<Response<Body>> {
+    let mut bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    for (name, value) in request.headers() {
+        bytes += name.as_str().len() + value.len() + ": \r\n".len();
+    }
+    if bytes <= HTTP1_BUFFER_BYTES_MAX {
+        return None;
+    }
+
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    Some(response)
+}
+
 /// The state that the requests of one connection share.
 struct Service {
     handler: Arc<dyn Handler>,
@@ -487,6 +510,10 @@ impl Service {
         request: Request<Incoming>,
         upgrade: &Upgrade,
     ) -> ResponseFuture {
+        if let Some(response) = reject_large_head(&request) {
+            return Box::pin(future::ready(Ok(response)));
+        }
+
         let mut request = request.map(|body| Body::new(body.map_err(inbox::unreadable)));
         match upgrade.accept(self, &mut request) {
             Some(response) => Box::pin(future::ready(Ok(response))),
@@ -496,7 +523,7 @@ impl Service {
 
     /// Serves the only active call of a connection.
     fn respond(&self, request: Request<Body>) -> ResponseFuture {
-        let owner = self.handler.presumed_owner(&self.client);
+        let owner = self.handler.presumed_owner(&self.client, request.headers());
         let account = self.accounts.open_only(owner);
 
         // A request without a body is already complete.
@@ -514,5 +541,19 @@ impl Service {
             }
             response
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_complete_http1_head_above_the_limit_is_rejected() {
+        let status = |length| {
+            let request = Request::get("/").header("long", "a".repeat(length)).body(()).unwrap();
+            reject_large_head(&request).map(|response| response.status().as_u16())
+        };
+        assert_eq!([73_000, 74_000].map(status), [None, Some(431)]);
     }
 }

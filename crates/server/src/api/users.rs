@@ -235,7 +235,7 @@ pub(crate) async fn revoke_permission(
 /// Proposes a command, and returns the header of its response. The command has no session, because
 /// each retry would have another salt.
 async fn change(call: &Call, command: Command) -> Result<Option<pb::ResponseHeader>, Error> {
-    call.propose(None, command).await?;
+    audit::propose_change(call, command).await?;
     Ok(call.member.current_header())
 }
 

@@ -59,6 +59,11 @@ impl Gateway {
         Self { conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)), json_bytes_max }
     }
 
+    /// Returns the gateway for a method whose JSON may have at most `json_bytes_max` bytes.
+    pub(crate) fn with_limit(self, json_bytes_max: usize) -> Self {
+        Self { json_bytes_max, ..self }
+    }
+
     /// Serves a request with the gRPC services behind `dispatch`.
     pub(crate) async fn respond(
         &self,

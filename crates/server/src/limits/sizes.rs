@@ -20,9 +20,10 @@ pub(crate) fn message(size: Size, request_bytes_max: usize) -> usize {
     }
 }
 
-/// Returns the limit on a request to the gateway.
-pub(crate) fn gateway_body(request_bytes_max: usize) -> usize {
-    message(Size::Data, request_bytes_max).saturating_mul(JSON_FACTOR)
+/// Returns the limit on a request to the gateway. No method's limit exceeds that for data.
+pub(crate) fn gateway_body(size: Size, request_bytes_max: usize) -> usize {
+    let data_bytes_max = message(Size::Data, request_bytes_max);
+    message(size, request_bytes_max).min(data_bytes_max).saturating_mul(JSON_FACTOR)
 }
 
 /// Returns the limit on the body of a REST request.

@@ -19,7 +19,7 @@ pub(super) async fn check(call: &Call) -> Result<(), Error> {
 
     // The box keeps the future small for calls without a check.
     let result = Box::pin(apply_rule(call)).await;
-    call.caller.maybe_identify_connection();
+    call.caller.publish_owner();
     result
 }
 
@@ -43,6 +43,7 @@ async fn apply_rule(call: &Call) -> Result<(), Error> {
 
     // Catching up may have enabled the users, so this is read again.
     if !auth.is_enabled() {
+        call.caller.on_users_disabled();
         return Ok(());
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use quorate_http::account::Account;
 use quorate_http::budget::Owner;
 use quorate_http::listen::{Client, Event, Handler, ResponseFuture, WebSocket};
@@ -35,8 +35,8 @@ impl Handler for ClientHandler {
         refusal(request)
     }
 
-    fn presumed_owner(&self, client: &Client) -> Owner {
-        self.router.presumed_owner(client)
+    fn presumed_owner(&self, client: &Client, headers: &HeaderMap) -> Owner {
+        self.router.presumed_owner(client, headers)
     }
 
     fn accept_websocket(&self, request: &mut Request<Body>, client: &Client) -> Option<WebSocket> {

@@ -36,7 +36,7 @@ impl Route {
             });
 
             for path in row.gateway_paths {
-                all.push(Self::gateway(path, row.schema.name));
+                all.push(Self::gateway(path, row));
             }
         }
 
@@ -50,13 +50,13 @@ impl Route {
     }
 
     /// Returns the gateway's route to a gRPC method. `path` is relative to `/v3/`.
-    fn gateway(path: &str, method: &'static str) -> Self {
+    fn gateway(path: &str, method: &Method) -> Self {
         Self {
             verb: "POST",
             path: format!("/v3/{path}"),
-            method: Some(method),
+            method: Some(method.schema.name),
             is_grpc: false,
-            request_bytes_max: sizes::gateway_body(REQUEST_BYTES_MAX),
+            request_bytes_max: sizes::gateway_body(method.size, REQUEST_BYTES_MAX),
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use http::{Method as Verb, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, Method as Verb, Request, Response, StatusCode, Version, header};
 use hyper::body::Body as _;
 use quorate_http::account::{Account, Lifetime};
 use quorate_http::budget::Owner;
@@ -23,14 +23,14 @@ use tower::Service;
 use super::cors::{Cors, OverTls, WebAccess, is_cross_origin};
 use super::http::{Unchecked, skip_body};
 use super::{authenticate, grpc};
-use crate::common::methods::{Method, Rule, UNKNOWN};
+use crate::common::methods::{Method, Rule, Size, UNKNOWN};
 use crate::common::routes::{self, is_probe};
 use crate::common::{Error, status_of};
 use crate::gateway::{self, Gateway, Route, is_gateway_path};
 use crate::grpc::{no_method, no_service};
 use crate::limits::sizes;
 use crate::member::auth::Source;
-use crate::member::auth::caller::accepts_any_certificate;
+use crate::member::auth::caller::{accepts_any_certificate, presumed_user};
 use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::ApiError;
@@ -58,7 +58,7 @@ impl Router {
         let cors = Arc::new(Cors { member: member.clone(), access });
         let http = super::http::router(&cors);
 
-        let json_bytes_max = sizes::gateway_body(member.settings.request_bytes_max);
+        let json_bytes_max = sizes::gateway_body(Size::Data, member.settings.request_bytes_max);
         let gateway = if enable_gateway { Some(Gateway::new(json_bytes_max)) } else { None };
 
         let health = HealthServer::new(HealthService::from_health_reporter(health))
@@ -68,13 +68,22 @@ impl Router {
     }
 
     /// Returns the owner of a new call's charges, until its caller is checked.
-    pub(super) fn presumed_owner(&self, client: &Client) -> Owner {
+    pub(super) fn presumed_owner(&self, client: &Client, headers: &HeaderMap) -> Owner {
         let connection = &client.connection;
-        if client.scope == Scope::Probes || self.member.access.auth.is_enabled() {
-            connection.user().unwrap_or(Owner::Anonymous)
-        } else {
-            Owner::connection(connection.address)
+        if client.scope == Scope::Probes {
+            return Owner::Anonymous;
         }
+        if !self.member.access.auth.is_enabled() {
+            return Owner::connection(connection.address);
+        }
+
+        // Many calls can arrive before the first one is checked. Strangers must not crowd them out.
+        if connection.user().is_none()
+            && let Some(user) = presumed_user(&self.member, headers, client.certificate.as_deref())
+        {
+            connection.on_user(user);
+        }
+        connection.user().unwrap_or(Owner::Anonymous)
     }
 
     /// Returns true if a request may open a WebSocket. Also marks it for the checks of web pages.
@@ -164,7 +173,7 @@ impl Router {
         self.gateway.as_ref().filter(|_| is_gateway_path(request.uri().path()))
     }
 
-    /// Serves a gRPC call, unless its method is unknown or its connection is only for probes.
+    /// Serves a gRPC call, unless its method is unknown.
     fn serve_grpc(
         &self,
         request: Request<Body>,
@@ -173,12 +182,8 @@ impl Router {
     ) -> ResponseFuture {
         let path = request.uri().path();
 
-        // A health check is a probe, so it is served even on the connections reserved for probes.
         if service_of(path) == HEALTH {
             return self.serve_health(request, &arrival.account, active);
-        }
-        if active.is_for_probes() {
-            return reject(Rejection::Grpc(Error::TooManyRequests.into()), active);
         }
 
         let Some(method) = Method::find(path) else {
@@ -197,7 +202,7 @@ impl Router {
     fn serve_health(
         &self,
         request: Request<Body>,
-        account: &Account,
+        account: &Arc<Account>,
         active: ActiveCall,
     ) -> ResponseFuture {
         let is_watch = request.uri().path().ends_with("/Watch");
@@ -219,10 +224,6 @@ impl Router {
         active: ActiveCall,
     ) -> ResponseFuture {
         let is_probe = is_probe(request.uri().path());
-        if active.is_for_probes() && !is_probe {
-            return reject(Rejection::Http(ApiError::too_many_requests()), active);
-        }
-
         let is_prompt = !is_probe;
         let measurements = Measurements::new(is_prompt);
         let slow_log = &self.member.telemetry.slow_log;
@@ -255,12 +256,6 @@ impl Router {
         arrival: Arrival,
         active: ActiveCall,
     ) -> Result<Response<Body>, Infallible> {
-        // The last slots of the connection table are reserved for probes.
-        if active.is_for_probes() {
-            let response = gateway::rejection(None, &Error::TooManyRequests.into());
-            return Ok(keep_active(response, active));
-        }
-
         let is_http1 = request.version() < Version::HTTP_2;
         let respond = |request| self.call_as_json(gateway, request, arrival);
         let response = self.cors.guard(request, respond).await;
@@ -308,6 +303,11 @@ impl Router {
             skip_body(&self.member, request).await;
             return response;
         }
+
+        // The path of an unknown method has only the general limit.
+        let size = route.map_or(Size::Data, |route| route.method.size);
+        let json_bytes_max = sizes::gateway_body(size, self.member.settings.request_bytes_max);
+        let gateway = gateway.with_limit(json_bytes_max);
 
         let dispatch = |method, request| -> ResponseFuture {
             Box::pin(grpc::serve(call.clone(), method, request))

@@ -296,6 +296,7 @@ impl Server {
             connections: host.connections.clone(),
             budgets: member.resources.budgets.clone(),
             streams_max: config.streams_max,
+            request_timeout: member.settings.request_timeout,
             status_of,
         };
         for listener in config.client_listeners {

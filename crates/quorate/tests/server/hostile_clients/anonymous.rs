@@ -189,6 +189,56 @@ async fn anonymous_uploads_end_no_upload_of_a_user() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_gateway_rejects_a_large_login_before_its_body() {
+    let target = Target::start().await;
+    let mut login = connect(&target.client_socket).await;
+    let head = "POST /v3/auth/authenticate HTTP/1.1\r\nhost: a\r\ncontent-length: 40000\r\n\r\n";
+    assert_eq!(finish(&mut login, head.as_bytes()).await, 429);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_logins_refuse_no_call_on_a_new_connection() {
+    const LOGINS: u32 = 1000;
+    const CALLS: u32 = 20;
+    let target = Target::start().await;
+
+    let mut stranger = connect(&target.client_socket).await;
+    http2::open(&mut stranger).await;
+    let login = |number| http2::whole_head(2 * number + 1, "/etcdserverpb.Auth/Authenticate");
+    stranger.write_all(&(0..LOGINS).flat_map(login).collect::<Vec<_>>()).await.unwrap();
+
+    // The answer to a later call shows that the member has received all logins.
+    let last = 2 * LOGINS + 1;
+    stranger.write_all(&head(last, "GET", "/version", END_STREAM)).await.unwrap();
+    http2::wait_for_end_of_stream(&mut stranger, last).await;
+
+    let fields = [
+        (":method", "GET"),
+        (":scheme", "http"),
+        (":path", "/kv"),
+        (":authority", "a"),
+        ("authorization", ROOT),
+    ];
+    let fields: Vec<u8> =
+        fields.iter().flat_map(|(name, value)| http2::field(name, value)).collect();
+    let call = |number| http2::frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, &fields);
+
+    let mut user = connect(&target.client_socket).await;
+    http2::open(&mut user).await;
+    user.write_all(&(0..CALLS).flat_map(call).collect::<Vec<_>>()).await.unwrap();
+
+    // A refusal has no body, so its headers end the stream.
+    let mut answered = 0;
+    while answered < CALLS {
+        let header = http2::read_frame(&mut user).await.unwrap();
+        if header.kind == HEADERS {
+            assert!(!header.is_end_of(header.stream), "stream {} was refused", header.stream);
+            answered += 1;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_metrics_port_checks_no_password_and_writes_no_audit_line() {
     let mut target = Target::start().await;
     for (method, path, expected) in [

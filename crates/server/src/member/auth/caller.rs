@@ -4,7 +4,7 @@
 //! only during a call that users are enabled. The identity then lasts as long as the call.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
@@ -16,7 +16,7 @@ use quorate_tls::Certificate;
 use tokio::sync::OnceCell;
 
 use super::audit::Audit;
-use super::login;
+use super::login::{self, Credentials};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
 use crate::member::{Call, LocalMember};
@@ -52,6 +52,8 @@ struct Context {
     credentials: HeaderMap,
     /// The result of verifying `credentials`.
     verified: OnceCell<Verdict>,
+    /// The owner of a caller without valid credentials, once it has proved to be no stranger.
+    admitted: OnceLock<Owner>,
     audit: Option<Audit>,
 }
 
@@ -63,6 +65,20 @@ type Verdict = Result<Option<Identity>, Denial>;
 /// if it names no user. Patroni 3.0 lists the members before it logs in.
 pub(crate) fn accepts_any_certificate(row: Row) -> bool {
     row.rule == Rule::Diagnostic && row.name.starts_with("/etcdserverpb.")
+}
+
+/// Returns the user that a call's credentials name, if that is known without waiting. The result
+/// decides only who pays for the call, and grants no access.
+pub(crate) fn presumed_user(
+    member: &LocalMember,
+    headers: &HeaderMap,
+    certificate: Option<&Certificate>,
+) -> Option<Owner> {
+    match Credentials::of(headers) {
+        Some(Credentials::Token(token)) => member.access.tokens.known_owner(token),
+        Some(Credentials::Basic(_)) => None,
+        None => Some(Owner::user(certificate?.common_name()?)),
+    }
 }
 
 impl Caller {
@@ -88,7 +104,7 @@ impl Caller {
             return Self { context: None, owner, host };
         }
 
-        let audit = audit_log.clone().map(|log| Audit::new(log, row.name, Some(source.address)));
+        let audit = audit_log.clone().map(|log| Audit::new(log, row.name, source.address, owner));
         let context = Context::new(row, headers, source, audit);
         Self { context: Some(Arc::new(context)), owner, host }
     }
@@ -117,12 +133,30 @@ impl Caller {
 
     /// Returns the owner of the call's charges. It can change when the caller is identified.
     pub(crate) fn owner(&self) -> Owner {
-        if self.owner == Owner::Anonymous
-            && let Some(user) = self.user()
-        {
+        if self.owner != Owner::Anonymous {
+            return self.owner;
+        }
+        if let Some(user) = self.user() {
             return Owner::user(&user);
         }
-        self.owner
+
+        let admitted = self.context.as_ref().and_then(|context| context.admitted.get());
+        admitted.copied().unwrap_or(Owner::Anonymous)
+    }
+
+    /// Records that the caller has sent the password of `user`. That user pays from now on.
+    pub(super) fn on_login(&self, user: &str) {
+        let Some(context) = &self.context else { return };
+
+        context.admitted.get_or_init(|| Owner::user(user));
+        self.publish_owner();
+    }
+
+    /// Records that users are disabled, although they seemed enabled when the call began.
+    pub(crate) fn on_users_disabled(&self) {
+        if let Some(context) = &self.context {
+            context.admitted.get_or_init(|| Owner::connection(context.source.address));
+        }
     }
 
     /// Calls `record` if the member has an audit log.
@@ -134,13 +168,15 @@ impl Caller {
         }
     }
 
-    /// Records on the connection that a user has called, if the caller is one.
-    pub(crate) fn maybe_identify_connection(&self) {
-        if let Some(context) = &self.context
-            && let Some(connection) = &context.source.anonymous
-            && self.user().is_some()
+    /// Passes the owner of a checked caller to its audit line and, if it is a user, its connection.
+    pub(crate) fn publish_owner(&self) {
+        let Some(context) = &self.context else { return };
+        self.audit(|audit| audit.on_owner(self.owner()));
+
+        if let Some(connection) = &context.source.anonymous
+            && let user @ Owner::User(_) = self.owner()
         {
-            connection.on_user(self.owner());
+            connection.on_user(user);
         }
     }
 
@@ -227,7 +263,8 @@ impl Context {
             if row.rule == Rule::Login { HeaderMap::new() } else { copy_credentials(headers) };
 
         let verdict = if credentials.is_empty() { Some(Ok(None)) } else { None };
-        Self { row, source, credentials, verified: OnceCell::new_with(verdict), audit }
+        let verified = OnceCell::new_with(verdict);
+        Self { row, source, credentials, verified, admitted: OnceLock::new(), audit }
     }
 
     /// Verifies the credentials. An error is temporary, so it is no verdict and is not remembered.

@@ -75,6 +75,8 @@ pub(crate) async fn identify(
 pub(crate) async fn log_in(call: &Call, user: &str, password: &str) -> Result<String, Error> {
     loop {
         let identity = verify(call, user, password).await?;
+        call.caller.on_login(user);
+
         match call.member.access.tokens.issue(call, identity).await {
             // An administrator changed the password meanwhile, possibly to the same one.
             Err(Error::Auth(Denial::OldRevision)) => {}
@@ -171,6 +173,5 @@ pub(crate) async fn bootstrap(call: &Call, password: Password) -> Result<(), Err
 /// Hashes root's password, and proposes the entry that creates root and enables users.
 async fn propose_root(call: &Call, Password(password): &Password) -> Result<(), Error> {
     let password_hash = call.member.access.passwords.hash(ROOT, password.clone()).await?;
-    call.propose(None, Command::Bootstrap { password_hash }).await?;
-    Ok(())
+    audit::propose_change(call, Command::Bootstrap { password_hash }).await
 }

@@ -71,6 +71,24 @@ async fn the_audit_log_names_user_address_call_keys_and_result() {
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
 }
 
+#[tokio::test]
+async fn changes_to_users_are_logged_without_an_audit_log_and_not_at_a_replay() {
+    let mut world = World::start_with(Cluster::new(1), &["--log-level=info"]).await;
+    world.root.ok("UserChangePassword", json!({"name": "alice", "password": PASSWORD})).await;
+
+    for changes in [1, 0] {
+        let member = &mut world.cluster.members[0];
+        let log = member.process().stderr.clone();
+        member.stop();
+
+        let log = log.text();
+        assert_eq!(log.matches("change the password of user alice").count(), changes, "{log}");
+        assert_eq!(log.matches("enable users").count(), changes, "{log}");
+        assert!(!log.contains(PASSWORD));
+        world.cluster.start_all();
+    }
+}
+
 /// Returns the content of all files under `path`, without the log's preallocated space.
 fn content(path: &Path) -> String {
     if let Ok(entries) = fs::read_dir(path) {

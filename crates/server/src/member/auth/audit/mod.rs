@@ -6,15 +6,20 @@
 //! **Invariant:** a [`Record`] has a bounded size, and holds no value, password or token. It omits
 //! query strings and error texts, because they can quote a request.
 
+mod changes;
+mod queue;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use parking_lot::Mutex;
 use quorate_auth::{Access, Error};
+use quorate_http::budget::Owner;
 use quorate_net::RemoteAddress;
 use serde::Serialize;
 
+pub(crate) use self::changes::propose_change;
 pub(crate) use self::writer::AuditLog;
 use super::Caller;
 
@@ -38,6 +43,12 @@ pub(crate) struct Record {
     result: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     denied: Option<String>,
+    /// The owner that pays for the line while it is queued.
+    #[serde(skip)]
+    owner: Owner,
+    /// True if the call has proposed a change to users, roles or access control.
+    #[serde(skip)]
+    is_change: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -57,12 +68,18 @@ impl Text {
     }
 }
 
-impl Serialize for Text {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+impl fmt::Display for Text {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(bytes) = self;
         let kept = &bytes[..bytes.len().min(TEXT_BYTES_MAX)];
         let ellipsis = if bytes.len() > TEXT_BYTES_MAX { "..." } else { "" };
-        serializer.collect_str(&format_args!("{}{ellipsis}", kept.escape_ascii()))
+        write!(f, "{}{ellipsis}", kept.escape_ascii())
+    }
+}
+
+impl Serialize for Text {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -126,9 +143,18 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
-    pub(crate) fn new(log: AuditLog, call: &'static str, address: Option<RemoteAddress>) -> Self {
-        let address = address.map(|address| address.to_string());
-        Self { log, record: Mutex::new(Record { call, address, ..Record::default() }) }
+    pub(crate) fn new(
+        log: AuditLog,
+        call: &'static str,
+        address: RemoteAddress,
+        owner: Owner,
+    ) -> Self {
+        let address = Some(address.to_string());
+        Self { log, record: Mutex::new(Record { call, address, owner, ..Record::default() }) }
+    }
+
+    pub(crate) fn on_owner(&self, owner: Owner) {
+        self.record.lock().owner = owner;
     }
 
     pub(crate) fn on_user(&self, user: &str) {
@@ -153,11 +179,12 @@ impl Audit {
 
     /// Writes the line for a watcher of a stream.
     pub(crate) fn on_watcher(&self, range: (&[u8], &[u8]), result: &str, denied: Option<Error>) {
-        let Record { user, address, call, .. } = self.record.lock().clone();
+        let Record { user, address, call, owner, .. } = self.record.lock().clone();
         let mut record = Record {
             user,
             address,
             call,
+            owner,
             result: result.to_owned(),
             denied: denied.map(|error| error.to_string()),
             ..Record::default()

@@ -106,6 +106,21 @@ impl Tokens {
         self.run(member, sign).await?.ok_or(Error::CannotSign)
     }
 
+    /// Returns the owner for the user of a token, if this member has verified that token before.
+    pub(super) fn known_owner(&self, token: &str) -> Option<Owner> {
+        match &self.provider {
+            Provider::Simple => {
+                let user = self.table.renew(&simple::parse(token)?, Instant::now())?;
+                Some(Owner::user(&user))
+            }
+            Provider::Jwt(jwt) => {
+                let claims = jwt.cached(token)?;
+                claims.is_current(SystemTime::now()).then(|| Owner::user(&claims.username))
+            }
+            Provider::None => None,
+        }
+    }
+
     /// Returns the user of a token, for one call.
     pub(super) async fn identify(
         &self,

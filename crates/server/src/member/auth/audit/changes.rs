@@ -1,0 +1,85 @@
+//! The changes to users, roles and access control, which are logged even without an audit log.
+//!
+//! The member that receives a change logs it. A replay of the entry therefore logs nothing.
+
+use quorate_auth::Command;
+
+use super::Text;
+use crate::common::Error;
+use crate::member::Call;
+
+/// Proposes a change, and writes it to the member's log. Its line in the audit log is never
+/// displaced. The caller must have passed the rule of its call.
+pub(crate) async fn propose_change(call: &Call, command: Command) -> Result<(), Error> {
+    call.caller.audit(|audit| audit.record.lock().is_change = true);
+    let mut change = Change { call, description: describe(&command), result: None };
+
+    let result = call.propose(None, command).await;
+    change.result = Some(match &result {
+        Ok(()) => "OK".to_owned(),
+        Err(error) => error.to_string(),
+    });
+    result
+}
+
+/// A proposed change. It is logged on drop, because it may be applied after its caller has left.
+struct Change<'a> {
+    call: &'a Call,
+    description: String,
+    result: Option<String>,
+}
+
+impl Drop for Change<'_> {
+    fn drop(&mut self) {
+        let caller = &self.call.caller;
+        let user = caller.user().map(|user| Text::of(&*user).to_string());
+        let client = caller.host();
+
+        tracing::info!(
+            change = self.description.as_str(),
+            user = user.as_deref(),
+            client = client.as_str(),
+            result = self.result.as_deref().unwrap_or("Canceled"),
+            "proposed a change to access control"
+        );
+    }
+}
+
+/// Describes a command without its secrets.
+fn describe(command: &Command) -> String {
+    let name = |name: &str| Text::of(name);
+    let range = |key: &[u8], end: &[u8]| format!("[{}, {})", Text::of(key), Text::of(end));
+
+    match command {
+        Command::Enable => "enable users".to_owned(),
+        Command::Disable => "disable users".to_owned(),
+        Command::Bootstrap { .. } => "add user root and enable users, unless done".to_owned(),
+        Command::ResetRoot { .. } => "reset the password of user root".to_owned(),
+        Command::Authenticate { user, .. } => format!("log in as user {}", name(user)),
+        Command::Logout { .. } => "log out".to_owned(),
+
+        Command::UserAdd { user, .. } => format!("add user {}", name(user)),
+        Command::UserDelete { user } => format!("delete user {}", name(user)),
+        Command::UserChangePassword { user, .. } => {
+            format!("change the password of user {}", name(user))
+        }
+        Command::UserGrantRole { user, role } => {
+            format!("grant role {} to user {}", name(role), name(user))
+        }
+        Command::UserRevokeRole { user, role } => {
+            format!("revoke role {} from user {}", name(role), name(user))
+        }
+
+        Command::RoleAdd { role } => format!("add role {}", name(role)),
+        Command::RoleDelete { role } => format!("delete role {}", name(role)),
+        Command::RoleGrantPermission { role, permission } => {
+            let permission = permission.clone().unwrap_or_default();
+            let access = permission.perm_type().as_str_name();
+            let keys = range(&permission.key, &permission.range_end);
+            format!("grant {access} on {keys} to role {}", name(role))
+        }
+        Command::RoleRevokePermission { role, key, range_end } => {
+            format!("revoke {} from role {}", range(key, range_end), name(role))
+        }
+    }
+}
