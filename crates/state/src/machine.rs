@@ -206,6 +206,7 @@ impl ServerState {
 
         let command = self.proposers.apply(command, self.version);
         let has_times = RELEASE_WITH_TIMES <= self.version.release;
+        let steps_before = self.store().steps();
         let reply = match Entry::decode(&command.body) {
             Ok(entry) if has_times => self.run_timed_entry(&command, entry),
             Ok(entry) => self.run_entry(&command, entry),
@@ -214,6 +215,7 @@ impl ServerState {
             Err(error) if command.reply_mode == ReplyMode::Reply => Some(Err(error)),
             Err(_) => None,
         };
+        self.store().record_entry(steps_before);
 
         // One step for each entry lets a compaction keep up with the writes.
         self.data.store.free_step();

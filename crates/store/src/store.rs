@@ -239,6 +239,11 @@ impl Store {
         self.shared.activity.apply_steps.value()
     }
 
+    /// Records the work of a log entry, which began when [`Self::steps`] was `steps_before`.
+    pub fn record_entry(&self, steps_before: u64) {
+        self.shared.activity.entry_steps_max.raise_to(self.steps() - steps_before);
+    }
+
     /// Returns the current revisions and size.
     pub fn status(&self) -> Status {
         self.shared.read().status

@@ -446,6 +446,11 @@ fn add_activity(page: &mut Page, member: &LocalMember) {
         "The number of versions that compactions have freed.",
         activity.freed.value(),
     );
+    page.gauge(
+        "quorate_store_entry_steps_max",
+        "The largest number of steps that one log entry has needed in the store.",
+        activity.entry_steps_max.value(),
+    );
 }
 
 /// Adds the counters of slow requests and of lost log lines.

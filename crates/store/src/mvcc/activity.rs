@@ -21,6 +21,8 @@ pub struct Activity {
     pub freed: Counter,
     /// The steps of commands. A step visits one node, key or version, or 256 bytes of a value.
     pub apply_steps: Counter,
+    /// The largest number of steps that one log entry has needed.
+    pub entry_steps_max: Counter,
     /// The steps of reads.
     pub read_steps: Counter,
 }
@@ -44,5 +46,13 @@ impl Counter {
 
     pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
+    }
+
+    /// Increases the number to `value`, unless it is larger.
+    pub(crate) fn raise_to(&self, value: u64) {
+        // A new maximum is rare, and a load is cheaper than an atomic change.
+        if self.value() < value {
+            self.0.fetch_max(value, Ordering::Relaxed);
+        }
     }
 }
