@@ -127,6 +127,9 @@ fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
 }
 
 /// The keys that a list of operations may set or delete, in any branch.
+///
+/// Each union and each search for a conflict iterates over its smaller side. A level of nesting
+/// thus costs nothing for the keys below it, and each key moves a logarithmic number of times.
 #[derive(Default)]
 struct Writes<'r> {
     sets: BTreeSet<&'r [u8]>,
@@ -166,11 +169,16 @@ impl<'r> Writes<'r> {
         let success = Self::of(&request.success)?;
         let failure = Self::of(&request.failure)?;
 
-        for &key in &success.sets {
-            self.set(key)?;
+        let nested_sets = union(success.sets, failure.sets);
+        if self.removes.contain_any(&nested_sets) {
+            return Err(Error::DuplicateKey);
         }
-        for &key in failure.sets.difference(&success.sets) {
-            self.set(key)?;
+
+        // The union is smaller than its parts if they share a key.
+        let count = self.sets.len() + nested_sets.len();
+        self.sets = union(std::mem::take(&mut self.sets), nested_sets);
+        if self.sets.len() < count {
+            return Err(Error::DuplicateKey);
         }
 
         self.removes.join(success.removes);
@@ -184,6 +192,14 @@ impl<'r> Writes<'r> {
         }
         Ok(())
     }
+}
+
+/// Moves the items of the smaller set into the larger one.
+fn union<T: Ord>(left: BTreeSet<T>, right: BTreeSet<T>) -> BTreeSet<T> {
+    let (mut larger, smaller) =
+        if right.len() < left.len() { (left, right) } else { (right, left) };
+    larger.extend(smaller);
+    larger
 }
 
 /// A set of keys, stored as disjoint spans and indexed by start key.
@@ -211,7 +227,10 @@ impl<'r> Spans<'r> {
         }
     }
 
-    fn join(&mut self, other: Self) {
+    fn join(&mut self, mut other: Self) {
+        if self.0.len() < other.0.len() {
+            std::mem::swap(self, &mut other);
+        }
         for (start, end) in other.0 {
             self.insert(start, end);
         }
@@ -232,12 +251,29 @@ impl<'r> Spans<'r> {
 
     fn contain(&self, key: &[u8]) -> bool {
         let below = self.0.range(..=key).next_back();
-        below.is_some_and(|(_, &end)| key < end.0 || end == (key, Includes::Yes))
+        below.is_some_and(|(_, &end)| is_before(key, end))
     }
+
+    fn contain_any(&self, keys: &BTreeSet<&'r [u8]>) -> bool {
+        if keys.len() <= self.0.len() {
+            return keys.iter().any(|key| self.contain(key));
+        }
+
+        self.0.iter().any(|(&start, &end)| {
+            let first = keys.range::<&[u8], _>(start..).next();
+            first.is_some_and(|key| is_before(key, end))
+        })
+    }
+}
+
+/// Returns whether a span with this end reaches `key`.
+fn is_before(key: &[u8], end: Before<'_>) -> bool {
+    key < end.0 || end == (key, Includes::Yes)
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use quorate_proto::etcdserverpb::Compare;
 
     use super::*;
@@ -375,6 +411,103 @@ mod tests {
         ];
         for ops in allowed {
             assert_eq!(check(ops.clone()), Ok(()), "{ops:?}");
+        }
+    }
+
+    /// A key that remembers how often keys were compared.
+    #[derive(PartialEq, Eq)]
+    struct Counted<'c>(u32, &'c std::cell::Cell<u32>);
+
+    impl Ord for Counted<'_> {
+        fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+            self.1.update(|count| count + 1);
+            self.0.cmp(&other.0)
+        }
+    }
+
+    impl PartialOrd for Counted<'_> {
+        fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+            Some(self.cmp(other))
+        }
+    }
+
+    #[test]
+    #[expect(clippy::mutable_key_type, reason = "the counter does not affect the order")]
+    fn a_level_of_nesting_does_not_copy_the_keys_below_it() {
+        let comparisons = std::cell::Cell::new(0);
+        let one = |key| BTreeSet::from([Counted(key, &comparisons)]);
+        let nested: BTreeSet<_> = (2..5_000).map(|key| Counted(key, &comparisons)).collect();
+
+        comparisons.set(0);
+        assert_eq!(union(one(0), union(nested, one(1))).len(), 5_000);
+        assert!(comparisons.get() < 100, "{comparisons:?}");
+    }
+
+    /// The puts and the deletions of a list of operations.
+    #[derive(Default)]
+    struct Listed<'r> {
+        keys: Vec<&'r [u8]>,
+        deletions: Vec<&'r DeleteRangeRequest>,
+    }
+
+    impl<'r> Listed<'r> {
+        /// Checks every key at every level. Returns `None` for a conflict.
+        fn of(ops: &'r [RequestOp]) -> Option<Self> {
+            let mut all = Self::default();
+            for op in ops {
+                let Some(Request::RequestDeleteRange(request)) = &op.request else { continue };
+                all.deletions.push(request);
+            }
+
+            for op in ops {
+                let Some(Request::RequestTxn(request)) = &op.request else { continue };
+                let success = Self::of(&request.success)?;
+                let failure = Self::of(&request.failure)?;
+                let only_failure = failure.keys.iter().filter(|key| !success.keys.contains(key));
+                success.keys.iter().chain(only_failure).try_for_each(|key| all.set(key))?;
+                all.deletions.extend(success.deletions.into_iter().chain(failure.deletions));
+            }
+
+            for op in ops {
+                let Some(Request::RequestPut(request)) = &op.request else { continue };
+                all.set(&request.key)?;
+            }
+            Some(all)
+        }
+
+        fn set(&mut self, key: &'r [u8]) -> Option<()> {
+            let is_deleted = self.deletions.iter().any(|request| match &request.range_end[..] {
+                [] => request.key == key,
+                end => &request.key[..] <= key && key < end,
+            });
+            let is_duplicate = is_deleted || self.keys.contains(&key);
+            self.keys.push(key);
+            (!is_duplicate).then_some(())
+        }
+    }
+
+    fn nested_writes() -> impl Strategy<Value = Vec<RequestOp>> {
+        const KEYS: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+        let key = || prop::sample::select(KEYS);
+        let write = prop_oneof![
+            4 => key().prop_map(put_op),
+            1 => key().prop_map(|key| delete_op(key, "")),
+            1 => (key(), key()).prop_map(|(key, range_end)| delete_op(key, range_end)),
+        ];
+
+        let any = write.prop_recursive(3, 12, 3, |inner| {
+            let branch = || prop::collection::vec(inner.clone(), 0..3);
+            (branch(), branch()).prop_map(|(success, failure)| txn_op(success, failure))
+        });
+        prop::collection::vec(any, 1..4)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4_000))]
+
+        #[test]
+        fn conflicts_equal_those_of_a_check_at_every_level(ops in nested_writes()) {
+            prop_assert_eq!(Writes::of(&ops).is_ok(), Listed::of(&ops).is_some());
         }
     }
 
