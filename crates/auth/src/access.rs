@@ -2,12 +2,13 @@
 //!
 //! Apply calls it too, so its results are part of the log format.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use crate::ranges::{End, Ranges};
 use crate::{Error, User, View};
@@ -132,9 +133,11 @@ impl Rights<'_> {
             Access::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv }) => {
                 self.can_change(key, range_end, *prev_kv)
             }
-            Access::Txn(TxnRequest { compare, success, failure }) => {
-                compare.iter().all(|one| self.has_range(Mode::Read, &one.key, &one.range_end))
-                    && success.iter().chain(failure).all(|one| self.has(Access::of_operation(one)))
+            Access::Txn(txn) => {
+                // A lease may have long keys, so thousands of puts must not check it again.
+                let mut leases = BTreeSet::new();
+                self.has_keys_of(txn, &mut leases)
+                    && leases.into_iter().all(|id| self.has_lease(Mode::Write, id))
             }
             Access::ReadLeases(ids) => ids.iter().all(|id| self.has_lease(Mode::Read, *id)),
             Access::WriteLease(id) => self.has_lease(Mode::Write, id),
@@ -146,6 +149,29 @@ impl Rights<'_> {
             Access::UserGet(name) => name == self.name,
             Access::RoleGet(role) => self.user.roles.contains(role),
         }
+    }
+
+    /// Returns whether the roles cover the keys that a transaction names. Collects the leases of
+    /// its puts.
+    fn has_keys_of(&self, txn: &TxnRequest, leases: &mut BTreeSet<i64>) -> bool {
+        let can_read =
+            |compare: &Compare| self.has_range(Mode::Read, &compare.key, &compare.range_end);
+        if !txn.compare.iter().all(can_read) {
+            return false;
+        }
+
+        txn.success.iter().chain(&txn.failure).all(|operation| match &operation.request {
+            Some(Request::RequestPut(put)) => {
+                if put.lease != 0 {
+                    leases.insert(put.lease);
+                }
+                self.can_change(&put.key, &[], put.prev_kv)
+            }
+            Some(Request::RequestTxn(nested)) => self.has_keys_of(nested, leases),
+            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => {
+                self.has(Access::of_operation(operation))
+            }
+        })
     }
 
     fn can_change(&self, key: &[u8], range_end: &[u8], prev_kv: bool) -> bool {
