@@ -8,6 +8,7 @@ mod lessor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -23,7 +24,7 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 pub(crate) const LEASE_BYTES: u64 = 448;
 
 /// The estimated memory of a key in the set of its lease, apart from the key's own bytes.
-pub(crate) const ATTACHMENT_BYTES: u64 = 48;
+pub(crate) const ATTACHMENT_BYTES: u64 = 64;
 
 /// The number of leases, and this member's counters since the start of its process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +80,7 @@ pub(crate) struct Lease {
 /// A key that moves between leases. The id 0 means no lease.
 #[derive(Debug)]
 pub(crate) struct Attachment {
-    pub(crate) key: Box<[u8]>,
+    pub(crate) key: Arc<[u8]>,
     pub(crate) from: i64,
     pub(crate) to: i64,
 }
@@ -91,8 +92,8 @@ pub(crate) struct LeaseTable {
     /// The remaining time and id of each lease. Unless renewed, they expire in this order after an
     /// election.
     by_ttl: BTreeSet<(i64, i64)>,
-    /// The keys of each lease.
-    keys: BTreeMap<i64, BTreeSet<Box<[u8]>>>,
+    /// The keys of each lease. The access check of each put reads one, and must not copy it.
+    keys: BTreeMap<i64, BTreeSet<Arc<[u8]>>>,
     /// The estimated memory of `keys`.
     key_bytes: u64,
     /// The number of leases without keys, for each grantee that has some.
@@ -166,7 +167,7 @@ impl LeaseTable {
     pub(crate) fn keys(&self, id: i64, from: &[u8], count: usize) -> Option<Vec<Bytes>> {
         let range = (Bound::Included(from), Bound::Unbounded);
         let keys = self.keys.get(&id).into_iter().flat_map(|it| it.range::<[u8], _>(range));
-        self.get(id).map(|_| keys.take(count).map(|key| Bytes::copy_from_slice(key)).collect())
+        self.get(id).map(|_| keys.take(count).cloned().map(Bytes::from_owner).collect())
     }
 
     pub(crate) fn key_count(&self, id: i64) -> usize {

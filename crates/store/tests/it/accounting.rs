@@ -58,13 +58,13 @@ fn leases_and_their_keys_are_a_part_of_the_usage() {
     for key in ["a", "bb", "ccc", "ccc", "dddd"] {
         fixture.attach(key, 1);
     }
-    assert_eq!(of_leases(&fixture), 3 * 448 + 4 * 48 + 10);
+    assert_eq!(of_leases(&fixture), 3 * 448 + 4 * 64 + 10);
     fixture.attach("bb", 2);
     fixture.attach("ccc", 0);
     fixture.delete("a", "");
-    assert_eq!(of_leases(&fixture), 3 * 448 + 2 * 48 + 6);
+    assert_eq!(of_leases(&fixture), 3 * 448 + 2 * 64 + 6);
     fixture.revoke(1).unwrap();
-    assert_eq!(of_leases(&fixture), 2 * 448 + 48 + 2);
+    assert_eq!(of_leases(&fixture), 2 * 448 + 64 + 2);
 }
 
 #[test]
