@@ -6,10 +6,14 @@
 use quorate_proto::entry::LeasedTxn;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use quorate_store::{Cost, Reader, is_short_txn};
+use quorate_replica::Release;
+use quorate_store::{Cost, Reader, WorkLimit, is_short_txn};
 
 use crate::tasks::Usage;
 use crate::{Entry, Operation};
+
+/// The first release in which apply bounds the work of a transaction.
+pub const RELEASE_WITH_WORK_LIMIT: Release = Release { major: 0, minor: 3 };
 
 /// The default limit on the size of a request, as in etcd.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;
@@ -24,9 +28,16 @@ const CONTAINER_BYTES: usize = 1024;
 /// it was measured, so few ranges may be pending at once, even if they are empty.
 const RANGE_STEPS: u64 = 1024;
 
-/// The steps that a transaction may need in any store. They are several seconds of work, during
-/// which no member applies anything else.
-const TXN_STEPS_MAX: u64 = 1 << 28;
+/// The counted steps that are added for each range, so that several hundred keys may arrive before
+/// the transaction is applied. The waiters of a lock arrive like that.
+const RANGE_COUNTED_STEPS: u64 = 4096;
+
+/// The number of comparisons and operations whose estimate takes about a millisecond.
+const SHORT_ESTIMATE_OPS_MAX: usize = 512;
+
+/// The estimated steps that a transaction may need in any store, while apply has no bound. They are
+/// several seconds of work, during which no member applies anything else.
+const ESTIMATED_STEPS_MAX: u64 = 1 << 28;
 
 /// The additional steps that a transaction may need for each key of the store.
 const KEY_STEPS_MAX: u64 = 64;
@@ -79,9 +90,7 @@ impl Entry {
             Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. })
                 if !is_short_txn(txn) =>
             {
-                let cost = store.cost_of_txn(txn);
-                let range_steps = RANGE_STEPS * count_ranges(txn);
-                Cost { steps: cost.steps.saturating_add(range_steps), ..cost }
+                cost_of_txn(txn, store)
             }
             Operation::DeleteRange(delete) if !delete.range_end.is_empty() => {
                 store.cost_of_delete_range(delete)
@@ -89,6 +98,24 @@ impl Entry {
             Operation::LeaseRevoke(revoke) => store.cost_of_revoke(revoke.id),
             _ => Cost::default(),
         }
+    }
+
+    /// Returns the entry's transaction, if its operations are too numerous for a quick estimate.
+    pub fn large_txn_mut(&mut self) -> Option<&mut TxnRequest> {
+        let (Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. })) =
+            &mut self.operation
+        else {
+            return None;
+        };
+        (SHORT_ESTIMATE_OPS_MAX < count_ops(txn)).then_some(txn)
+    }
+
+    /// Returns the limit on the entry's work, if the cluster version at its index has `release`.
+    pub(crate) fn work_limit(&self, release: Release) -> WorkLimit {
+        if release < RELEASE_WITH_WORK_LIMIT {
+            return WorkLimit::Unlimited;
+        }
+        self.steps_reserved.map_or(WorkLimit::Bounded, WorkLimit::Reserved)
     }
 
     /// Returns whether the entry may copy several values, and so add far more than one request.
@@ -99,10 +126,22 @@ impl Entry {
     }
 }
 
-/// Returns whether an entry would stall the cluster for longer than any client waits.
+/// Returns the estimated cost of a transaction, with margins for the writes that precede it.
+#[must_use]
+pub fn cost_of_txn(txn: &TxnRequest, store: &Reader) -> Cost {
+    let cost = store.cost_of_txn(txn);
+    let ranges = count_ranges(txn);
+
+    let steps = cost.steps.saturating_add(RANGE_STEPS * ranges);
+    let margin = cost.counted_steps / 4 + RANGE_COUNTED_STEPS * ranges;
+    Cost { steps, counted_steps: cost.counted_steps.saturating_add(margin), ..cost }
+}
+
+/// Returns whether an entry would stall the cluster for longer than any client waits. From
+/// [`RELEASE_WITH_WORK_LIMIT`] on, apply decides that instead.
 #[must_use]
 pub fn is_too_slow(cost: Cost, store: &Reader) -> bool {
-    let excess = cost.steps.saturating_sub(TXN_STEPS_MAX);
+    let excess = cost.steps.saturating_sub(ESTIMATED_STEPS_MAX);
     if excess == 0 {
         return false;
     }
@@ -160,6 +199,17 @@ fn branch_growth(branch: &[RequestOp]) -> usize {
         total = total.saturating_add(growth);
     }
     total
+}
+
+/// Counts the comparisons and operations in all branches of a transaction.
+fn count_ops(txn: &TxnRequest) -> usize {
+    let mut count = txn.compare.len() + txn.success.len() + txn.failure.len();
+    for operation in txn.success.iter().chain(&txn.failure) {
+        if let Some(Request::RequestTxn(nested)) = &operation.request {
+            count += count_ops(nested);
+        }
+    }
+    count
 }
 
 /// Counts the ranges in all comparisons and branches of a transaction.

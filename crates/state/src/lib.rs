@@ -37,7 +37,9 @@ pub use alarms::{ALARMS_MAX, Alarms, Cause};
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
-pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, is_too_slow};
+pub use growth::{
+    RELEASE_WITH_WORK_LIMIT, REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn, is_too_slow,
+};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;

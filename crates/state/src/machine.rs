@@ -14,7 +14,7 @@ use quorate_replica::{
     Base, Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, Version,
     WriteSnapshot,
 };
-use quorate_store::Store;
+use quorate_store::{Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
@@ -87,6 +87,7 @@ struct Execution {
     reply_mode: ReplyMode,
     /// The number of pairs after which the reply may omit the others.
     pairs_max: usize,
+    work_limit: WorkLimit,
 }
 
 impl ServerState {
@@ -253,6 +254,7 @@ impl ServerState {
     /// Checks the access, the session and the alarms, and executes the operation. Returns the reply
     /// if this member wants it.
     fn run_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
+        let work_limit = entry.work_limit(self.version.release);
         let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
 
@@ -268,6 +270,7 @@ impl ServerState {
                 term: command.term,
                 reply_mode: command.reply_mode,
                 pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
+                work_limit,
             };
             let reply = data.check_and_execute(entry, denial, execution);
             return is_reply_wanted.then_some(reply);
@@ -279,6 +282,7 @@ impl ServerState {
             term: command.term,
             reply_mode: ReplyMode::Reply,
             pairs_max: if is_reply_wanted { usize::MAX } else { UNSAVED_PAIRS },
+            work_limit,
         };
 
         // The checks can reject only the first attempt. A retry receives its saved reply even after
@@ -358,7 +362,7 @@ impl Data {
 
     /// Passes an operation to the part of the state that it changes.
     fn execute(&mut self, operation: Operation, execution: Execution) -> Reply {
-        let Execution { term, reply_mode, pairs_max } = execution;
+        let Execution { term, reply_mode, pairs_max, work_limit } = execution;
         let Self { store, topics, .. } = self;
 
         let response = match operation {
@@ -366,12 +370,14 @@ impl Data {
             Operation::DeleteRange(range) => {
                 Response::DeleteRange(store.delete_range_within(&range, pairs_max))
             }
-            Operation::Txn(txn) => Response::Txn(store.txn_within(&txn, pairs_max)?),
+            Operation::Txn(txn) => Response::Txn(store.txn_within(&txn, pairs_max, work_limit)?),
             Operation::Compact(compact) => Response::Compact(store.compact(compact)?),
 
             Operation::LeaseGrant(grant) => Response::LeaseGrant(store.grant_lease(grant)?),
             Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new)?),
-            Operation::LeasedTxn(leased) => Response::LeasedTxn(store.leased_txn(leased)?),
+            Operation::LeasedTxn(leased) => {
+                Response::LeasedTxn(store.leased_txn(leased, work_limit)?)
+            }
             Operation::LeaseRevoke(lease) => Response::LeaseRevoke(store.revoke_lease(lease.id)?),
             Operation::Expire(expiry) => {
                 store.expire(term.value(), &expiry)?;

@@ -4,6 +4,7 @@ use quorate_proto::{Code, ErrorKind};
 
 use crate::check::TXN_DEPTH_MAX;
 use crate::ops::txn::REPEATED_PAIRS_MAX;
+use crate::ops::work::TXN_STEPS_MAX;
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,11 +50,17 @@ pub enum Error {
     /// The reads of a transaction repeat too many pairs. etcd has no such limit.
     #[error("{}", self.kind().text_with(&[REPEATED_PAIRS_MAX]))]
     ReplyTooLarge,
+    /// The work of a transaction exceeds [`TXN_STEPS_MAX`]. etcd has no such limit.
+    #[error("{}", self.kind().text_with(&[TXN_STEPS_MAX]))]
+    TooCostly,
     /// Transactions are nested too deeply. etcd has no such limit.
     #[error("{}", self.kind().text_with(&[TXN_DEPTH_MAX]))]
     TooDeep,
     /// A transaction has more operations than allowed.
     TooManyOps,
+    /// A transaction needs more steps than its proposer has reserved. The proposer reserves more
+    /// and retries, so no client receives this error, and no session saves it.
+    Underestimated,
     /// A put sets both `value` and `ignore_value`.
     ValueProvided,
     /// A reader received a transaction that writes, which must be proposed instead. etcd has no
@@ -62,8 +69,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// All errors of writes. Sessions save their positions, so only append to the list.
-    pub const ALL: [Self; 16] = [
+    /// All final errors of writes. Sessions save their positions, so only append to the list.
+    pub const ALL: [Self; 17] = [
         Self::Compacted,
         Self::DuplicateKey,
         Self::EmptyKey,
@@ -80,6 +87,7 @@ impl Error {
         Self::TooDeep,
         Self::LeaseExists,
         Self::LeaseTtlTooLarge,
+        Self::TooCostly,
     ];
 
     /// Returns the kind, which determines the text and the code.
@@ -100,8 +108,10 @@ impl Error {
             Self::LeaseProvided => ErrorKind::LeaseProvided,
             Self::Malformed => ErrorKind::MalformedCommand,
             Self::ReplyTooLarge => ErrorKind::TxnReplyTooLarge,
+            Self::TooCostly => ErrorKind::TxnTooCostly,
             Self::TooDeep => ErrorKind::TxnTooDeep,
             Self::TooManyOps => ErrorKind::TooManyOps,
+            Self::Underestimated => ErrorKind::TooManyRequests,
             Self::ValueProvided => ErrorKind::ValueProvided,
             Self::WritesInRead => ErrorKind::WritesInRead,
         }

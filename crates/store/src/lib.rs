@@ -13,6 +13,7 @@
 //!   leaves without the lock. Later writes do not affect it, because they have later revisions.
 //! - Each subtree knows its number of live keys. At the current revision, a read in key order
 //!   thus costs only its result. A [`Cost`] estimates a request's work before it runs.
+//! - A transaction's steps are counted before it changes anything. A [`WorkLimit`] bounds them.
 //! - A list of the uncompacted changes in revision order serves watchers and compactions.
 //! - A compaction advances the oldest readable revision immediately. Later commands and
 //!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.
@@ -55,6 +56,7 @@ pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
 pub use ops::summary::KeySummary;
 pub use ops::txn::{is_read_only, is_short_txn};
+pub use ops::work::{TXN_STEPS_MAX, WorkLimit};
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
     Batch, Decoder, Delta, Estimate, Import, ImportError, Loaded, RestoreError, Snapshot, load,

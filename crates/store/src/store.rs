@@ -25,7 +25,7 @@ use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
 };
 use crate::snapshot::{self, Delta, Loaded};
-use crate::{Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits};
+use crate::{Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits, WorkLimit};
 
 /// The state machine. One thread applies the log to it, and other threads use a
 /// [`reader`](Self::reader). The header of a response contains only the revision.
@@ -95,27 +95,29 @@ impl Store {
         response
     }
 
-    /// Evaluates comparisons, then runs one of two lists of operations.
+    /// Evaluates comparisons, then runs one of two lists of operations. Its work has no limit.
     ///
     /// # Errors
     /// Fails if an operation fails, or with [`Error::ReplyTooLarge`].
     pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.txn_within(request, usize::MAX)
+        self.txn_within(request, usize::MAX, WorkLimit::Unlimited)
     }
 
     /// Applies a transaction like [`txn`](Self::txn), but stops reading once the response has
     /// `pairs_max` pairs. The response is complete only if it has fewer.
     ///
     /// # Errors
-    /// Fails like [`txn`](Self::txn), regardless of `pairs_max`.
+    /// Fails like [`txn`](Self::txn), or if the work exceeds `work_limit`. No error depends on
+    /// `pairs_max`.
     pub fn txn_within(
         &mut self,
         request: &TxnRequest,
         pairs_max: usize,
+        work_limit: WorkLimit,
     ) -> Result<TxnResponse, Error> {
         let mut change = Change::new(&self.shared, self.status(), &mut self.hash);
         change.pairs_left = pairs_max;
-        let response = txn::apply(&self.shared, &mut change, request)?;
+        let response = txn::apply(&self.shared, &mut change, request, work_limit)?;
         change.publish(&mut self.shared.write());
         Ok(response)
     }
@@ -161,13 +163,17 @@ impl Store {
     /// Runs a transaction whose puts use a new lease. The lease exists only while it has keys.
     ///
     /// # Errors
-    /// Fails like [`Self::new_lease`] and [`Self::txn`].
-    pub fn leased_txn(&mut self, request: LeasedTxn) -> Result<LeasedTxnResponse, Error> {
+    /// Fails like [`Self::new_lease`] and [`Self::txn_within`].
+    pub fn leased_txn(
+        &mut self,
+        request: LeasedTxn,
+        work_limit: WorkLimit,
+    ) -> Result<LeasedTxnResponse, Error> {
         let LeasedTxn { ttl, mut txn, random } = request;
         let id = self.grant(self.free_lease_id(random), ttl, true)?.id;
         set_lease(&mut txn, id);
 
-        let response = self.txn(&txn);
+        let response = self.txn_within(&txn, usize::MAX, work_limit);
         let has_ended = maybe_end_unused(&mut self.shared.write(), &mut self.hash, id);
         Ok(LeasedTxnResponse { lease: if has_ended { 0 } else { id }, txn: response? })
     }

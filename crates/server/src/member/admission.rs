@@ -4,15 +4,24 @@
 //! One budget covers all four. A proposal is charged its largest share of any of them (Ghodsi et
 //! al., "Dominant resource fairness"), so it needs one lock and waits in one queue.
 //!
+//! An estimate of the work can be wrong, or outdated by other writes. The entry of a transaction
+//! therefore names the steps that were reserved for it, and apply rejects it if it needs more. It
+//! is then admitted again with a larger charge. A transaction that is too costly for any share has
+//! no reservation. It needs the budget's exemption, so each member has only one such proposal.
+//!
 //! **Invariant:** a charge lasts as long as its proposal, even if the request is cancelled.
 
 use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::entry::NewLease;
-use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, is_too_slow};
-use quorate_store::{Cost, Grantee};
+use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_state::{
+    Entry, Operation, Reply, Response, can_copy, can_grant, cost_of_txn, is_too_slow,
+};
+use quorate_store::{Cost, Grantee, TXN_STEPS_MAX};
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 
 use super::{Call, LocalMember, quota};
 use crate::common::Error;
@@ -26,13 +35,20 @@ const CAPACITY: usize = 1 << 24;
 const PROPOSALS_MAX: usize = 16 * 1024;
 const BYTES_MAX: u64 = 64 << 20;
 
-/// The maximum work of the pending proposals. Apply needs about 10 ms for it.
+/// The maximum estimated work of the pending proposals. Apply needs about 10 ms for it.
 const STEPS_MAX: u64 = 1 << 18;
+
+/// The largest reservation of counted steps. The capacity stands for [`TXN_STEPS_MAX`] of them, and
+/// an owner holds at most half of it.
+const STEPS_RESERVED_MAX: u64 = TXN_STEPS_MAX / 2;
+
+/// The factor by which a reservation grows after it was too small.
+const RESERVATION_GROWTH: u64 = 4;
 
 /// The divisor of the quota that yields the maximum growth of the pending proposals.
 const GROWTH_DIVISOR: u64 = 32;
 
-/// The error for a transaction that would stall the cluster.
+/// The error for a transaction that would stall a cluster whose version has no bound in apply.
 const TOO_SLOW: &str =
     "quorate: the transaction examines too many keys; use fewer or smaller ranges";
 
@@ -58,6 +74,8 @@ pub(super) struct Charges {
     _share: Charge,
     /// The charge against the budget for responses, unless the reply is prepaid.
     reply: Option<Charge>,
+    /// The counted steps that the share covers.
+    steps_reserved: Option<u64>,
 }
 
 impl Admission {
@@ -123,22 +141,29 @@ struct Demand {
     share: usize,
     /// The memory of the reply in bytes, or 0 if it is prepaid.
     reply: usize,
+    /// The counted steps that the share covers, if apply must enforce them.
+    steps_reserved: Option<u64>,
 }
 
 impl Demand {
     /// Estimates the demand of an entry by the local state. Fails if it is too slow or too large.
-    fn of(member: &LocalMember, entry: &Entry) -> Result<Self, Error> {
-        let cost = entry.cost(&member.data.reader);
-        if is_too_slow(cost, &member.data.reader) {
+    async fn of(call: &Call, entry: &mut Entry, stage: Stage) -> Result<Self, Error> {
+        let cost = estimate(call, entry, stage).await?;
+
+        let member = &call.member;
+        if is_too_slow(cost, &member.data.reader) && !member.has_work_limit() {
             return Err(Error::Exhausted(TOO_SLOW.into()));
         }
         if cost.pairs > member.resources.pairs_max as u64 {
             return Err(Error::Exhausted(TOO_MANY_PAIRS.into()));
         }
 
-        let share = dominant_share(member, entry, cost);
+        let steps = steps_to_reserve(member, entry, cost);
+        let share = dominant_share(member, entry, cost).max(share(steps, TXN_STEPS_MAX));
+        let steps_reserved = (1..=STEPS_RESERVED_MAX).contains(&steps).then_some(steps);
+
         let reply = usize::try_from(reply_bytes(member, entry, cost)).unwrap_or(usize::MAX);
-        Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply } })
+        Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply }, steps_reserved })
     }
 
     /// Reserves both amounts, if both fit now.
@@ -148,7 +173,7 @@ impl Demand {
             amount => Some(member.resources.budgets.responses.try_reserve(owner, amount)?),
         };
         let share = member.resources.admission.budget.try_reserve(owner, self.share)?;
-        Some(Charges { _share: share, reply })
+        Some(Charges { _share: share, reply, steps_reserved: self.steps_reserved })
     }
 
     /// Returns whether the charges for this demand still suffice for `current`. Without the margin,
@@ -158,6 +183,53 @@ impl Demand {
         let covers_reply = self.reply >= current.reply - current.reply / 4;
         covers_share && covers_reply
     }
+}
+
+/// The progress of a proposal through its admission.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// The proposal has no share yet.
+    Waiting,
+    /// The proposal holds its share.
+    Charged,
+}
+
+/// Estimates the cost of an entry, without delaying the other clients of this thread.
+async fn estimate(call: &Call, entry: &mut Entry, stage: Stage) -> Result<Cost, Error> {
+    match entry.large_txn_mut() {
+        // The box keeps the future of every other write small.
+        Some(txn) => Box::pin(estimate_large(call, txn, stage)).await,
+        None => Ok(entry.cost(&call.member.data.reader)),
+    }
+}
+
+/// Estimates a transaction on a blocking thread. If this fails or is cancelled, `txn` is empty.
+async fn estimate_large(call: &Call, txn: &mut TxnRequest, stage: Stage) -> Result<Cost, Error> {
+    let reader = call.member.data.reader.clone();
+    let moved = std::mem::take(txn);
+    let measure = move || (cost_of_txn(&moved, &reader), moved);
+
+    let (cost, moved) = match stage {
+        Stage::Waiting => call.run_long(measure).await?,
+        // Behind its owner's reads, the proposal would keep its share from the other owners. The
+        // shares already limit these threads.
+        Stage::Charged => spawn_blocking(measure).await.map_err(|_| Error::Stopped)?,
+    };
+
+    *txn = moved;
+    Ok(cost)
+}
+
+/// Returns the counted steps to charge for an entry, or 0 if apply counts none.
+fn steps_to_reserve(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
+    let is_txn = matches!(entry.operation, Operation::Txn(_) | Operation::LeasedTxn(_));
+    if !is_txn || cost.counted_steps == 0 || !member.has_work_limit() {
+        return 0;
+    }
+
+    // The entry still has the reservation of an earlier attempt.
+    let earlier = entry.steps_reserved.unwrap_or(0);
+    cost.counted_steps.max(earlier * RESERVATION_GROWTH)
 }
 
 /// Returns the largest share that an entry needs of any of the four resources.
@@ -189,26 +261,26 @@ fn share(amount: u64, whole: u64) -> usize {
     usize::try_from(share).unwrap_or(usize::MAX)
 }
 
-/// Waits until the caller may propose an entry, checks the quota, and records the verdict in the
-/// entry. Dropping the future costs nothing.
+/// Waits until the caller may propose an entry, and checks the quota. Records the verdict and the
+/// reserved steps in the entry. After an error or a cancellation, the entry must not be proposed.
 ///
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted without room in the quota, and apply rejects it if it is new.
 pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Error> {
     let member = &call.member;
     let owner = call.owner();
-    let mut demand = Demand::of(member, entry)?;
+    let mut demand = Demand::of(call, entry, Stage::Waiting).await?;
 
     // The boxes in this function keep the future of every other write small.
     let is_huge_txn = demand.share > CAPACITY && matches!(entry.operation, Operation::Txn(_));
     if is_huge_txn {
         // Hundreds of ranges can stall all members. One that lags would measure them in old data.
         Box::pin(call.linearize()).await?;
-        demand = Demand::of(member, entry)?;
+        demand = Demand::of(call, entry, Stage::Waiting).await?;
     } else if *member.data.quota.is_loading.borrow() {
         // The state is discarded until a peer's snapshot is loaded, so the estimate was too low.
         Box::pin(call.catch_up()).await?;
-        demand = Demand::of(member, entry)?;
+        demand = Demand::of(call, entry, Stage::Waiting).await?;
     }
 
     let charges = match demand.try_reserve(member, owner) {
@@ -229,13 +301,14 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
 
     // Apply must not depend on a local quota, so the entry carries this member's verdict.
     entry.is_over_quota = is_over_quota;
+    entry.steps_reserved = charges.steps_reserved;
     Ok(charges)
 }
 
 /// Waits for the charges. If the store has outgrown the estimate meanwhile, waits again.
 async fn wait(
     call: &Call,
-    entry: &Entry,
+    entry: &mut Entry,
     owner: Owner,
     mut demand: Demand,
 ) -> Result<Charges, Error> {
@@ -250,11 +323,11 @@ async fn wait(
         let reply = member.while_it_may_fit(demand.reply, reservation).await?;
         let share = member.resources.admission.budget.reserve(owner, demand.share).await;
 
-        let current = Demand::of(member, entry)?;
+        let current = Demand::of(call, entry, Stage::Charged).await?;
         if demand.covers(current) {
             // A prepaid reply needs no charge.
             let reply = if demand.reply > 0 { Some(reply) } else { None };
-            return Ok(Charges { _share: share, reply });
+            return Ok(Charges { _share: share, reply, steps_reserved: demand.steps_reserved });
         }
         demand = current;
     }
@@ -275,12 +348,12 @@ fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
 }
 
 /// Returns whether the values that a transaction copies could exceed the quota by too much.
-async fn copies_too_much(call: &Call, entry: &Entry) -> Result<bool, Error> {
+async fn copies_too_much(call: &Call, entry: &mut Entry) -> Result<bool, Error> {
     // A member that lags would measure old values.
     call.linearize().await?;
 
     let member = &call.member;
     let members = member.node.members().await?.len() as u64;
-    let growth = entry.cost(&member.data.reader).growth;
+    let growth = estimate(call, entry, Stage::Charged).await?.growth;
     Ok(!can_copy(member.data.quota.usage(), growth, members))
 }

@@ -47,7 +47,7 @@ impl Call {
     }
 
     /// Authorizes the caller, and proposes the entry on its behalf. If apply denies an anonymous
-    /// entry, authorizes and proposes it once more.
+    /// entry, or finds its reservation too small, authorizes and proposes it again.
     async fn propose_for_caller(
         &self,
         mut entry: Entry,
@@ -62,6 +62,11 @@ impl Call {
 
             let reply = self.propose_entry(&mut entry, cancellation).await?;
             self.await_vote().await?;
+
+            // Each attempt reserves more, and the last one has no reservation to exceed.
+            if matches!(reply, Err(Rejection::Store(quorate_store::Error::Underestimated))) {
+                continue;
+            }
             let Err(Rejection::Denied(denial)) = reply else { return Ok(reply) };
 
             // If users were enabled after the check, the caller's credentials now matter.
@@ -152,6 +157,11 @@ impl LocalMember {
     /// Returns whether the entries of the cluster's version carry a time.
     pub(super) fn has_times(&self) -> bool {
         self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_TIMES
+    }
+
+    /// Returns whether apply bounds the work of a transaction in the cluster's version.
+    pub(super) fn has_work_limit(&self) -> bool {
+        self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_WORK_LIMIT
     }
 }
 

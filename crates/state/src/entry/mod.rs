@@ -1,7 +1,7 @@
 //! The log entry, and its encoding as the message `Entry` of `entry.proto`.
 //!
-//! The caller, the session and the time precede the operation. A session fingerprints only the
-//! operation, so a retry after a new login is still the same request.
+//! All other fields precede the operation. A session fingerprints only the operation, so a retry
+//! after a new login is still the same request.
 
 pub(crate) mod reply;
 pub(crate) mod request;
@@ -24,6 +24,9 @@ use crate::{Error, Operation, Request};
 /// session have lower bytes, and the other operations have higher ones.
 const PUT_KEY: u8 = 4 << 3 | 2;
 
+/// The first byte of the reserved steps: field 14, which is a varint.
+const STEPS_RESERVED_KEY: u8 = 14 << 3;
+
 /// The first byte of an encoded time: field 15, which is a varint.
 const TIME_KEY: u8 = 15 << 3;
 
@@ -37,6 +40,9 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
+    /// The steps that the proposer's admission has reserved for a transaction. Apply rejects it if
+    /// it needs more, so that no client can cheat the estimate. It needs version 0.3.
+    pub steps_reserved: Option<u64>,
     /// The cluster's time in seconds since 1970, if the proposer knows it. It needs version 0.3.
     pub time: Option<u64>,
     /// The change itself.
@@ -92,7 +98,14 @@ impl Principal {
 impl From<Operation> for Entry {
     fn from(operation: Operation) -> Self {
         let principal = Principal::Anonymous;
-        Self { principal, session: None, is_over_quota: false, time: None, operation }
+        Self {
+            principal,
+            session: None,
+            is_over_quota: false,
+            steps_reserved: None,
+            time: None,
+            operation,
+        }
     }
 }
 
@@ -108,6 +121,7 @@ impl Entry {
         let header = proto::Entry {
             caller: self.principal.to_caller(),
             session: self.session.map(|header| to_session(header, self.is_over_quota)),
+            steps_reserved: self.steps_reserved,
             time: self.time,
             operation: None,
         };
@@ -142,7 +156,8 @@ impl Entry {
         }
 
         let operation = entry.operation.ok_or(Error::Malformed)?;
-        Ok(Self { principal, session, is_over_quota, time: entry.time, operation })
+        let steps_reserved = entry.steps_reserved;
+        Ok(Self { principal, session, is_over_quota, steps_reserved, time: entry.time, operation })
     }
 
     /// Returns the time of an encoded entry, without decoding its operation.
@@ -246,11 +261,15 @@ fn split(mut bytes: &[u8]) -> SplitEntry<'_> {
         bytes = rest;
     }
 
-    let Some((&TIME_KEY, mut rest)) = bytes.split_first() else {
-        return SplitEntry { time: None, operation: bytes };
-    };
-    let time = quorate_codec::take_varint(&mut rest);
-    SplitEntry { time, operation: rest }
+    take_number(&mut bytes, STEPS_RESERVED_KEY);
+    let time = take_number(&mut bytes, TIME_KEY);
+    SplitEntry { time, operation: bytes }
+}
+
+/// Removes the first field if it has this `key`, and returns its value.
+fn take_number(bytes: &mut &[u8], key: u8) -> Option<u64> {
+    *bytes = bytes.strip_prefix(&[key])?;
+    quorate_codec::take_varint(bytes)
 }
 
 /// Returns the bytes after the first field, if that is a complete caller or session.

@@ -78,7 +78,11 @@ impl SavedReply for Saved {
         // A waiting consumer repeats its request until the topic has a message.
         let must_wait =
             matches!(&self.0, Ok(Response::TakeWait(taken)) if taken.messages.is_empty());
-        !must_wait
+
+        // The proposer repeats this transaction with a larger reservation.
+        let is_underestimated =
+            matches!(self.0, Err(Error::Store(quorate_store::Error::Underestimated)));
+        !must_wait && !is_underestimated
     }
 }
 

@@ -52,6 +52,14 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
         ),
         (Entry::new(etcd::DeleteRangeRequest::default()), "2a00"),
         (Entry::new(etcd::TxnRequest::default()), "3200"),
+        (
+            Entry {
+                steps_reserved: Some(300),
+                time: Some(7),
+                ..Entry::new(etcd::TxnRequest::default())
+            },
+            "70ac02 7807 3200",
+        ),
         (Entry::new(etcd::CompactionRequest { revision: 5, physical: false }), "3a02 0805"),
         (Entry::new(etcd::LeaseGrantRequest { ttl: 5, id: 7 }), "4204 0805 1007"),
         (Entry::new(NewLease { ttl: 5, random: 0 }), "4a0b 0805 790000000000000000"),
@@ -141,7 +149,7 @@ fn the_encoding_of_saved_responses_is_frozen() {
 fn the_encoding_of_saved_errors_is_frozen() {
     let store = "Compacted DuplicateKey EmptyKey FutureRevision InvalidSortOption KeyNotFound \
         LeaseNotFound LeaseProvided Malformed TooManyOps ValueProvided WritesInRead ReplyTooLarge \
-        TooDeep LeaseExists LeaseTtlTooLarge";
+        TooDeep LeaseExists LeaseTtlTooLarge TooCostly";
     let queue = "Exists NotFound EmptyName LongName NoMessages TooManyMessages MessageTooLarge \
         TooManyTopics AckTime AckCount TooManyInFlight";
     let auth = "RootUserNotFound RootRoleNotGranted UserExists UserEmpty UserNotFound RoleExists \

@@ -8,3 +8,4 @@ mod fixture;
 mod format;
 mod schema;
 mod snapshot;
+mod work;

@@ -62,6 +62,11 @@ pub(crate) trait Visitor {
     /// Adds a number of keys to the total. The scan calls this instead of `visit` once
     /// [`counts_only`](Self::counts_only) is true.
     fn count(&mut self, _keys: usize) {}
+    /// Reports a key that has changed after the revision of the scan, before any visit of it. A
+    /// [slow](Self::is_slow) visitor may miss such keys.
+    fn on_changed(&mut self, _key: &[u8]) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
     /// Returns whether a visit may be slow. The scan then never visits a key under the lock.
     fn is_slow(&self) -> bool {
         false
@@ -189,13 +194,19 @@ impl Leaf {
         let slots = self.slots(span);
         if !visitor.counts_only() {
             // This loop lets the cache misses of the records overlap. The visits cannot do that.
-            let records = slots.clone().map(|at| self.entries[at].newest.checksum());
+            let newest = slots.clone().map(|at| &self.entries[at].newest);
+            let records = newest.filter(|version| !version.is_tombstone()).map(Version::checksum);
             std::hint::black_box(records.fold(0, u32::wrapping_add));
         }
 
         for at in direction.order(slots) {
             *steps += 1;
-            let Some(version) = self.entries[at].at(revision) else { continue };
+            let entry = &self.entries[at];
+            if revision < entry.newest.revision() {
+                visitor.on_changed(self.key(at))?;
+            }
+
+            let Some(version) = entry.at(revision) else { continue };
             if visitor.counts_only() {
                 visitor.count(1);
             } else {
@@ -206,23 +217,30 @@ impl Leaf {
         ControlFlow::Continue(())
     }
 
-    /// Returns a copy with only the versions that are live at `revision`.
-    pub(crate) fn copy_at(&self, revision: i64) -> Self {
+    /// Returns a copy with only the versions that a scan visits.
+    pub(crate) fn copy_for(&self, Scan { span, revision, .. }: Scan<'_>) -> Self {
         let mut copy = Self::default();
         let mut history = Vec::new();
-        for version in self.entries.iter().filter_map(|entry| entry.at(revision)) {
+        for version in self.slots(span).filter_map(|at| self.entries[at].at(revision)) {
             history.push(version.clone());
             copy.append(version.key_bytes(), &mut history);
         }
         copy
     }
 
-    /// Returns the bound at which a scan enters this leaf, which must not be empty.
-    pub(crate) fn edge(&self, direction: Direction) -> Box<[u8]> {
-        match direction {
-            Direction::Ascending => self.key(0).into(),
-            Direction::Descending => [self.key(self.entries.len() - 1), &[0]].concat().into(),
-        }
+    /// Returns the bound at which a scan enters this leaf, or `None` if it needs no key here.
+    ///
+    /// The bound is never a key that was deleted before the scan's revision. Such a key may be
+    /// long, and the [count of steps](crate::ops::work) cannot include it.
+    pub(crate) fn edge(&self, Scan { span, direction, revision }: Scan<'_>) -> Option<Box<[u8]>> {
+        let is_needed = |newest: &Version| !newest.is_tombstone() || revision < newest.revision();
+        let mut slots = direction.order(self.slots(span));
+        let key = self.key(slots.find(|at| is_needed(&self.entries[*at].newest))?);
+
+        Some(match direction {
+            Direction::Ascending => key.into(),
+            Direction::Descending => [key, &[0]].concat().into(),
+        })
     }
 
     pub(crate) fn summary(&self) -> Summary {

@@ -35,6 +35,8 @@ pub(crate) struct Summary {
     pub(crate) live: usize,
     /// The total length of the live keys.
     pub(crate) key_bytes: usize,
+    /// The total length of the live keys that are [long](long_key_bytes).
+    pub(crate) long_key_bytes: usize,
     /// The total size of the live keys with their values and metadata.
     pub(crate) bytes: usize,
     /// An upper bound on the revisions.
@@ -57,7 +59,13 @@ impl Summary {
         if newest.is_tombstone() {
             return deleted;
         }
-        Self { live: 1, key_bytes: key.len(), bytes: newest.record_bytes(), ..deleted }
+        Self {
+            live: 1,
+            key_bytes: key.len(),
+            long_key_bytes: long_key_bytes(key),
+            bytes: newest.record_bytes(),
+            ..deleted
+        }
     }
 
     pub(super) fn add(&mut self, other: Self) {
@@ -69,6 +77,7 @@ impl Summary {
         self.keys = self.keys - old.keys + new.keys;
         self.live = self.live - old.live + new.live;
         self.key_bytes = self.key_bytes - old.key_bytes + new.key_bytes;
+        self.long_key_bytes = self.long_key_bytes - old.long_key_bytes + new.long_key_bytes;
         self.bytes = self.bytes - old.bytes + new.bytes;
         self.newest = self.newest.max(new.newest);
     }
@@ -187,10 +196,18 @@ impl Node {
     }
 }
 
+/// Returns the length of a key if it is long enough to slow a scan, or else 0.
+pub(crate) fn long_key_bytes(key: &[u8]) -> usize {
+    if SHORT_KEY_BYTES_MAX < key.len() { key.len() } else { 0 }
+}
+
 /// Returns the position of the child that holds `key`.
 fn slot(children: &[Node], key: &[u8]) -> usize {
     children[1..].partition_point(|child| *child.fence <= *key)
 }
+
+/// The length above which a key is long. It is a part of the [count of steps](crate::ops::work).
+const SHORT_KEY_BYTES_MAX: usize = 1024;
 
 /// The maximum number of children of a branch.
 const CHILDREN_MAX: usize = 32;

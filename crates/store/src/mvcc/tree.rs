@@ -11,6 +11,7 @@ use crate::mvcc::leaf::{HistoryVisitor, Leaf, Revisions, Searched, Visitor, Walk
 use crate::mvcc::node::{Body, Next, Node, Summary};
 use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::version::Version;
+use crate::ops::cost::STEP_BYTES;
 use crate::watch::{EarliestChanges, SearchCursor};
 
 /// All keys with all their versions.
@@ -132,12 +133,15 @@ impl Tree {
             }
 
             let Body::Leaf(leaf) = &node.body else { return Next::Enter };
+            let scan = Scan { span, direction, revision };
             let is_slow = visitor.is_slow();
             let is_shared = (shares || is_slow) && leaf.is_cheap_to_copy();
             // A visit under the lock must not overtake the shared leaves.
             let is_next = is_slow || shared.is_empty();
             if shared.len() == EXCERPT_LEAVES || !(is_shared || is_next && visited < SCAN_LEAVES) {
-                *rest = Some(leaf.edge(direction));
+                let Some(edge) = leaf.edge(scan) else { return Next::Skip };
+                *steps += edge.len() / STEP_BYTES;
+                *rest = Some(edge);
                 return Next::Stop;
             }
 
@@ -148,11 +152,13 @@ impl Tree {
 
             visited += 1;
             if is_slow {
-                shared.push((Arc::new(leaf.copy_at(revision)), span));
+                let copy = leaf.copy_for(scan);
+                *steps += copy.summary().key_bytes / STEP_BYTES;
+                shared.push((Arc::new(copy), span));
                 return Next::Skip;
             }
 
-            let flow = leaf.scan(Scan { span, direction, revision }, steps, visitor);
+            let flow = leaf.scan(scan, steps, visitor);
             if flow.is_break() { Next::Stop } else { Next::Skip }
         });
 

@@ -12,15 +12,30 @@ use std::ops::ControlFlow;
 use quorate_proto::etcdserverpb::Compare;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
+use crate::Error;
 use crate::mvcc::ReadContext;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
 use crate::ops::cost::STEP_BYTES;
+use crate::ops::work::Work;
 
-/// Returns whether all comparisons hold at the current revision.
-pub(crate) fn all_hold(context: &ReadContext<'_>, compares: &[Compare]) -> bool {
-    compares.iter().all(|compare| holds(context, compare))
+/// Returns whether all comparisons hold at the current revision. Fails before a comparison that
+/// would exceed the limit of `work`.
+pub(super) fn all_hold(
+    context: &ReadContext<'_>,
+    compares: &[Compare],
+    work: &mut Option<Work>,
+) -> Result<bool, Error> {
+    for compare in compares {
+        if let Some(work) = work {
+            work.add_comparison(context, compare)?;
+        }
+        if !holds(context, compare) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn holds(context: &ReadContext<'_>, compare: &Compare) -> bool {

@@ -16,6 +16,7 @@ use crate::mvcc::span::{Direction, End, Span};
 use crate::ops::compare;
 use crate::ops::range::{direction, ends_at_limit, has_filter, is_get, limit, sorts_values};
 use crate::ops::txn::is_read_only;
+use crate::ops::work::{self, Extent};
 
 /// The bytes of values that are one step if they are compared, sorted or copied.
 pub(crate) const STEP_BYTES: usize = 256;
@@ -30,11 +31,17 @@ const RANGE_STEPS: usize = 128;
 /// The most deleted keys that a scan examines for each live one, because they share its leaf.
 const NEIGHBOURS_MAX: usize = 64;
 
+/// The steps that a put of a transaction adds to the count of a range that sorts its key.
+const COUNTED_PUT_STEPS: u64 = 8;
+
 /// The estimated cost of a request if it ran now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
     /// The work. A step visits one node, key or version, or 256 bytes of a value.
     pub steps: u64,
+    /// The steps that apply counts against a [`WorkLimit`](crate::WorkLimit), including the exempt
+    /// ones.
+    pub counted_steps: u64,
     /// An upper bound on the pairs in the response, apart from those that the request adds.
     pub pairs: u64,
     /// The encoded size of those pairs. It is close at the current revision, in key order and
@@ -49,6 +56,10 @@ impl Cost {
         Self { steps: steps as u64, ..Self::default() }
     }
 
+    fn of_counted_steps(counted_steps: u64) -> Self {
+        Self { counted_steps, ..Self::default() }
+    }
+
     fn of_pairs(pairs: usize, bytes: usize) -> Self {
         let bytes = bytes.saturating_add(pairs * Reader::PAIR_BYTES);
         Self { pairs: pairs as u64, bytes: bytes as u64, ..Self::of_steps(pairs) }
@@ -57,6 +68,7 @@ impl Cost {
     fn combine(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
         Self {
             steps: combine(self.steps, other.steps),
+            counted_steps: combine(self.counted_steps, other.counted_steps),
             pairs: combine(self.pairs, other.pairs),
             bytes: combine(self.bytes, other.bytes),
             growth: combine(self.growth, other.growth),
@@ -86,6 +98,7 @@ impl Reader {
         let all = self.summary(span);
         let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
         let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
+        let counted = counted_for_read(request, all);
 
         if 0 < request.revision && (in_write || request.revision < all.newest) {
             // Any key may have been live at that revision. Even a count examines changed keys.
@@ -93,8 +106,14 @@ impl Reader {
             let usual = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
             let each = size(all).checked_div(all.live).unwrap_or(usual);
             let pairs = limit.min(all.keys);
-            let steps = seek_steps(span) + all.keys + sorted(usual.saturating_mul(all.keys));
-            return Cost::of_steps(steps) + Cost::of_pairs(pairs, each.saturating_mul(pairs));
+
+            // A client controls the average size. Only apply can correct an estimate that uses it.
+            let stored = usize::try_from(status.bytes).unwrap_or(usize::MAX);
+            let old_bytes = if in_write { usual.saturating_mul(all.keys) } else { stored };
+            let steps =
+                seek_steps(span) + all.keys + all.long_key_bytes / STEP_BYTES + sorted(old_bytes);
+            let of_pairs = Cost::of_pairs(pairs, each.saturating_mul(pairs));
+            return Cost::of_steps(steps) + of_pairs + counted;
         }
 
         let examined = match is_prefix && limit < all.live {
@@ -105,6 +124,7 @@ impl Reader {
         let bytes = size(examined).div_ceil(examined.live.max(1)) * pairs;
         Cost::of_steps(scan_steps(span, examined) + sorted(examined.bytes))
             + Cost::of_pairs(pairs, bytes)
+            + counted
     }
 
     /// Estimates the cost of a put. It reads the store only if the put uses the previous pair.
@@ -114,7 +134,10 @@ impl Reader {
             if uses_old { self.summary(Span::new(&request.key, b"")) } else { Summary::default() };
         let growth = if request.ignore_value { old.bytes } else { 0 };
         let steps = WRITE_STEPS + (request.key.len() + request.value.len() + growth) / STEP_BYTES;
-        Cost { growth: growth as u64, ..Cost::of_steps(steps) } + previous(request.prev_kv, old)
+
+        let growth = growth as u64;
+        let counted_steps = if request.ignore_value { work::copy_steps(growth) } else { 0 };
+        Cost { growth, counted_steps, ..Cost::of_steps(steps) } + previous(request.prev_kv, old)
     }
 
     /// Estimates the cost of a deletion.
@@ -122,7 +145,8 @@ impl Reader {
         let span = Span::new(&request.key, &request.range_end);
         let all = self.summary(span);
         let steps = scan_steps(span, all) + all.live * WRITE_STEPS + all.key_bytes / STEP_BYTES;
-        Cost::of_steps(steps) + previous(request.prev_kv, all)
+        let counted = Cost::of_counted_steps(work::deletion_steps(request));
+        Cost::of_steps(steps) + previous(request.prev_kv, all) + counted
     }
 
     /// Estimates the cost of revoking a lease.
@@ -134,8 +158,11 @@ impl Reader {
     pub fn cost_of_txn(&self, request: &TxnRequest) -> Cost {
         // Each range may also visit the keys that the transaction adds.
         let (puts, ranges) = count_ops(request);
+        let visits = puts.saturating_mul(ranges);
+        let counted = Cost::of_counted_steps(COUNTED_PUT_STEPS.saturating_mul(visits as u64));
+
         let writes = !is_read_only(request);
-        self.cost_of_level(request, writes) + Cost::of_steps(puts.saturating_mul(ranges))
+        self.cost_of_level(request, writes) + Cost::of_steps(visits) + counted
     }
 
     fn cost_of_level(&self, request: &TxnRequest, writes: bool) -> Cost {
@@ -165,12 +192,26 @@ impl Reader {
 
         let all = self.summary(span);
         let bytes = all.bytes.min(operand.saturating_mul(all.live));
-        Cost::of_steps(scan_steps(span, all) + bytes / STEP_BYTES)
+        let counted = Cost::of_counted_steps(Extent::of(all).comparison_steps(compare));
+        Cost::of_steps(scan_steps(span, all) + bytes / STEP_BYTES) + counted
     }
 
     fn summary(&self, span: Span<'_>) -> Summary {
         self.shared.read().tree.summary(span, Direction::Ascending, usize::MAX)
     }
+}
+
+/// Estimates the steps that apply counts for a read, if `all` summarizes its keys.
+fn counted_for_read(request: &RangeRequest, all: Summary) -> Cost {
+    if is_get(request) {
+        return Cost::default();
+    }
+
+    // Only a scan could find the changed keys and their old values.
+    let is_old = 0 < request.revision && request.revision < all.newest;
+    let changed = if is_old { all.keys as u64 } else { 0 };
+    let extent = Extent { changed, value_bytes: all.bytes as u64, ..Extent::of(all) };
+    Cost::of_counted_steps(extent.read_steps(request))
 }
 
 /// Counts the puts and the reads of ranges in all branches.
@@ -190,7 +231,8 @@ fn seek_steps(span: Span<'_>) -> usize {
 
 /// Returns the steps for visiting the live keys of `examined`, which is a part of `span`.
 fn scan_steps(span: Span<'_>, examined: Summary) -> usize {
-    seek_steps(span) + examined.keys.min(examined.live * NEIGHBOURS_MAX)
+    let keys = examined.keys.min(examined.live * NEIGHBOURS_MAX);
+    seek_steps(span) + keys + examined.long_key_bytes / STEP_BYTES
 }
 
 /// Returns the cost of `prev_kv` for the keys of `old`.

@@ -6,4 +6,5 @@ pub(crate) mod cursor;
 pub(crate) mod range;
 pub(crate) mod summary;
 pub(crate) mod txn;
+pub(crate) mod work;
 pub(crate) mod write;

@@ -12,6 +12,7 @@
 //! the size is checked after sorting. To bound memory, the scan periodically sorts its pairs and
 //! drops those that cannot be returned.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
@@ -72,9 +73,10 @@ pub(crate) fn range(
     let mut collector = Collector::new(request, sorting, size_limit);
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
-    context.on_steps(collector.sorted_bytes / STEP_BYTES);
 
-    collector.respond(context.status.revision)
+    let response = collector.respond(context.status.revision);
+    context.on_steps(collector.compared_bytes.get() / STEP_BYTES);
+    response
 }
 
 /// Returns the direction in which a request scans its range.
@@ -143,8 +145,8 @@ struct Collector<'r> {
     pairs: Vec<KeyValue>,
     /// The number of keys visited.
     count: usize,
-    /// The total size of the values that were sorted.
-    sorted_bytes: usize,
+    /// An upper bound on the compared bytes of values.
+    compared_bytes: Cell<usize>,
     size_limit: Option<&'r mut SizeLimit>,
     /// True if every collected pair, up to the limit, will be in the response.
     is_final: bool,
@@ -184,7 +186,7 @@ impl<'r> Collector<'r> {
             usable,
             pairs,
             count,
-            sorted_bytes: 0,
+            compared_bytes: Cell::new(0),
             size_limit,
             is_final,
             is_truncated: false,
@@ -192,13 +194,14 @@ impl<'r> Collector<'r> {
         }
     }
 
-    fn respond(mut self, revision: i64) -> Result<RangeResponse, Error> {
+    fn respond(&mut self, revision: i64) -> Result<RangeResponse, Error> {
         if let Some(error) = self.error {
             return Err(error);
         }
 
         self.sort();
-        let Self { request, target, mut pairs, count, size_limit, is_final, .. } = self;
+        let Self { request, target, count, is_final, .. } = *self;
+        let mut pairs = std::mem::take(&mut self.pairs);
         let more = limit(request) < pairs.len();
         pairs.truncate(limit(request));
         // A response is charged only for its pairs.
@@ -209,7 +212,7 @@ impl<'r> Collector<'r> {
                 pair.value.clear();
             }
         }
-        if let Some(size_limit) = size_limit.filter(|_| !is_final) {
+        if let Some(size_limit) = self.size_limit.as_mut().filter(|_| !is_final) {
             pairs.iter().try_for_each(|pair| size_limit.charge(pair))?;
         }
 
@@ -220,10 +223,6 @@ impl<'r> Collector<'r> {
     fn add(&mut self, version: &Version) {
         self.count += 1;
         let metadata = version.metadata();
-        if self.target == SortTarget::Value {
-            self.sorted_bytes += version.record_bytes();
-        }
-
         if !self.passes_filters(version, &metadata) || self.is_outranked(version, &metadata) {
             return;
         }
@@ -259,7 +258,7 @@ impl<'r> Collector<'r> {
             SortTarget::Version => metadata.version.cmp(&last.version),
             SortTarget::Create => metadata.create_revision.cmp(&last.create_revision),
             SortTarget::Mod => version.revision().cmp(&last.mod_revision),
-            SortTarget::Value => version.value(metadata).cmp(&last.value),
+            SortTarget::Value => self.compare_values(version.value(metadata), &last.value),
             SortTarget::Key => return false,
         };
         if self.order == SortOrder::Descend { order.is_le() } else { order.is_ge() }
@@ -267,22 +266,51 @@ impl<'r> Collector<'r> {
 
     /// Sorts the pairs. The sort is stable, so ties stay in key order.
     fn sort(&mut self) {
-        let target = self.target;
-        let compare = |left: &KeyValue, right: &KeyValue| match target {
+        // The scan has the direction of the order.
+        if self.target == SortTarget::Key {
+            return;
+        }
+
+        let mut pairs = std::mem::take(&mut self.pairs);
+        let sorted = if self.is_truncated { self.usable } else { 0 };
+        pairs[sorted..].sort_by(|left, right| self.compare(left, right));
+        self.pairs = if self.is_truncated { self.merge(pairs, sorted) } else { pairs };
+    }
+
+    /// Merges the sorted pairs that an earlier sort has kept with those from `middle` on.
+    ///
+    /// Only the new pairs are searched for. Otherwise each intermediate sort would compare the kept
+    /// values again, and many small keys could multiply the work for a few large values.
+    fn merge(&self, mut pairs: Vec<KeyValue>, middle: usize) -> Vec<KeyValue> {
+        let mut merged = Vec::with_capacity(pairs.len());
+        let new_pairs = pairs.split_off(middle);
+        let mut kept = pairs.into_iter();
+
+        for pair in new_pairs {
+            let before = kept.as_slice().partition_point(|old| self.compare(old, &pair).is_le());
+            merged.extend(kept.by_ref().take(before));
+            merged.push(pair);
+        }
+
+        merged.extend(kept);
+        merged
+    }
+
+    /// Returns the order of two pairs in the response.
+    fn compare(&self, left: &KeyValue, right: &KeyValue) -> Ordering {
+        let ascending = match self.target {
             SortTarget::Key => left.key.cmp(&right.key),
             SortTarget::Version => left.version.cmp(&right.version),
             SortTarget::Create => left.create_revision.cmp(&right.create_revision),
             SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
-            SortTarget::Value => left.value.cmp(&right.value),
+            SortTarget::Value => self.compare_values(&left.value, &right.value),
         };
+        if self.order == SortOrder::Descend { ascending.reverse() } else { ascending }
+    }
 
-        let compare: &dyn Fn(&KeyValue, &KeyValue) -> Ordering = match (self.order, target) {
-            // The scan has the direction of the order.
-            (_, SortTarget::Key) => return,
-            (SortOrder::None | SortOrder::Ascend, _) => &compare,
-            (SortOrder::Descend, _) => &|left, right| compare(right, left),
-        };
-        self.pairs.sort_by(compare);
+    fn compare_values(&self, left: &[u8], right: &[u8]) -> Ordering {
+        self.compared_bytes.update(|bytes| bytes.saturating_add(left.len().min(right.len())));
+        left.cmp(right)
     }
 
     fn passes_filters(&self, version: &Version, metadata: &Metadata) -> bool {

@@ -3,7 +3,7 @@
 //! A transaction runs in three steps:
 //!
 //! 1. Evaluate the comparisons, including nested ones, to select the branches.
-//! 2. Validate the selected operations against the state.
+//! 2. Validate the selected operations against the state, and [count](super::work) their steps.
 //! 3. Execute the operations.
 //!
 //! Only the last step changes the store, and it cannot fail. Transactions are therefore atomic,
@@ -24,6 +24,7 @@ use crate::mvcc::version::Version;
 use crate::mvcc::{ReadContext, Shared};
 use crate::ops::compare;
 use crate::ops::range::{SizeLimit, header, is_get, limit, range, sorting};
+use crate::ops::work::{Puts, Work, WorkLimit};
 use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
 use crate::{Error, ReplyMode};
 
@@ -71,8 +72,7 @@ pub(crate) fn read(
     }
 
     context.shared.activity.txns.add(1);
-    let plan = Plan::new(context, request);
-    plan.check(context)?;
+    let plan = Plan::checked(context, request, WorkLimit::Unlimited)?;
 
     let response = plan.read(context, size_limit)?;
     Ok(TxnResponse { header: header(context.status.revision), ..response })
@@ -83,11 +83,10 @@ pub(crate) fn apply(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &TxnRequest,
+    work_limit: WorkLimit,
 ) -> Result<TxnResponse, Error> {
     shared.activity.txns.add(1);
-    let context = change.context(shared);
-    let plan = Plan::new(&context, request);
-    plan.check(&context)?;
+    let plan = Plan::checked(&change.context(shared), request, work_limit)?;
 
     let response = plan.apply(shared, change).expect("the plan was checked");
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
@@ -110,24 +109,48 @@ enum Step<'r> {
 }
 
 impl<'r> Plan<'r> {
-    fn new(context: &ReadContext<'_>, request: &'r TxnRequest) -> Self {
-        let succeeded = compare::all_hold(context, &request.compare);
+    /// Returns a plan whose execution cannot fail.
+    fn checked(
+        context: &ReadContext<'_>,
+        request: &'r TxnRequest,
+        work_limit: WorkLimit,
+    ) -> Result<Self, Error> {
+        let mut work = Work::new(work_limit);
+        let plan = Self::new(context, request, &mut work)?;
+        plan.check(context)?;
+
+        // A bound on the steps also bounds the pairs.
+        match &mut work {
+            Some(work) => plan.count(context, work)?,
+            None => plan.check_pairs(context)?,
+        }
+        Ok(plan)
+    }
+
+    fn new(
+        context: &ReadContext<'_>,
+        request: &'r TxnRequest,
+        work: &mut Option<Work>,
+    ) -> Result<Self, Error> {
+        let succeeded = compare::all_hold(context, &request.compare, work)?;
         let ops = if succeeded { &request.success } else { &request.failure };
-        let step = |op: &'r RequestOp| match &op.request {
-            Some(Request::RequestRange(request)) => Step::Range(request),
-            Some(Request::RequestPut(request)) => Step::Put(request),
-            Some(Request::RequestDeleteRange(request)) => Step::DeleteRange(request),
-            Some(Request::RequestTxn(request)) => Step::Txn(Self::new(context, request)),
-            None => Step::Nothing,
-        };
-        Self { succeeded, steps: ops.iter().map(step).collect() }
+
+        let mut steps = Vec::with_capacity(ops.len());
+        for op in ops {
+            steps.push(match &op.request {
+                Some(Request::RequestRange(request)) => Step::Range(request),
+                Some(Request::RequestPut(request)) => Step::Put(request),
+                Some(Request::RequestDeleteRange(request)) => Step::DeleteRange(request),
+                Some(Request::RequestTxn(request)) => Step::Txn(Self::new(context, request, work)?),
+                None => Step::Nothing,
+            });
+        }
+        Ok(Self { succeeded, steps })
     }
 
     /// Returns the first error in the plan. As in etcd, all puts, including nested ones, are
     /// checked before the reads.
     fn check(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        let mut puts = Vec::new();
-        let mut ranges = Vec::new();
         self.for_each(&mut |step| {
             let Step::Put(request) = step else { return Ok(()) };
             check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
@@ -136,8 +159,32 @@ impl<'r> Plan<'r> {
 
         self.for_each(&mut |step| {
             let Step::Range(request) = step else { return Ok(()) };
-            ranges.extend((!is_get(request) && !request.count_only).then_some(*request));
             check_range(context, request)
+        })
+    }
+
+    /// Adds the steps of the operations to `work`, until they exceed its limit.
+    fn count(&self, context: &ReadContext<'_>, work: &mut Work) -> Result<(), Error> {
+        // Most transactions read no range, and need no list of their puts.
+        let mut puts = None;
+        self.for_each(&mut |step| match step {
+            Step::Range(request) if !is_get(request) => {
+                work.add_range(context, request, puts.get_or_insert_with(|| self.puts()))
+            }
+            Step::Put(request) => work.add_put(context, request),
+            Step::DeleteRange(request) => work.add_deletion(request),
+            Step::Range(_) | Step::Txn(_) | Step::Nothing => Ok(()),
+        })
+    }
+
+    /// Rejects reads that exceed [`REPEATED_PAIRS_MAX`]. A read is charged for all keys that it
+    /// would return without filters, including those of the transaction's puts.
+    fn check_pairs(&self, context: &ReadContext<'_>) -> Result<(), Error> {
+        let mut ranges = Vec::new();
+        self.for_each(&mut |step| {
+            let Step::Range(request) = step else { return Ok(()) };
+            ranges.extend((!is_get(request) && !request.count_only).then_some(*request));
+            Ok(())
         })?;
 
         let limits = ranges.iter().map(|request| limit(request)).fold(0, usize::saturating_add);
@@ -145,12 +192,36 @@ impl<'r> Plan<'r> {
             return Ok(());
         }
 
-        self.for_each(&mut |step| {
-            let Step::Put(request) = step else { return Ok(()) };
-            puts.push(&request.key[..]);
+        // An earlier revision may have more keys than the current one.
+        let mut keys = usize::try_from(context.status.keys).expect("the keys are in memory");
+        let mut pairs = 0_usize;
+        let puts = self.puts();
+
+        for request in ranges {
+            let span = Span::new(&request.key, &request.range_end);
+            let mut count = Count(0);
+            context.scan(&span, context.status.revision_to_read(request.revision)?, &mut count);
+
+            let added = usize::try_from(puts.within(span).live).expect("the puts are in memory");
+            keys = keys.max(count.0);
+            pairs = pairs.saturating_add(limit(request).min(count.0 + added));
+        }
+
+        if keys + REPEATED_PAIRS_MAX < pairs { Err(Error::ReplyTooLarge) } else { Ok(()) }
+    }
+
+    /// Returns the puts, including nested ones.
+    fn puts(&self) -> Puts<'r> {
+        let mut requests = Vec::new();
+        let listed = self.for_each(&mut |step| {
+            if let Step::Put(request) = step {
+                requests.push(*request);
+            }
             Ok(())
-        })?;
-        check_pairs(context, &ranges, puts)
+        });
+
+        listed.expect("no visit has failed");
+        Puts::new(requests)
     }
 
     /// Calls `visit` for each operation, including nested ones, until it fails.
@@ -220,33 +291,6 @@ fn check_range(context: &ReadContext<'_>, request: &RangeRequest) -> Result<(), 
         return Err(Error::Compacted);
     }
     context.status.revision_to_read(request.revision).map(|_| ())
-}
-
-/// Rejects reads that exceed [`REPEATED_PAIRS_MAX`]. A read is charged for all keys that it would
-/// return without filters, including those of the transaction's `puts`.
-fn check_pairs(
-    context: &ReadContext<'_>,
-    ranges: &[&RangeRequest],
-    mut puts: Vec<&[u8]>,
-) -> Result<(), Error> {
-    puts.sort_unstable();
-
-    // An earlier revision may have more keys than the current one.
-    let mut keys = usize::try_from(context.status.keys).expect("the keys are in memory");
-    let mut pairs = 0_usize;
-
-    for request in ranges {
-        let span = Span::new(&request.key, &request.range_end);
-        let mut count = Count(0);
-        context.scan(&span, context.status.revision_to_read(request.revision)?, &mut count);
-
-        let later = &puts[puts.partition_point(|key| *key < span.start)..];
-        let added = later.partition_point(|key| span.reaches(key));
-        keys = keys.max(count.0);
-        pairs = pairs.saturating_add(limit(request).min(count.0 + added));
-    }
-
-    if keys + REPEATED_PAIRS_MAX < pairs { Err(Error::ReplyTooLarge) } else { Ok(()) }
 }
 
 /// Executes a read of a command, but collects only the pairs that the command's reply needs.

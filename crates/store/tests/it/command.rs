@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest,
     PutResponse, TxnRequest, TxnResponse,
 };
-use quorate_store::{Error, ReplyMode, Store};
+use quorate_store::{Error, ReplyMode, Store, WorkLimit};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Command {
@@ -37,7 +37,9 @@ impl Command {
             Self::DeleteRange(request) => {
                 Reply::DeleteRange(Ok(store.delete_range_within(request, pairs_max)))
             }
-            Self::Txn(request) => Reply::Txn(store.txn_within(request, pairs_max)),
+            Self::Txn(request) => {
+                Reply::Txn(store.txn_within(request, pairs_max, WorkLimit::Bounded))
+            }
             Self::Compact(request) => Reply::Compact(store.compact(*request)),
             Self::LeaseGrant(request) => Reply::LeaseGrant(store.grant_lease(*request)),
             Self::LeaseRevoke(request) => Reply::LeaseRevoke(store.revoke_lease(request.id)),

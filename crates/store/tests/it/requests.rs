@@ -173,7 +173,7 @@ fn compare() -> impl Strategy<Value = Compare> {
 }
 
 /// Generates a transaction with nested transactions up to `depth`.
-fn txn(depth: u32) -> BoxedStrategy<TxnRequest> {
+pub(crate) fn txn(depth: u32) -> BoxedStrategy<TxnRequest> {
     let op = || {
         let inner = if depth == 0 { Just(TxnRequest::default()).boxed() } else { txn(depth - 1) };
         let request = prop_oneof![
@@ -191,7 +191,7 @@ fn txn(depth: u32) -> BoxedStrategy<TxnRequest> {
 }
 
 /// Generates a read-only transaction.
-fn read_txn() -> impl Strategy<Value = TxnRequest> {
+pub(crate) fn read_txn() -> impl Strategy<Value = TxnRequest> {
     let op = |request| RequestOp { request: Some(Request::RequestRange(request)) };
     let ops = || prop::collection::vec(range().prop_map(op), 0..3);
     (prop::collection::vec(compare(), 0..2), ops(), ops())

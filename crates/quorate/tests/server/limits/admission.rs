@@ -6,12 +6,13 @@ use quorate_client::{DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{NO_SPACE, is_no_space};
 use quorate_cluster::wait_for;
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
+use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};
 use quorate_proto::etcdserverpb::{
-    HashKvRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
+    HashKvRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
@@ -129,6 +130,50 @@ async fn hundreds_of_ranges_are_proposed_only_by_a_member_that_is_up_to_date() {
 
     cluster.members[1].start().await;
     writes.await.unwrap().unwrap();
+}
+
+fn hundred_puts(batch: u32) -> TxnRequest {
+    let numbered = |key| PutRequest { key: format!("k{batch}/{key}").into(), ..put("") };
+    let success = (0..100).map(|key| RequestOp { request: Some(RequestPut(numbered(key))) });
+    TxnRequest { success: success.collect(), ..TxnRequest::default() }
+}
+
+/// Returns a transaction that reads all keys `count` times, and then sets the key `t`.
+fn reads_and_put(count: usize) -> TxnRequest {
+    let all = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+    let requests = vec![RequestRange(all); count].into_iter().chain([RequestPut(put("t"))]);
+    let success = requests.map(|request| RequestOp { request: Some(request) }).collect();
+    TxnRequest { success, ..TxnRequest::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_arrive_after_the_estimate_cause_a_retry_or_a_refusal() {
+    const BATCHES: u32 = 30;
+    let mut cluster = start_without_quorum().await;
+    let member = &cluster.members[0];
+    let writer = KvClient::new(member.channel());
+    let puts = tokio::spawn(async move {
+        let batches = (0..BATCHES).map(hundred_puts);
+        try_join_all(batches.map(async |batch| writer.clone().txn(batch).await)).await
+    });
+    wait_for_pending(member, BATCHES).await;
+
+    // Both transactions are admitted while their ranges are still empty.
+    let [cheap, costly] = [1, 100].map(|reads| {
+        let mut client = KvClient::new(member.channel());
+        tokio::spawn(async move { client.txn(reads_and_put(reads)).await })
+    });
+    wait_for_pending(member, BATCHES + 2).await;
+
+    cluster.members[1].start().await;
+    puts.await.unwrap().unwrap();
+    cheap.await.unwrap().unwrap();
+    let refusal = costly.await.unwrap().unwrap_err();
+    assert_eq!(ErrorKind::of(refusal.message()), Some(ErrorKind::TxnTooCostly));
+
+    let read = RangeRequest { key: "t".into(), ..RangeRequest::default() };
+    let stored = KvClient::new(cluster.members[0].channel()).range(read).await.unwrap();
+    assert_eq!(stored.into_inner().kvs[0].version, 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 mod history;
 mod ranges;
+mod work;
 
 use crate::fixture::Fixture;
 

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
 };
-use quorate_store::RangeCursor;
+use quorate_store::{RangeCursor, WorkLimit};
 
 use super::{at_most_doubles, steps};
 use crate::fixture::{Fixture, compare, delete, op, put, range, txn};
@@ -119,7 +119,9 @@ fn ten_times_the_keys_and_the_history_at_most_double_the_steps() {
 fn a_member_that_owes_no_reply_skips_the_reads() {
     let mut store = store(1_000).store;
     let before = store.steps();
-    store.txn_within(&txn(vec![op(put("a", "")), op(wide("0", 0))]), 0).unwrap();
+    store
+        .txn_within(&txn(vec![op(put("a", "")), op(wide("0", 0))]), 0, WorkLimit::Bounded)
+        .unwrap();
     assert!(store.steps() - before < 100);
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::entry::{LeasedTxn, NewLease};
 use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 use quorate_proto::lessor::{Expiry, TimerQuery, TimerState};
-use quorate_store::{Error, Grantee, LEASE_TTL_MAX, LeaseStatus, Lessor};
+use quorate_store::{Error, Grantee, LEASE_TTL_MAX, LeaseStatus, Lessor, WorkLimit};
 
 use crate::fixture::{Fixture, op, put, txn};
 use crate::snapshot::{bytes, restore, restored};
@@ -221,7 +221,10 @@ fn the_counters_include_only_successful_renewals_and_survive_a_restore() {
 
 /// Runs a transaction with a new lease, and returns the lease.
 fn leased(fixture: &mut Fixture, random: u64, txn: TxnRequest) -> Result<i64, Error> {
-    fixture.store.leased_txn(LeasedTxn { ttl: 9, txn, random }).map(|reply| reply.lease)
+    fixture
+        .store
+        .leased_txn(LeasedTxn { ttl: 9, txn, random }, WorkLimit::Bounded)
+        .map(|reply| reply.lease)
 }
 
 fn puts(keys: &[&str]) -> TxnRequest {

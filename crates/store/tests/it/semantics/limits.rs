@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use quorate_store::{Error, is_short_txn};
+use quorate_store::{Error, WorkLimit, is_short_txn};
 
 use crate::fixture::{Fixture, compare, delete, op, put, range, txn};
 
@@ -46,12 +46,14 @@ fn only_reads_that_repeat_millions_of_pairs_are_rejected() {
     let before = (fixture.store.status(), fixture.store.state_hash());
     for request in [reads(1_026, digits.clone(), "x"), reads(1_025, digits.clone(), "9")] {
         for pairs_max in [0, usize::MAX] {
-            assert_eq!(fixture.store.txn_within(&request, pairs_max), Err(Error::ReplyTooLarge));
+            let result = fixture.store.txn_within(&request, pairs_max, WorkLimit::Unlimited);
+            assert_eq!(result, Err(Error::ReplyTooLarge));
         }
     }
     assert_eq!(fixture.reader.txn(&txn(vec![op(all()); 1_026])), Err(Error::ReplyTooLarge));
     assert_eq!((fixture.store.status(), fixture.store.state_hash()), before);
-    let mut result = |request| fixture.store.txn_within(&request, 0).map(drop);
+    let mut result =
+        |request| fixture.store.txn_within(&request, 0, WorkLimit::Unlimited).map(drop);
     assert_eq!(result(reads(1_025, digits.clone(), "x")), Ok(()));
     assert_eq!(result(reads(4_000, RangeRequest { limit: 1_000, ..all() }, "x")), Ok(()));
     assert_eq!(result(reads(4_000, RangeRequest { count_only: true, ..all() }, "x")), Ok(()));
@@ -88,7 +90,7 @@ fn a_bounded_reply_is_complete_or_reaches_its_bound() {
     let expected = whole.store.txn(&request).unwrap();
     for pairs_max in 0..14 {
         let mut store = numbered(10).store;
-        let response = store.txn_within(&request, pairs_max).unwrap();
+        let response = store.txn_within(&request, pairs_max, WorkLimit::Bounded).unwrap();
         assert_eq!(pairs(&response), pairs_max.min(11));
         assert!(pairs_max <= 11 || response == expected);
         assert_eq!(store.state_hash(), whole.store.state_hash());

@@ -114,6 +114,8 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         | Error::LeaseTtlTooLarge
         | Error::LeaseProvided
         | Error::Malformed
+        | Error::TooCostly
+        | Error::Underestimated
         | Error::ValueProvided
         | Error::WritesInRead => None,
     }

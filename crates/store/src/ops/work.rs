@@ -1,0 +1,332 @@
+//! The bound on the work of a transaction that writes.
+//!
+//! Members apply one entry at a time, so a costly transaction delays all other writes. Apply
+//! therefore counts the steps of each comparison before it runs, and those of the selected
+//! operations before the first change.
+//!
+//! The count omits the work that has another bound:
+//!
+//! - The size of the entry bounds the accesses to single keys.
+//! - A key is deleted only once, so its put bounds the work of its deletion.
+//!
+//! The costliest comparison and the costliest read are exempt from [`TXN_STEPS_MAX`], because a
+//! transaction may use a range of any size.
+//!
+//! # Invariants
+//!
+//! - **All members have the same count.** It depends only on the request, the live keys, and the
+//!   keys that changed after a readable revision. It never depends on the shape of the tree, on
+//!   unfreed versions, on the layout of a version, or on whether this member builds the reply.
+//! - **The count is a format.** A change to it needs a new cluster version.
+//! - **The count bounds the work of every member**, including that of the counting. A member may
+//!   need a constant factor more, because a scan passes the deleted neighbours of each key.
+
+use std::ops::ControlFlow;
+
+use quorate_proto::etcdserverpb::range_request::SortTarget;
+use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest};
+
+use crate::Error;
+use crate::mvcc::ReadContext;
+use crate::mvcc::leaf::Visitor;
+use crate::mvcc::node::{Summary, long_key_bytes};
+use crate::mvcc::span::{Direction, Span};
+use crate::mvcc::version::Version;
+use crate::ops::compare;
+use crate::ops::range::{has_filter, sorts_values};
+
+/// The steps that a transaction may need, apart from its costliest comparison and its costliest
+/// read. They take about 50 to 100 ms.
+pub const TXN_STEPS_MAX: u64 = 1 << 20;
+
+/// The steps for finding both ends of a range.
+const RANGE_STEPS: u64 = 64;
+
+/// The steps for visiting a key.
+const KEY_STEPS: u64 = 2;
+
+/// The additional steps for finding an old version of a key.
+const CHANGED_KEY_STEPS: u64 = 4;
+
+/// The additional steps for returning a key, or for keeping it until a sort.
+const PAIR_STEPS: u64 = 2;
+
+/// The comparisons of a sort that are one step, apart from their bytes.
+const STEP_COMPARISONS: u64 = 4;
+
+/// The number of pairs that a sort handles at once, in addition to twice its limit.
+const SORT_PAIRS_EXTRA: u64 = 32;
+
+/// The bytes of values that are one step if they are compared or copied.
+const STEP_VALUE_BYTES: u64 = 256;
+
+/// The bytes of long keys that are one step. A scan may copy such a key, and then search for it.
+const STEP_KEY_BYTES: u64 = 64;
+
+/// The limit on the work of a transaction. It must be equal on all members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkLimit {
+    /// No limit on the steps, as in etcd.
+    Unlimited,
+    /// The limit [`TXN_STEPS_MAX`].
+    Bounded,
+    /// That limit, and the steps that the proposer has reserved. No part is exempt from those.
+    Reserved(u64),
+}
+
+/// The steps that have been counted for one transaction.
+#[derive(Debug)]
+pub(super) struct Work {
+    /// The limit on `total`.
+    reserved: u64,
+    total: u64,
+    costliest_comparison: u64,
+    costliest_read: u64,
+}
+
+impl Work {
+    /// Starts a count. Returns `None` if the limit needs none.
+    pub(super) fn new(limit: WorkLimit) -> Option<Self> {
+        let reserved = match limit {
+            WorkLimit::Unlimited => return None,
+            WorkLimit::Bounded => u64::MAX,
+            WorkLimit::Reserved(steps) => steps,
+        };
+        Some(Self { reserved, total: 0, costliest_comparison: 0, costliest_read: 0 })
+    }
+
+    /// Counts a comparison.
+    pub(super) fn add_comparison(
+        &mut self,
+        context: &ReadContext<'_>,
+        compare: &Compare,
+    ) -> Result<(), Error> {
+        if compare.range_end.is_empty() {
+            return Ok(());
+        }
+
+        let extent = Extent::of_span(context, Span::new(&compare.key, &compare.range_end));
+        let steps = extent.comparison_steps(compare);
+        self.costliest_comparison = self.costliest_comparison.max(steps);
+        self.add(steps)
+    }
+
+    /// Counts a valid read of a range, which may also see the transaction's own `puts`.
+    pub(super) fn add_range(
+        &mut self,
+        context: &ReadContext<'_>,
+        request: &RangeRequest,
+        puts: &Puts<'_>,
+    ) -> Result<(), Error> {
+        let span = Span::new(&request.key, &request.range_end);
+        let mut extent = Extent::of_span(context, span).plus(puts.within(span));
+
+        // The tree has no totals for these reads. The scan that finds them is work too.
+        if 0 < request.revision || sorts_values(request) {
+            let steps_left = self.steps_left_after(extent.read_steps(request))?;
+            let revision = context.status.revision_to_read(request.revision)?;
+            let mut census = Census { request, extent, changed_steps: 0, steps_left };
+            context.scan(&span, revision, &mut census);
+            extent = census.extent;
+        }
+
+        let steps = extent.read_steps(request);
+        self.costliest_read = self.costliest_read.max(steps);
+        self.add(steps)
+    }
+
+    /// Counts a put.
+    pub(super) fn add_put(
+        &mut self,
+        context: &ReadContext<'_>,
+        request: &PutRequest,
+    ) -> Result<(), Error> {
+        if !request.ignore_value {
+            return Ok(());
+        }
+
+        let versions = context.shared.read();
+        let kept = versions.tree.at(&request.key, context.status.revision);
+        self.add(copy_steps(kept.map_or(0, value_bytes)))
+    }
+
+    /// Counts a deletion.
+    pub(super) fn add_deletion(&mut self, request: &DeleteRangeRequest) -> Result<(), Error> {
+        self.add(deletion_steps(request))
+    }
+
+    fn add(&mut self, steps: u64) -> Result<(), Error> {
+        self.steps_left_after(steps)?;
+        self.total += steps;
+
+        let exempt = self.costliest_comparison + self.costliest_read;
+        if TXN_STEPS_MAX < self.total - exempt { Err(Error::TooCostly) } else { Ok(()) }
+    }
+
+    /// Returns the reserved steps that `steps` more would leave. Fails if they exceed the rest.
+    fn steps_left_after(&self, steps: u64) -> Result<u64, Error> {
+        (self.reserved - self.total).checked_sub(steps).ok_or(Error::Underestimated)
+    }
+}
+
+/// Returns the steps for copying a stored value of `bytes`.
+pub(super) fn copy_steps(bytes: u64) -> u64 {
+    KEY_STEPS + bytes / STEP_VALUE_BYTES
+}
+
+/// Returns the steps of a deletion, apart from those for the keys that it deletes.
+pub(super) fn deletion_steps(request: &DeleteRangeRequest) -> u64 {
+    if request.range_end.is_empty() { 0 } else { RANGE_STEPS }
+}
+
+/// The properties of a range that determine the work on it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Extent {
+    /// The number of live keys.
+    pub(super) live: u64,
+    /// The number of keys that have changed after the revision of a read. They may be deleted.
+    pub(super) changed: u64,
+    /// The total length of the long keys among both.
+    pub(super) long_key_bytes: u64,
+    /// The total length of the values. Only a sort by value needs it.
+    pub(super) value_bytes: u64,
+}
+
+impl Extent {
+    /// Takes the totals of the live keys. The other parts of a summary differ between members.
+    pub(super) fn of(summary: Summary) -> Self {
+        let live = summary.live as u64;
+        let long_key_bytes = summary.long_key_bytes as u64;
+        Self { live, long_key_bytes, ..Self::default() }
+    }
+
+    /// Returns the steps of a comparison on this range, if it holds for every key.
+    pub(super) fn comparison_steps(self, compare: &Compare) -> u64 {
+        let compared_bytes = self.live * compare::value(compare).len() as u64;
+        self.search_steps() + self.live * KEY_STEPS + compared_bytes / STEP_VALUE_BYTES
+    }
+
+    /// Returns the steps of a read of this range, if its filters and its order are the worst.
+    pub(super) fn read_steps(self, request: &RangeRequest) -> u64 {
+        let keys = self.live + self.changed;
+        let limit = if 0 < request.limit { request.limit.unsigned_abs() } else { keys };
+        let limit = limit.min(keys);
+
+        // A read in key order needs one pair after its limit, to report that more exist.
+        let sorts = !request.count_only && request.sort_target() != SortTarget::Key;
+        let pairs = if request.count_only {
+            0
+        } else if sorts {
+            keys
+        } else {
+            keys.min(limit + 1)
+        };
+
+        // At an earlier revision, the tree's totals cannot replace the visits, even for a count.
+        let visits_all = 0 < request.revision || (has_filter(request) && !request.count_only);
+        let visits = if visits_all { keys } else { pairs };
+        let scan_steps = visits * KEY_STEPS + self.changed * CHANGED_KEY_STEPS + pairs * PAIR_STEPS;
+
+        // Each round of a sort compares every pair once.
+        let sorted_pairs = if sorts { keys.min(2 * limit + SORT_PAIRS_EXTRA) } else { 0 };
+        let rounds = u64::from(sorted_pairs.next_power_of_two().ilog2());
+        let sorted_bytes = if sorts_values(request) { self.value_bytes } else { 0 };
+        let sort_steps =
+            rounds * keys / STEP_COMPARISONS + rounds * sorted_bytes / STEP_VALUE_BYTES;
+
+        self.search_steps() + scan_steps + sort_steps
+    }
+
+    fn of_span(context: &ReadContext<'_>, span: Span<'_>) -> Self {
+        Self::of(context.shared.read().tree.summary(span, Direction::Ascending, usize::MAX))
+    }
+
+    /// Returns the steps for finding the range, and the keys at which its scan resumes.
+    fn search_steps(self) -> u64 {
+        RANGE_STEPS + self.long_key_bytes / STEP_KEY_BYTES
+    }
+
+    fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    fn combine(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            live: combine(self.live, other.live),
+            changed: combine(self.changed, other.changed),
+            long_key_bytes: combine(self.long_key_bytes, other.long_key_bytes),
+            value_bytes: combine(self.value_bytes, other.value_bytes),
+        }
+    }
+}
+
+/// The puts of a transaction. Each counts as a new key for every read of its range.
+#[derive(Debug)]
+pub(super) struct Puts<'r> {
+    /// The keys in ascending order, each with the totals up to and including it.
+    totals: Vec<(&'r [u8], Extent)>,
+}
+
+impl<'r> Puts<'r> {
+    pub(super) fn new(mut requests: Vec<&'r PutRequest>) -> Self {
+        requests.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+
+        let mut total = Extent::default();
+        let mut totals = Vec::with_capacity(requests.len());
+        for request in requests {
+            total.live += 1;
+            total.long_key_bytes += long_key_bytes(&request.key) as u64;
+            total.value_bytes += request.value.len() as u64;
+            totals.push((&request.key[..], total));
+        }
+        Self { totals }
+    }
+
+    /// Returns the totals of the puts in `span`.
+    pub(super) fn within(&self, span: Span<'_>) -> Extent {
+        let start = self.totals.partition_point(|(key, _)| *key < span.start);
+        let count = self.totals[start..].partition_point(|(key, _)| span.reaches(key));
+        self.total_of_first(start + count).combine(self.total_of_first(start), u64::saturating_sub)
+    }
+
+    fn total_of_first(&self, count: usize) -> Extent {
+        self.totals[..count].last().map_or_else(Extent::default, |(_, total)| *total)
+    }
+}
+
+/// A visitor that adds the changed keys and the size of the values to an extent.
+struct Census<'r> {
+    request: &'r RangeRequest,
+    extent: Extent,
+    /// A lower bound on the steps that the changed keys add to the read.
+    changed_steps: u64,
+    /// The steps after which the scan ends, because the read exceeds its reservation anyway.
+    steps_left: u64,
+}
+
+impl Visitor for Census<'_> {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        self.extent.value_bytes += value_bytes(version);
+        ControlFlow::Continue(())
+    }
+
+    fn on_changed(&mut self, key: &[u8]) -> ControlFlow<()> {
+        let key_bytes = long_key_bytes(key) as u64;
+        self.extent.changed += 1;
+        self.extent.long_key_bytes += key_bytes;
+
+        self.changed_steps += KEY_STEPS + CHANGED_KEY_STEPS + key_bytes / STEP_KEY_BYTES;
+        if self.steps_left < self.changed_steps {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn counts_only(&self) -> bool {
+        self.request.count_only || !sorts_values(self.request)
+    }
+}
+
+fn value_bytes(version: &Version) -> u64 {
+    version.value(&version.metadata()).len() as u64
+}
