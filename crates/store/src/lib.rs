@@ -37,6 +37,7 @@
 pub mod check;
 mod error;
 mod hash;
+mod interrupt;
 mod lease;
 mod mvcc;
 mod ops;
@@ -46,6 +47,7 @@ mod view;
 mod watch;
 
 pub use error::Error;
+pub use interrupt::Interrupt;
 pub use lease::{Grantee, LEASE_TTL_MAX, LeaseStatus, Lessor, set_lease};
 pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};

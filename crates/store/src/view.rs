@@ -4,14 +4,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
 use crate::hash::content_hash;
 use crate::mvcc::records::{self, Record};
 use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
-use crate::ops::range::{SizeLimit, get, is_get, range};
+use crate::ops::range::{SizeLimit, get, is_get, range, sorts_values};
 use crate::ops::txn;
-use crate::{Activity, Dispatched, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
+use crate::{
+    Activity, Dispatched, Error, Interrupt, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch,
+};
 
 /// A handle that reads a store from any thread while commands are applied.
 ///
@@ -20,11 +23,12 @@ use crate::{Activity, Dispatched, Error, LeaseStatus, Snapshot, WatchStatus, Wat
 pub struct Reader {
     pub(crate) shared: Arc<Shared>,
     size_limit: SizeLimit,
+    interrupt: Option<Interrupt>,
 }
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, size_limit: SizeLimit::new(usize::MAX) }
+        Self { shared, size_limit: SizeLimit::new(usize::MAX), interrupt: None }
     }
 
     /// Limits the size of this reader's responses. The size includes all keys and values, plus
@@ -45,6 +49,13 @@ impl Reader {
 
     /// The bytes charged for each returned pair in addition to its key and value.
     pub const PAIR_BYTES: usize = 32;
+
+    /// Runs `read`, whose ranges, transactions and summaries end early once `interrupt` is raised.
+    /// Returns `None` in that case, because their results are incomplete.
+    pub fn until<T>(&self, interrupt: &Interrupt, read: impl FnOnce(&Self) -> T) -> Option<T> {
+        let result = read(&Self { interrupt: Some(interrupt.clone()), ..self.clone() });
+        if interrupt.is_raised() { None } else { Some(result) }
+    }
 
     /// Executes a range request against the current state.
     ///
@@ -75,17 +86,22 @@ impl Reader {
     /// Returns whether a read should finish within about a millisecond. The server moves longer
     /// reads to a blocking thread, so that they do not delay other clients.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
-        is_get(request) || self.cost_of_range(request).steps <= SHORT_STEPS_MAX
+        if is_get(request) {
+            return true;
+        }
+        !sorts_old_values(request) && self.cost_of_range(request).steps <= SHORT_STEPS_MAX
     }
 
     /// Returns whether a read-only transaction should finish within about a millisecond.
     pub fn is_short_txn(&self, request: &TxnRequest) -> bool {
-        self.cost_of_txn(request).steps <= SHORT_STEPS_MAX
+        !has_sort_of_old_values(request) && self.cost_of_txn(request).steps <= SHORT_STEPS_MAX
     }
 
     /// Pins the current revision, in constant time.
     pub fn view(&self) -> View {
-        View::new(Arc::clone(&self.shared), &self.shared.read(), self.size_limit)
+        let mut view = View::new(Arc::clone(&self.shared), &self.shared.read(), self.size_limit);
+        view.interrupt.clone_from(&self.interrupt);
+        view
     }
 
     /// Creates a snapshot of the current revision. It copies only the list of leases.
@@ -224,12 +240,19 @@ pub struct View {
     status: Status,
     pub(crate) pin: Pin,
     size_limit: SizeLimit,
+    interrupt: Option<Interrupt>,
 }
 
 impl View {
     /// Pins the current revision of `versions`, which belong to `shared`.
     pub(crate) fn new(shared: Arc<Shared>, versions: &Versions, size_limit: SizeLimit) -> Self {
-        Self { status: versions.status, pin: shared.pin(versions), shared, size_limit }
+        Self {
+            status: versions.status,
+            pin: shared.pin(versions),
+            shared,
+            size_limit,
+            interrupt: None,
+        }
     }
 
     /// Executes a range request.
@@ -287,8 +310,27 @@ impl View {
     }
 
     pub(crate) fn context(&self) -> ReadContext<'_> {
-        ReadContext { shared: &self.shared, status: self.status, pin: Some(self.pin) }
+        ReadContext {
+            shared: &self.shared,
+            status: self.status,
+            pin: Some(self.pin),
+            interrupt: self.interrupt.as_ref(),
+        }
     }
+}
+
+/// Returns whether a request may sort the values of an earlier revision, whose size is unknown.
+fn sorts_old_values(request: &RangeRequest) -> bool {
+    request.revision > 0 && sorts_values(request)
+}
+
+/// Returns whether [`sorts_old_values`] holds for any range of a transaction.
+fn has_sort_of_old_values(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => sorts_old_values(range),
+        Some(Request::RequestTxn(nested)) => has_sort_of_old_values(nested),
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+    })
 }
 
 /// The maximum number of steps of a short read.

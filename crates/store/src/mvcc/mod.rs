@@ -26,9 +26,9 @@ pub(crate) mod usage;
 pub(crate) mod version;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::Error;
 use crate::hash::StateHash;
 use crate::lease::{LeaseTable, Leases};
 use crate::mvcc::activity::Activity;
@@ -41,6 +41,7 @@ use crate::mvcc::tree::{Scan, Tree};
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 use crate::watch::Watches;
+use crate::{Error, Interrupt};
 
 /// The versions, the pins and the watches.
 #[derive(Debug)]
@@ -283,6 +284,8 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) status: Status,
     /// The view's pin, or `None` for the writer.
     pub(crate) pin: Option<Pin>,
+    /// The signal after which all scans visit nothing. The read's result is then discarded.
+    pub(crate) interrupt: Option<&'a Interrupt>,
 }
 
 impl ReadContext<'_> {
@@ -294,12 +297,15 @@ impl ReadContext<'_> {
     /// Runs a scan, and holds the lock only for bounded parts of it.
     pub(crate) fn run(&self, whole: Scan<'_>, visitor: &mut impl Visitor) {
         let mut bound: Option<Box<[u8]>> = None;
-        loop {
+        while !self.is_interrupted() {
             let rest = bound.as_deref().map(|bound| whole.span.rest(whole.direction, bound));
             let scan = Scan { span: rest.unwrap_or(whole.span), ..whole };
             // Most scans end in their first part, which is cheaper without shared leaves.
             let mut part = self.shared.read().tree_of(self.pin).scan(scan, rest.is_some(), visitor);
             let flow = part.shared.into_iter().try_for_each(|(leaf, span)| {
+                if self.is_interrupted() {
+                    return ControlFlow::Break(());
+                }
                 leaf.scan(Scan { span, ..whole }, &mut part.steps, visitor)
             });
 
@@ -315,6 +321,15 @@ impl ReadContext<'_> {
     pub(crate) fn on_steps(&self, steps: usize) {
         let Activity { apply_steps, read_steps, .. } = &self.shared.activity;
         if self.pin.is_some() { read_steps } else { apply_steps }.add(steps as u64);
+
+        if let Some(interrupt) = self.interrupt {
+            interrupt.on_steps(steps as u64);
+        }
+    }
+
+    /// Returns whether the read must end.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interrupt.is_some_and(Interrupt::is_raised)
     }
 
     /// Runs one step of a read at the key `from`, on `excerpt` if possible.
@@ -340,6 +355,10 @@ impl ReadContext<'_> {
 
     /// Visits the next bounded part of a walk. Returns false once the walk has ended.
     pub(crate) fn walk(&self, walk: &mut Walk, visitor: &mut impl HistoryVisitor) -> bool {
+        if self.is_interrupted() {
+            return false;
+        }
+
         let Walk { revisions, next, excerpt } = walk;
         let Some(from) = next.take() else { return false };
         *next = self.step(excerpt, &from.key, |tree| tree.walk(&from, revisions, visitor));

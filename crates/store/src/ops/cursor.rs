@@ -15,7 +15,7 @@ use crate::{Error, Reader};
 /// A position in a range at one revision. It returns the keys in order, and ignores filters.
 ///
 /// A cursor pins nothing between chunks, so a stalled client cannot retain compacted history.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RangeCursor {
     /// The unread part of the range.
     request: RangeRequest,

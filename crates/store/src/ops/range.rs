@@ -74,6 +74,11 @@ pub(crate) fn range(
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
 
+    // The response of an interrupted read is discarded, so it need not be sorted.
+    if context.is_interrupted() {
+        return Ok(RangeResponse::default());
+    }
+
     let response = collector.respond(context.status.revision);
     context.on_steps(collector.compared_bytes.get() / STEP_BYTES);
     response

@@ -46,7 +46,7 @@ impl<'c> Change<'c> {
 
     /// Returns the store as the command itself sees it.
     pub(crate) fn context<'a>(&self, shared: &'a Shared) -> ReadContext<'a> {
-        ReadContext { shared, status: self.visible_status(), pin: None }
+        ReadContext { shared, status: self.visible_status(), pin: None, interrupt: None }
     }
 
     /// Returns the status as the command sees it. After its first change, the command sees the next

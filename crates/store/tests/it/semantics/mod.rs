@@ -2,6 +2,7 @@
 
 mod compaction;
 mod content;
+mod interrupts;
 mod leases;
 mod limits;
 mod ranges;
