@@ -6,6 +6,7 @@
 //!
 //! **Invariants**
 //! - No input makes a connection or a call hold memory that is not charged to it.
+//! - The number of an owner's connections and calls does not increase its share of the runtime.
 //! - This crate ends a call for its slowness only at a limit in [`slow_clients`]. Apart
 //!   from that, a connection must send its first request in time, and must answer a PING.
 

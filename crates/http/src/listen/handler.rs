@@ -57,7 +57,7 @@ pub trait Handler: Send + Sync {
 }
 
 /// The properties of a connection that apply to all of its requests.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Client {
     /// The connection's entry in its table.
     pub connection: Arc<Connection>,

@@ -28,6 +28,7 @@ use super::authority::{AuthorityFilter, TURN_FRAMES_MAX, Turn};
 use super::batch::Batched;
 use super::grpc_message;
 use super::inbox::{self, Collector, Opened};
+use super::scheduler::Task;
 use super::socket::Socket;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, ResponseFuture, Service, is_grpc};
 use crate::account::{Account, CALL_BYTES, head_bytes};
@@ -195,7 +196,7 @@ impl Http2Connection {
 
     /// Starts the task of a new call, or rejects the call if its state does not fit the budget.
     fn on_request(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {
-        let Service { handler, client, accounts, status_of } = &self.service;
+        let Service { handler, client, accounts, status_of, scheduler } = &self.service;
         let is_grpc = is_grpc(&request);
 
         // The gateway and REST have larger futures, and buffers for JSON.
@@ -229,7 +230,7 @@ impl Http2Connection {
             Exchange { sender, account: account.clone(), unread, is_grpc, is_complete: false };
 
         // The handle lets the server reset the stream. The account is new, so it has none yet.
-        let task = tokio::spawn(exchange.run(response, collector));
+        let task = tokio::spawn(exchange.run(response, collector, scheduler.task()));
         account.task.set(task.abort_handle()).ok();
     }
 
@@ -339,10 +340,13 @@ struct Exchange {
 
 impl Exchange {
     /// Serves the call. While the call waits, collects the frames that its handler has not read.
-    async fn run(mut self, response: ResponseFuture, collector: Collector) {
+    async fn run(mut self, response: ResponseFuture, collector: Collector, mut task: Task) {
+        let account = self.account.clone();
         let mut responded = pin!(self.respond(response));
+
         poll_fn(|context| {
-            let polled = responded.as_mut().poll(context);
+            let owner = || account.owner();
+            let polled = task.poll(context, owner, |context| responded.as_mut().poll(context));
             if polled.is_pending() {
                 collector.collect(context);
             }

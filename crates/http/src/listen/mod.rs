@@ -12,11 +12,12 @@ mod handler;
 mod handshake;
 mod http2;
 mod inbox;
+mod scheduler;
 mod socket;
 mod websocket;
 
 use std::fmt::Display;
-use std::future::{self, Future};
+use std::future::{self, Future, poll_fn};
 use std::io::{self, Cursor};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::header::CONNECTION;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
@@ -43,6 +44,7 @@ use self::drain::Admitted;
 pub use self::handler::{Client, Event, Handler, ResponseFuture, Via, WebSocket, is_grpc};
 use self::handshake::Acceptor;
 use self::http2::{Http2Connection, Layers, StreamTable};
+use self::scheduler::Scheduler;
 use self::socket::Socket;
 use self::websocket::Upgrade;
 use crate::Error;
@@ -154,6 +156,7 @@ pub fn serve(
         http1,
         http2: http2::builder(budgets, streams_max),
         tables: StreamTable::budget(budgets),
+        scheduler: Scheduler::new(),
     };
     let accepting = Arc::new(listener).accept_all(socket.incoming()?, connections.clone());
 
@@ -185,6 +188,7 @@ struct Listener {
     http2: h2::server::Builder,
     /// The budget of each connection's [`StreamTable`].
     tables: Budget,
+    scheduler: Arc<Scheduler>,
 }
 
 impl Listener {
@@ -234,7 +238,11 @@ impl Listener {
             slot.restart_deadline();
 
             // The box keeps the task small before this step.
-            Box::pin(self.serve_http(&socket, client, &slot)).await;
+            let mut serving = Box::pin(self.serve_http(&socket, client.clone(), &slot));
+            let mut task = self.scheduler.task();
+            let owner = || self.handler.presumed_owner(&client);
+            poll_fn(|context| task.poll(context, owner, |context| serving.poll_unpin(context)))
+                .await;
         }
 
         if slot.connection().is_evicted() {
@@ -283,9 +291,13 @@ impl Listener {
         let signals = EndSignals { slot, outdated, dismissed };
 
         let connection = slot.connection().clone();
-        let accounts = Accounts::new(self.budgets.clone(), connection, self.request_timeout);
-        let service =
-            Service { handler: self.handler.clone(), client, accounts, status_of: self.status_of };
+        let service = Service {
+            handler: self.handler.clone(),
+            client,
+            accounts: Accounts::new(self.budgets.clone(), connection, self.request_timeout),
+            status_of: self.status_of,
+            scheduler: self.scheduler.clone(),
+        };
         if is_http2 {
             self.serve_http2(socket, stream, service, signals).await;
         } else {
@@ -501,6 +513,7 @@ struct Service {
     client: Client,
     accounts: Arc<Accounts>,
     status_of: fn(Error) -> Status,
+    scheduler: Arc<Scheduler>,
 }
 
 impl Service {
