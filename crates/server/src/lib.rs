@@ -28,6 +28,8 @@ mod tasks;
 pub use common::duration::parse_duration;
 pub use common::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use common::{data_dir, diagnostics};
+#[doc(hidden)]
+pub use limits::inline::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 pub use limits::memory::Memory;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use net::cors::WebAccess;

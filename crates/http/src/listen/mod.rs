@@ -240,7 +240,7 @@ impl Listener {
             // The box keeps the task small before this step.
             let mut serving = Box::pin(self.serve_http(&socket, client.clone(), &slot));
             let mut task = self.scheduler.task();
-            let owner = || self.handler.presumed_owner(&client);
+            let owner = || self.handler.presumed_owner(&client, &HeaderMap::new());
             poll_fn(|context| task.poll(context, owner, |context| serving.poll_unpin(context)))
                 .await;
         }

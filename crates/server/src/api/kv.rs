@@ -203,8 +203,8 @@ impl ChunkReader {
         self.delivery.reserve(bytes_of_pairs(pairs_max)).await;
 
         let reader = self.member.data.reader.clone();
-        let read = move || cursor.read(&reader, CHUNK_BYTES);
-        let (mut chunk, rest) = self.member.resources.long_reads.run(self.owner, read).await??;
+        let read = move |reader: &Reader| cursor.clone().read(reader, CHUNK_BYTES);
+        let (mut chunk, rest) = self.member.read_long(self.owner, reader, read).await??;
         self.delivery.shrink_to(chunk.kvs.capacity() * PAIR_BYTES + FLIGHT_BYTES);
 
         // Only the last chunk has a header.

@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{Grantee, check};
+use quorate_store::{Grantee, Reader, check};
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
@@ -194,10 +194,7 @@ async fn attached_keys(call: &Call, id: i64) -> Result<Option<Vec<Bytes>>, Error
     call.linearize().await?;
     call.authorize_read(Access::ReadLeases(&[id])).await?;
 
-    let read = || {
-        let reader = call.member.data.reader.clone();
-        call.run_long(move || reader.lease_keys(id))
-    };
+    let read = || call.read_long(&call.member.data.reader, move |reader| reader.lease_keys(id));
     let bytes = |keys: &Option<Vec<Bytes>>| bytes_of_keys(keys.as_deref().unwrap_or_default());
     let Some(keys) = call.delivery().build(read, bytes).await? else { return Ok(None) };
 
@@ -221,10 +218,7 @@ fn bytes_of_keys(keys: &[Bytes]) -> usize {
 pub(crate) async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Error> {
     call.linearize().await?;
 
-    let read = || {
-        let reader = call.member.data.reader.clone();
-        call.run_long(move || reader.leases())
-    };
+    let read = || call.read_long(&call.member.data.reader, Reader::leases);
     let ids = call.delivery().build(read, |ids| with_flight(ids.len() * LISTED_BYTES)).await?;
 
     // The loop checks nothing if the list is empty.

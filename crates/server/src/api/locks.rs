@@ -219,9 +219,9 @@ pub(crate) async fn withdraw_for_peer(call: &Call, request: &[u8]) -> Option<Byt
 async fn delete_claim(call: &Call, claim: Claim) -> Result<(), Error> {
     let holder = if claim.is_retry() {
         // The read needs no permission, because no client receives its result.
-        let reader = call.member.data.reader.clone();
+        let reader = &call.member.data.reader;
         let request = locks::holder(&claim.name);
-        let response = call.run_long(move || reader.range(&request)).await??;
+        let response = call.read_long(reader, move |reader| reader.range(&request)).await??;
         let (_, holder) = first_pair(response);
         holder
     } else {

@@ -30,6 +30,8 @@ use quorate_proto::v1::{
 use quorate_queue::check;
 use quorate_replica::sessions::{RequestHeader, SessionError};
 use quorate_state::TakeWait;
+use quorate_store::Reader;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::Error;
@@ -169,13 +171,23 @@ pub(crate) async fn list_topics(
 ) -> Result<ListTopicsResponse, Error> {
     call.await_read(None, request.serializable).await?;
 
-    let topics = &call.member.data.topics;
-    let read = || ready(Ok::<_, Error>(ListTopicsResponse { topics: topics.topics() }));
+    let read = || {
+        let topics = call.member.data.topics.clone();
+        let copy = move |_: &Reader| ListTopicsResponse { topics: topics.topics() };
+        call.read_long(&call.member.data.reader, copy)
+    };
     let bytes = |list: &ListTopicsResponse| bytes_of_copies(list, list.topics.len());
     let mut list = call.delivery().build(read, bytes).await?;
 
     call.authorize_read(Access::AnyUser).await?;
-    list.topics.retain(|topic| call.is_allowed(Access::ReadTopic(&topic.name)));
+    let mut are_readable = Vec::with_capacity(list.topics.len());
+    for topic in &list.topics {
+        are_readable.push(call.is_allowed(Access::ReadTopic(&topic.name)));
+        consume_budget().await;
+    }
+
+    let mut are_readable = are_readable.into_iter();
+    list.topics.retain(|_| are_readable.next() == Some(true));
     Ok(list)
 }
 

@@ -14,7 +14,6 @@ mod routes;
 pub(crate) mod to_json;
 
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -22,25 +21,23 @@ use axum::response::Response;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
-use tokio::sync::Semaphore;
-use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::body::Body;
 
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
+use quorate_http::budget::Owner;
 use quorate_http::listen::ResponseFuture;
 use quorate_http::upload::PREFIX_BYTES;
 
-use crate::common::{Error, methods};
+use crate::common::methods;
+use crate::limits::inline::spend_bytes;
+use crate::limits::workers::Decoders;
 use crate::member::Call;
 
-/// The size of the largest request that is converted on the runtime thread.
-const INLINE_BYTES_MAX: usize = 32 * 1024;
-
-/// The number of large requests that are converted at a time. The parser's buffers are not charged.
-const CONVERSIONS_MAX: usize = 2;
+/// The time for converting a byte of JSON, as a multiple of that for decoding a byte of protobuf.
+const CONVERSION_FACTOR: usize = 8;
 
 /// The prefix of the HTTP headers that carry gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -48,15 +45,14 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The limits that all gateway calls of a member share.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    /// The permits for the conversion of large requests.
-    conversions: Arc<Semaphore>,
+    decoders: Decoders,
     /// The maximum size of one request's JSON.
     json_bytes_max: usize,
 }
 
 impl Gateway {
-    pub(crate) fn new(json_bytes_max: usize) -> Self {
-        Self { conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)), json_bytes_max }
+    pub(crate) fn new(decoders: Decoders, json_bytes_max: usize) -> Self {
+        Self { decoders, json_bytes_max }
     }
 
     /// Returns the gateway for a method whose JSON may have at most `json_bytes_max` bytes.
@@ -128,36 +124,19 @@ impl Gateway {
         }
     }
 
-    /// Runs the conversion of a request. A large one first waits for a permit. It waits in its own
-    /// task, so that a client that stops reading cannot hold a permit.
+    /// Runs the conversion of a request with `bytes`. A large one waits for its owner's turn.
     async fn convert<T: Send + 'static>(
         &self,
+        owner: Owner,
         bytes: usize,
         conversion: impl FnOnce() -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        if bytes <= INLINE_BYTES_MAX {
-            return conversion();
-        }
+        let work = bytes.saturating_mul(CONVERSION_FACTOR);
+        let converted = self.decoders.decode(owner, work, conversion).await?;
 
-        // Unlike a plain handle, a set aborts its task on drop.
-        let mut task = JoinSet::new();
-        let conversions = self.conversions.clone();
-        task.spawn(async move {
-            let permit = conversions.acquire_owned().await;
-
-            // A blocking thread cannot be aborted, so it must own the permit until it ends.
-            let converted = spawn_blocking(move || {
-                let _permit = permit;
-                conversion()
-            });
-            converted.await.map_err(|_| Status::from(Error::Stopped))?
-        });
-
-        // The task is lost only if the runtime shuts down, or after a panic.
-        match task.join_next().await {
-            Some(Ok(result)) => result,
-            Some(Err(_)) | None => Err(Error::Stopped.into()),
-        }
+        // A stream must yield between its requests.
+        spend_bytes(work);
+        converted
     }
 }
 
@@ -249,6 +228,7 @@ mod tests {
     use std::thread;
 
     use super::*;
+    use crate::limits::inline::INLINE_BYTES_MAX;
 
     #[test]
     fn only_credentials_and_metadata_reach_the_services() {
@@ -263,9 +243,12 @@ mod tests {
 
     #[tokio::test]
     async fn only_large_requests_are_converted_on_another_thread() {
-        let gateway = Gateway::new(0);
-        for (bytes, is_inline) in [(INLINE_BYTES_MAX, true), (INLINE_BYTES_MAX + 1, false)] {
-            let used = gateway.convert(bytes, || Ok(thread::current().id())).await;
+        let gateway = Gateway::new(Decoders::default(), 0);
+        let bytes_max = INLINE_BYTES_MAX / CONVERSION_FACTOR;
+
+        for (bytes, is_inline) in [(bytes_max, true), (bytes_max + 1, false)] {
+            let used =
+                gateway.convert(Owner::Anonymous, bytes, || Ok(thread::current().id())).await;
             assert_eq!(used.unwrap() == thread::current().id(), is_inline);
         }
     }

@@ -32,6 +32,7 @@ impl Json {
     async fn convert(self, gateway: &Gateway, input: MessageDescriptor) -> Result<Bytes, Status> {
         let Self { text, cover } = self;
         let bytes = text.len();
+        let owner = cover.account().owner();
 
         let conversion = move || {
             // The charge must last as long as the text, even if the call is cancelled meanwhile.
@@ -41,7 +42,7 @@ impl Json {
                 from_json::message(&input, &text).map_err(|error| invalid(&error.to_string()))?;
             with_prefix(&message)
         };
-        gateway.convert(bytes, conversion).await
+        gateway.convert(owner, bytes, conversion).await
     }
 }
 
@@ -256,12 +257,13 @@ mod tests {
 
     use super::super::Route;
     use super::*;
+    use crate::limits::workers::Decoders;
 
     /// Opens a keep-alive stream without any budget, whose client sends `text` and then pauses.
     async fn open(text: String) -> Result<Body, Status> {
         let body = stream::iter([Ok::<_, Status>(text)]).chain(stream::pending());
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
-        let gateway = Gateway::new(20_000);
+        let gateway = Gateway::new(Decoders::default(), 20_000);
 
         let account = Accounts::for_test(0).open_only(Owner::User(1));
         stream(gateway, account, HttpBody::from_stream(body), input).await

@@ -20,7 +20,8 @@ use self::requests::Requests;
 use crate::api::maintenance::inspect;
 use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue, users};
 use crate::common::Error;
-use crate::limits::lists::Lists;
+use crate::limits::inline::INLINE_BYTES_MAX;
+use crate::limits::lists::{Lists, has_fields_at_most};
 use crate::member::Call;
 
 /// The pending response of an adapter.
@@ -31,9 +32,9 @@ type Adapter = fn(RawRequest<'_>) -> Responding<'_>;
 
 /// The adapter of each method that has one request.
 const ADAPTERS: &[(&str, Adapter)] = &[
-    ("/etcdserverpb.KV/Put", |raw| raw.write(kv::put)),
+    (PUT, |raw| raw.write(kv::put)),
     ("/etcdserverpb.KV/Range", |raw| raw.with_metadata(metadata::range)),
-    ("/etcdserverpb.KV/Txn", |raw| {
+    (TXN, |raw| {
         let lists = Lists::Txn(raw.call.member.settings.limits);
         raw.counting(lists).with_metadata(metadata::txn)
     }),
@@ -98,15 +99,48 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/etcdserverpb.Auth/RoleRevokePermission", |raw| raw.unary(users::revoke_permission)),
 ];
 
+const PUT: &str = "/etcdserverpb.KV/Put";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+/// The number of fields in a `PutRequest`.
+const PUT_FIELDS: usize = 6;
 
 /// Serves a method that has one request.
 pub(crate) fn serve(call: &Call, request: Request<Bytes>) -> Responding<'_> {
     match ADAPTERS.iter().find(|(path, _)| *path == request.uri().path()) {
+        Some(&(_, adapter)) if decoded_bytes(&request) > INLINE_BYTES_MAX => {
+            Box::pin(serve_large(call, adapter, request))
+        }
         Some((_, adapter)) => adapter(RawRequest::new(call, request)),
         None => Box::pin(ready(Err(no_method(request.uri().path())))),
     }
+}
+
+/// Runs the adapter of a large request on the threads of the decoders.
+async fn serve_large(
+    call: &Call,
+    adapter: Adapter,
+    request: Request<Bytes>,
+) -> Result<Response<Body>, Status> {
+    // A transaction is the most costly request. A small one keeps etcd's order of errors.
+    if request.uri().path() == TXN {
+        call.require_role().await?;
+    }
+
+    let moved = call.clone();
+    let handler = Box::pin(async move { adapter(RawRequest::new(&moved, request)).await });
+    call.member.resources.decoders.drive(call.owner(), handler).await?
+}
+
+/// Returns the number of bytes that the decoder of a request must examine.
+fn decoded_bytes(request: &Request<Bytes>) -> usize {
+    let message = request.body();
+
+    // The value of a put is shared with its message, so its size costs nothing.
+    let is_large_put = message.len() > INLINE_BYTES_MAX && request.uri().path() == PUT;
+    if is_large_put && has_fields_at_most(message, PUT_FIELDS) { 0 } else { message.len() }
 }
 
 /// Serves a method that has a stream of requests, each of at most `bytes_max` bytes.
@@ -126,8 +160,7 @@ fn open_keep_alives(call: &Call, request: Request<Body>, bytes_max: usize) -> Re
     let member = call.member.clone();
     let interruption = member.renewal_interruption(request.headers());
 
-    let traffic = member.telemetry.metrics.clone();
-    let requests = Requests::new(request.into_body(), call.account(), traffic, bytes_max)
+    let requests = Requests::new(call, request.into_body(), bytes_max)
         .inspect_ok(move |_| member.telemetry.calls.on_streamed(KEEP_ALIVE));
 
     let responses = keep_alive::stream(call, requests, interruption);
@@ -163,6 +196,9 @@ pub(crate) fn no_method(path: &str) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use quorate_proto::etcdserverpb::PutRequest;
+
     use super::*;
     use crate::common::methods::Method;
 
@@ -176,5 +212,22 @@ mod tests {
         declared.sort_unstable();
 
         assert_eq!(served, declared);
+    }
+
+    #[test]
+    fn only_the_value_of_a_put_is_exempt_from_the_inline_limit() {
+        let bytes_of = |path, message: Vec<u8>| {
+            decoded_bytes(&Request::post(path).body(message.into()).unwrap())
+        };
+        let put = PutRequest { value: vec![0; INLINE_BYTES_MAX].into(), ..PutRequest::default() };
+        assert_eq!(bytes_of(PUT, put.encode_to_vec()), 0);
+        assert!(bytes_of(TXN, put.encode_to_vec()) > INLINE_BYTES_MAX);
+
+        // The field 3 is the lease, and the tags 0x7b and 0x7c enclose an unknown group.
+        let repeated = [0x18, 0].repeat(INLINE_BYTES_MAX);
+        let group = [&[0x7b], &repeated[..], &[0x7c]].concat();
+        for message in [repeated, group] {
+            assert!(bytes_of(PUT, message) > INLINE_BYTES_MAX);
+        }
     }
 }

@@ -10,8 +10,9 @@ use tonic::{Request, Response, Status};
 
 use super::encode::parts::ResponseMessage;
 use super::requests::decode;
-use super::{Responding, encode};
+use super::{Responding, decoded_bytes, encode};
 use crate::common::{Error, session};
+use crate::limits::inline::ThreadWork;
 use crate::limits::lists::Lists;
 use crate::member::Call;
 
@@ -140,13 +141,14 @@ fn decode_counted<In: Message + Default>(
     lists: Option<Lists>,
     cover: &mut Cover,
 ) -> Result<Request<In>, Status> {
+    ThreadWork::on_bytes(decoded_bytes(&request));
     let (head, message) = request.into_parts();
 
     if let Some(lists) = lists
         && message.len() > UNCOUNTED_BYTES_MAX
     {
-        let decoded_bytes = lists.decoded_bytes(&message)?;
-        if !cover.try_resize(decoded_bytes) {
+        let list_bytes = lists.decoded_bytes(&message)?;
+        if !cover.try_resize(list_bytes) {
             return Err(Error::TooManyRequests.into());
         }
     }

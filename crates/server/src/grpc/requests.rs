@@ -3,22 +3,26 @@
 //! A stream may be idle indefinitely, even within a message. It therefore never holds the memory
 //! for which other requests wait.
 
-use std::marker::PhantomData;
+use std::mem;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
-use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, Stream};
 use hyper::body::Body as _;
 use prost::Message;
-use quorate_http::account::{Account, Cover};
+use quorate_http::account::Cover;
 use quorate_http::upload::find_message;
+use tokio::task::coop::poll_proceed;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::common::{Error, status_of};
-use crate::metrics::ServerMetrics;
+use crate::limits::inline::{INLINE_BYTES_MAX, ThreadWork, spend_bytes};
+use crate::member::{Call, LocalMember};
 
 /// The requests of one call.
 pub(super) struct Requests<M> {
@@ -30,26 +34,43 @@ pub(super) struct Requests<M> {
     cover: Cover,
     /// The maximum size of one request.
     bytes_max: usize,
-    traffic: Arc<ServerMetrics>,
-    message: PhantomData<fn() -> M>,
+    member: Arc<LocalMember>,
+    /// The large request that another thread decodes. That thread has the buffer meanwhile.
+    decoding: Option<BoxFuture<'static, Result<Decoded<M>, Error>>>,
+}
+
+/// The result of decoding a large request.
+struct Decoded<M> {
+    request: Result<M, Status>,
+    buffer: Vec<u8>,
 }
 
 impl<M> Requests<M> {
-    pub(super) fn new(
-        body: Body,
-        account: &Arc<Account>,
-        traffic: Arc<ServerMetrics>,
-        bytes_max: usize,
-    ) -> Self {
+    pub(super) fn new(call: &Call, body: Body, bytes_max: usize) -> Self {
         Self {
             body,
             buffer: Vec::new(),
             decoded: 0,
-            cover: account.cover(),
+            cover: call.account().cover(),
             bytes_max,
-            traffic,
-            message: PhantomData,
+            member: call.member.clone(),
+            decoding: None,
         }
+    }
+
+    /// Consumes the next request and returns its position, if the buffer has all of it.
+    fn take_next(&mut self) -> Result<Option<Range<usize>>, Status> {
+        let start = self.decoded;
+        let rest = &self.buffer[start..];
+        let Some(message) = find_message(rest, self.bytes_max).map_err(status_of)? else {
+            return Ok(None);
+        };
+        if message.end > rest.len() {
+            return Ok(None);
+        }
+
+        self.decoded += message.end;
+        Ok(Some(start + message.start..self.decoded))
     }
 
     /// Frees the part of the buffer that was already decoded.
@@ -66,7 +87,7 @@ impl<M> Requests<M> {
 
     /// Appends received bytes to the buffer. If the charge cannot grow, frees the buffer and fails.
     fn append(&mut self, data: &[u8]) -> Result<(), Status> {
-        self.traffic.received_bytes.add(data.len() as u64);
+        self.member.telemetry.metrics.received_bytes.add(data.len() as u64);
         self.buffer.extend_from_slice(data);
 
         if !self.cover.try_resize(self.buffer.capacity()) {
@@ -77,30 +98,46 @@ impl<M> Requests<M> {
     }
 }
 
-impl<M: Message + Default> Requests<M> {
-    /// Decodes the next request, if the buffer has all of it.
-    fn decode_next(&mut self) -> Result<Option<M>, Status> {
-        let rest = &self.buffer[self.decoded..];
-        let Some(message) = find_message(rest, self.bytes_max).map_err(status_of)? else {
-            return Ok(None);
-        };
-        if message.end > rest.len() {
-            return Ok(None);
-        }
+impl<M: Message + Default + 'static> Requests<M> {
+    /// Passes the buffer to the decoders, for the large request at `message`.
+    fn begin_decoding(&mut self, message: Range<usize>) {
+        let decoders = self.member.resources.decoders.clone();
+        let owner = self.cover.account().owner();
+        let bytes = message.len();
 
-        self.decoded += message.end;
-        decode(&rest[message]).map(Some)
+        let buffer = mem::take(&mut self.buffer);
+        let work = move || Decoded { request: decode(&buffer[message]), buffer };
+        self.decoding = Some(Box::pin(async move { decoders.decode(owner, bytes, work).await }));
     }
 }
 
-impl<M: Message + Default> Stream for Requests<M> {
+impl<M: Message + Default + 'static> Stream for Requests<M> {
     type Item = Result<M, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
-            if let Some(request) = this.decode_next()? {
-                return Poll::Ready(Some(Ok(request)));
+            if let Some(decoding) = &mut this.decoding {
+                let decoded = ready!(decoding.poll_unpin(context));
+                this.decoding = None;
+
+                let Decoded { request, buffer } = decoded.map_err(Status::from)?;
+                this.buffer = buffer;
+                return Poll::Ready(Some(request));
+            }
+
+            // The buffer can hold thousands of requests, so yield once they have used the budget.
+            drop(ready!(poll_proceed(context)));
+
+            if let Some(message) = this.take_next()? {
+                if message.len() > INLINE_BYTES_MAX {
+                    this.begin_decoding(message);
+                    continue;
+                }
+
+                ThreadWork::on_bytes(message.len());
+                spend_bytes(message.len());
+                return Poll::Ready(Some(decode(&this.buffer[message])));
             }
 
             // The wait for the next frame may be long, so the buffer shrinks before it.

@@ -57,6 +57,22 @@ impl Lists {
     }
 }
 
+/// Returns true if `message` is well-formed, and has at most `count` fields at its first level.
+pub(crate) fn has_fields_at_most(mut message: &[u8], count: usize) -> bool {
+    for _ in 0..count {
+        if message.is_empty() {
+            break;
+        }
+
+        // Skipping a group would visit all of its fields.
+        let is_group = matches!(decode_key(&mut { message }), Ok((_, WireType::StartGroup)));
+        if is_group || next_field(&mut message).is_err() {
+            return false;
+        }
+    }
+    message.is_empty()
+}
+
 /// Returns the memory for the comparisons and operations of a `TxnRequest`.
 fn txn_bytes(message: &[u8], limits: Limits) -> Result<usize, Status> {
     let count = count_txn(message, 1)?;

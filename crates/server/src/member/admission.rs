@@ -210,8 +210,8 @@ async fn estimate_large(call: &Call, txn: &mut TxnRequest, stage: Stage) -> Resu
     let measure = move || (cost_of_txn(&moved, &reader), moved);
 
     let (cost, moved) = match stage {
-        Stage::Waiting => call.run_long(measure).await?,
-        // Behind its owner's reads, the proposal would keep its share from the other owners. The
+        Stage::Waiting => call.member.resources.decoders.run(call.owner(), measure).await?,
+        // Behind the other requests of its owner, the proposal would keep its share unused. The
         // shares already limit these threads.
         Stage::Charged => spawn_blocking(measure).await.map_err(|_| Error::Stopped)?,
     };

@@ -16,7 +16,8 @@ use super::hashes::RecentHashes;
 use super::quota::Quota;
 use super::waiters::Waiters;
 use crate::limits::memory::Memory;
-use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
+use crate::limits::scans::Scans;
+use crate::limits::workers::{Decoders, Readers};
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
 use crate::metrics::load::LoadMeter;
@@ -71,7 +72,8 @@ pub(crate) struct Resources {
     pub(crate) budgets: Budgets,
     /// The calls that use `budgets.responses`.
     pub(crate) deliveries: Arc<Deliveries>,
-    pub(crate) long_reads: LongReads,
+    pub(crate) decoders: Decoders,
+    pub(crate) readers: Readers,
     pub(crate) scans: Scans,
     /// The maximum number of pairs in a response.
     pub(crate) pairs_max: usize,
@@ -87,7 +89,8 @@ impl Resources {
             admission: Admission::new(memory),
             deliveries: Deliveries::new(budgets.responses.clone()),
             budgets,
-            long_reads: LongReads::new(LONG_READS_MAX),
+            decoders: Decoders::default(),
+            readers: Readers::default(),
             scans: Scans::default(),
             pairs_max: memory.pairs_max(),
             retained_share: memory.retained_values(),

@@ -212,9 +212,7 @@ pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn(
     loop {
         sleep(Duration::from_secs(1)).await;
 
-        let delays_writes =
-            member.data.quota.is_exceeded() && member.data.reader.compacted() > compacted;
-        if !delays_writes {
+        if !delays_writes(member, compacted) {
             countdown = Countdown::default();
             continue;
         }
@@ -225,6 +223,21 @@ pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn(
         }
         countdown.seconds += 1;
     }
+}
+
+/// Completes once the writes wait for the view of a read, which cannot report its progress.
+pub(super) async fn until_delaying_writes(member: &LocalMember, compacted: i64) {
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        if delays_writes(member, compacted) {
+            return;
+        }
+    }
+}
+
+/// Returns whether the writes wait for the history that a view retains from `compacted` onward.
+fn delays_writes(member: &LocalMember, compacted: i64) -> bool {
+    member.data.quota.is_exceeded() && member.data.reader.compacted() > compacted
 }
 
 /// The progress of a reader since the writes began to wait for it.

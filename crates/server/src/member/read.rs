@@ -3,24 +3,28 @@
 //! One runtime thread serves many clients and health probes, so a read must not block that thread
 //! for long. Reading a few keys is faster than switching threads, so such reads run inline. Longer
 //! reads run on a blocking thread. They use an immutable view of the store, so they do not delay
-//! writes.
+//! writes. If the history that such a view retains exceeds the quota, the read fails.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_auth::Access;
+use quorate_http::budget::Owner;
 use quorate_http::delivery::{Delivery, PREPAID_BYTES, Retained};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quorate_store::{Cost, Reader};
+use quorate_store::{Cost, Interrupt, Reader};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::measurements::Measurements;
+use super::quota::until_delaying_writes;
 use super::{Call, LocalMember};
 use crate::common::Error;
+use crate::limits::inline::{INTERRUPT_STEPS, ThreadWork, spend_steps};
 use crate::limits::responses::bytes_of_pairs;
 use crate::metrics::slow::Part;
 
@@ -30,6 +34,20 @@ const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The error for a response that needs more memory than the member can provide.
 const RESPONSE_TOO_LARGE: &str = "quorate: the response does not fit into the member's free \
                                   memory, so nothing was changed; request fewer keys";
+
+/// The error for a read whose view retains the history that the writes need to be freed.
+const DELAYS_WRITES: &str = "quorate: the read was aborted, because the history that it retains \
+                             exceeds the quota; retry, or request fewer keys";
+
+/// Runs a read that is estimated to be short. Returns `None` if it turns out to be long.
+fn try_inline<T>(reader: &Reader, read: impl FnOnce(&Reader) -> T) -> Option<T> {
+    let interrupt = Interrupt::after(INTERRUPT_STEPS);
+    let answer = reader.until(&interrupt, read);
+
+    ThreadWork::on_steps(interrupt.steps());
+    spend_steps(interrupt.steps());
+    answer
+}
 
 /// Returns the size of the keys and values in a response.
 fn bytes_of(response: &RangeResponse) -> usize {
@@ -113,13 +131,20 @@ impl Call {
             self.reserve_pairs(|| reader.cost_of_range(&request)).await?
         };
 
-        // A long read moves the request to its thread and back, because the last check needs it.
         let span = self.measurements.span(Part::Apply);
-        let (response, request) = if reader.is_short(&request) {
-            (reader.range(&request), request)
+        let inline = if request.range_end.is_empty() {
+            Some(reader.range(&request))
+        } else if reader.is_short(&request) {
+            try_inline(reader, |reader| reader.range(&request))
         } else {
-            let reader = reader.clone();
-            self.run_long(move || (reader.range(&request), request)).await?
+            None
+        };
+
+        let response = if let Some(response) = inline {
+            response
+        } else {
+            let request = request.clone();
+            self.read_long(reader, move |reader| reader.range(&request)).await?
         };
 
         // Filters may have left fewer pairs than the estimate.
@@ -150,13 +175,26 @@ impl Call {
         self.authorize_read(Access::Txn(&request)).await?;
         self.reserve_pairs(|| reader.cost_of_txn(&request)).await?;
 
-        // A long read moves the request to its thread and back, because the last check needs it.
         let _span = self.measurements.span(Part::Apply);
-        let (response, request) = if reader.is_short_txn(&request) {
-            (reader.txn(&request), request)
+        let inline = if reader.is_short_txn(&request) {
+            try_inline(reader, |reader| reader.txn(&request))
         } else {
-            let reader = reader.clone();
-            self.run_long(move || (reader.txn(&request), request)).await?
+            None
+        };
+
+        // A long read shares the request with its thread, because the last check needs it.
+        let request = Arc::new(request);
+        let response = if let Some(response) = inline {
+            response
+        } else {
+            let request = request.clone();
+
+            // Only a transaction can read for minutes, so an operator must be able to end it.
+            tokio::select! {
+                biased;
+                response = self.read_long(reader, move |reader| reader.txn(&request)) => response?,
+                error = self.revocation(Access::AnyUser) => return Err(error),
+            }
         };
 
         // The data may be newer than the permissions of the first check.
@@ -182,20 +220,45 @@ impl Call {
         Ok(Some(delivery))
     }
 
-    /// Runs a long read on a blocking thread. The call's charge lasts until the read has ended.
-    pub(crate) async fn run_long<T: Send + 'static>(
+    /// Runs a long read for the caller. The call's charge lasts until the read has ended.
+    pub(crate) fn read_long<T: Send + 'static>(
         &self,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        // The thread holds the handle, because it continues even if the call is cancelled.
+        reader: &Reader,
+        read: impl Fn(&Reader) -> T + Send + Sync + 'static,
+    ) -> BoxFuture<'_, Result<T, Error>> {
+        // The thread holds the handle, because it may end after the call.
         let delivery = self.delivery();
-        let (answer, _delivery) =
-            self.member.resources.long_reads.run(self.owner(), move || (read(), delivery)).await?;
-        Ok(answer)
+        let read = move |reader: &Reader| {
+            let _delivery = &delivery;
+            read(reader)
+        };
+
+        self.member.read_long(self.owner(), reader.clone(), read)
     }
 }
 
 impl LocalMember {
+    /// Runs a long read on a blocking thread, in the owner's turn. Dropping the future ends it. The
+    /// read may run more than once, each time on the current state.
+    pub(crate) fn read_long<'m, T: Send + 'static>(
+        self: &'m Arc<Self>,
+        owner: Owner,
+        reader: Reader,
+        read: impl Fn(&Reader) -> T + Send + Sync + 'static,
+    ) -> BoxFuture<'m, Result<T, Error>> {
+        let member = self.clone();
+        let until_overdue = move |compacted: i64| {
+            let member = member.clone();
+            async move {
+                until_delaying_writes(&member, compacted).await;
+                Error::Unavailable(DELAYS_WRITES.into())
+            }
+        };
+
+        // The box keeps the future of every short read small.
+        Box::pin(self.resources.readers.read(owner, reader, until_overdue, read))
+    }
+
     /// Waits while this member is meant to vote, but its vote does not count yet.
     pub(crate) async fn until_vote_counts(&self) {
         while self.node.status().awaits_vote {

@@ -2,7 +2,7 @@
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,10 +12,12 @@ use quorate_http::budget::Charge;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Dispatched, Notification, Reader, WatchError, WatchStep, WatchStream};
 use tokio::sync::{Notify, watch};
+use tokio::task::coop::poll_proceed;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::common::Error;
+use crate::limits::inline::spend_steps;
 use crate::member::Call;
 
 /// The number of steps without a result after which a stream yields its thread.
@@ -229,7 +231,10 @@ impl Watch {
     /// Polls the store for the next notification, without checking the permissions.
     fn poll_unchecked(&mut self, context: &mut Context<'_>) -> Poll<Notification> {
         for _ in 0..STEPS_IN_A_ROW {
-            match self.stream.step(context.waker()) {
+            // A sparse replay has a result in each step, but must still yield.
+            drop(ready!(poll_proceed(context)));
+
+            match self.step(context) {
                 WatchStep::Send(notification) => {
                     // A watcher ends once the revision that it needs is compacted.
                     if matches!(notification, Notification::Compacted { .. }) {
@@ -245,6 +250,17 @@ impl Watch {
         // Work remains, but the other tasks of this thread run first.
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Runs one step of the stream, and charges the task for the history that it has read.
+    fn step(&mut self, context: &Context<'_>) -> WatchStep {
+        // The counter includes the reads of other threads, which only cause an earlier yield.
+        let read_steps = &self.call.member.data.reader.activity().read_steps;
+        let steps_before = read_steps.value();
+
+        let step = self.stream.step(context.waker());
+        spend_steps(read_steps.value() - steps_before);
+        step
     }
 }
 

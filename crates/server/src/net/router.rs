@@ -59,7 +59,8 @@ impl Router {
         let http = super::http::router(&cors);
 
         let json_bytes_max = sizes::gateway_body(Size::Data, member.settings.request_bytes_max);
-        let gateway = if enable_gateway { Some(Gateway::new(json_bytes_max)) } else { None };
+        let decoders = member.resources.decoders.clone();
+        let gateway = enable_gateway.then(|| Gateway::new(decoders, json_bytes_max));
 
         let health = HealthServer::new(HealthService::from_health_reporter(health))
             .max_decoding_message_size(HEALTH_REQUEST_MAX);

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::error::ApiError;
 use super::json::{Form, Value};
-use super::{Parsed, Reply, kv, queue, request, response};
+use super::{Parsed, Reply, kv, parse, queue, request, response};
 use crate::api;
 use crate::member::Call;
 
@@ -27,9 +27,7 @@ struct Line {
 /// Handles `POST /executeCommand`.
 pub(super) async fn run(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let command: Command = request::json::<Line>(&body, EXAMPLE)?.command.parse()?;
-    // The command has its own copy of the text, and may wait for a long time.
-    drop(body);
+    let command = parse(&call, body, command_of).await?;
 
     let target = LocalTarget { call: &call, session };
     let result = match execute(&command, &target).await? {
@@ -42,6 +40,12 @@ pub(super) async fn run(call: Call, request: Request) -> Reply {
         json.name("result").value(Value::new(Form::Text, result.into()));
     });
     Ok(body.line(&call))
+}
+
+/// Parses the body of the request, and then its line.
+fn command_of(body: &[u8]) -> Result<Command, ApiError> {
+    let Line { command } = request::json(body, EXAMPLE)?;
+    Ok(command.parse()?)
 }
 
 impl From<CommandFailure> for ApiError {

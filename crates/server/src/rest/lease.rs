@@ -12,7 +12,7 @@ use super::kv::listing::write_pair;
 use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Reply, response};
+use super::{Parsed, PathTail, Reply, parse, response};
 use crate::api::leases;
 use crate::member::Call;
 
@@ -87,7 +87,8 @@ struct Granted {
 /// Handles `POST /lease`.
 pub(super) async fn grant(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
+    let NewLease { ttl: Ttl(ttl) } =
+        parse(&call, body, |body| request::json(body, EXAMPLE)).await?;
 
     // With the id 0, the cluster chooses one.
     let request = LeaseGrantRequest { ttl, id: 0 };

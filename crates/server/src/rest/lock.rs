@@ -17,7 +17,7 @@ use super::lease::LeaseId;
 use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Reply, kv, response};
+use super::{Parsed, PathTail, Reply, kv, parse, response};
 use crate::api::locks::{self, LockState, Observation};
 use crate::api::{self, elections};
 use crate::member::Call;
@@ -46,7 +46,11 @@ pub(super) async fn acquire(call: Call, PathTail(name): PathTail, request: Reque
     let Parsed { encoding, body, .. } = Parsed::of(&call, request).await?;
 
     // The body is optional. Without it, the claim has an empty value.
-    let value = if body.is_empty() { body } else { kv::value_of(&body, encoding)? };
+    let value = if body.is_empty() {
+        body
+    } else {
+        parse(&call, body, move |body| kv::value_of(body, encoding)).await?
+    };
 
     let held = elections::try_lock(&call, name.as_bytes(), lease, value, wait)
         .await

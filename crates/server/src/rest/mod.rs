@@ -108,6 +108,16 @@ impl Parsed {
     }
 }
 
+/// Parses a body. A large one waits for its caller's turn on another thread.
+async fn parse<T: Send + 'static>(
+    call: &Call,
+    body: Bytes,
+    parser: impl FnOnce(&[u8]) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let decoders = &call.member.resources.decoders;
+    decoders.decode(call.owner(), body.len(), move || parser(&body)).await?
+}
+
 /// The OpenAPI document. It is written by hand, and tests compare it with the server.
 pub(crate) const OPENAPI: &str = include_str!("openapi.json");
 

@@ -23,7 +23,7 @@ use super::error::ApiError;
 use super::request::encoding::shown_message;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Reply, response};
+use super::{Parsed, PathTail, Reply, parse, response};
 use crate::api::queue;
 use crate::common::Error;
 use crate::member::Call;
@@ -41,7 +41,7 @@ struct NewTopic {
 /// Handles `PUT /topic`.
 pub(super) async fn create_topic(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let NewTopic { topic } = request::json(&body, TOPIC_EXAMPLE)?;
+    let NewTopic { topic } = parse(&call, body, |body| request::json(body, TOPIC_EXAMPLE)).await?;
 
     let is_created = create(&call, session, topic).await?;
     if !is_created {
@@ -96,7 +96,8 @@ struct NewMessage {
 /// Handles `PUT /message`.
 pub(super) async fn append_message(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let NewMessage { topic, message } = request::json(&body, MESSAGE_EXAMPLE)?;
+    let NewMessage { topic, message } =
+        parse(&call, body, |body| request::json(body, MESSAGE_EXAMPLE)).await?;
     let message = Bytes::copy_from_slice(message.get().as_bytes());
 
     let is_appended = append(&call, session, topic, message).await?;
@@ -176,7 +177,8 @@ struct Ack {
 /// Handles `POST /ack`.
 pub(super) async fn ack_message(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let Ack { topic, delivery } = request::json(&body, ACK_EXAMPLE)?;
+    let Ack { topic, delivery } =
+        parse(&call, body, |body| request::json(body, ACK_EXAMPLE)).await?;
 
     let request = AckRequest { topic, deliveries: vec![delivery] };
     let acked = queue::ack(&call, session, request).await.map_err(ApiError::with_grpc_text)?;

@@ -1,5 +1,7 @@
 //! The resources that a server gets from its host.
 
+use std::io;
+
 use quorate_http::connections::ConnectionTables;
 #[cfg(feature = "testing")]
 use quorate_node::testing::Network;
@@ -7,6 +9,7 @@ use quorate_node::{NodeConfig, RawNode, StartError};
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
+use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
 use crate::member::machine::MeasuredState;
 
@@ -68,6 +71,16 @@ impl Host {
             // The memory of this process belongs to all tests, and must affect none of them.
             #[cfg(feature = "testing")]
             Platform::InMemory(_) => Some(0),
+        }
+    }
+
+    /// Starts the thread for the metrics URLs, unless all tasks must share one runtime.
+    pub(super) fn start_probe_thread(&self) -> io::Result<Option<ProbeThread>> {
+        match &self.platform {
+            Platform::Process { .. } => ProbeThread::start().map(Some),
+            // Another runtime would not follow the paused clock of a test.
+            #[cfg(feature = "testing")]
+            Platform::InMemory(_) => Ok(None),
         }
     }
 

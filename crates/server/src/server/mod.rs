@@ -6,6 +6,7 @@ pub(crate) mod first_start;
 mod health;
 pub(crate) mod host;
 mod node;
+mod probes;
 
 use std::io;
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_http::listen::{self, ClientListener};
+use quorate_http::listen::{self, ClientListener, Scope};
 use quorate_net::Listener;
 use quorate_node::{
     Halted, Impairment, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
@@ -23,6 +24,7 @@ use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
 use quorate_state::tasks::AutoCompaction;
 use quorate_tls::Tls;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
@@ -30,6 +32,7 @@ use tokio::time::timeout;
 use self::first_start::{FirstStart, FirstStartError};
 use self::host::Host;
 use self::node::prepare_data_dir;
+use self::probes::ProbeThread;
 use crate::backup::ImportError;
 use crate::backup::archive::BackupConfig;
 use crate::common::data_dir::files;
@@ -196,6 +199,8 @@ pub enum ServerError {
 pub struct Server {
     member: Arc<LocalMember>,
     tasks: JoinSet<()>,
+    /// The thread of the metrics URLs, if they have one.
+    probe_thread: Option<ProbeThread>,
     /// The timeout for the steps of a shutdown that no client waits for.
     stop_step_timeout: Duration,
 }
@@ -231,7 +236,7 @@ impl Server {
         let mut tasks = JoinSet::new();
         let member = assemble::start_member(&mut config, &host, audit_log, &mut tasks).await?;
         let stop_step_timeout = config.timing.election_timeout_max;
-        let mut server = Self { member, tasks, stop_step_timeout };
+        let mut server = Self { member, tasks, probe_thread: None, stop_step_timeout };
 
         server.start_catching_up(&mut config, first_start);
         server.start_tasks(&config)?;
@@ -288,8 +293,11 @@ impl Server {
         for url in &config.advertise_client_urls {
             web_access.add_url(url);
         }
-        let router = Router::new(member, reporter, web_access, config.enable_gateway);
-        let handler = Arc::new(ClientHandler { router });
+        let new_handler = || {
+            let access = web_access.clone();
+            let router = Router::new(member, reporter.clone(), access, config.enable_gateway);
+            Arc::new(ClientHandler { router })
+        };
 
         let settings = listen::Settings {
             tls: config.client_tls,
@@ -299,7 +307,27 @@ impl Server {
             request_timeout: member.settings.request_timeout,
             status_of,
         };
-        for listener in config.client_listeners {
+
+        let listeners = config.client_listeners.into_iter();
+        let (for_probes, for_clients): (Vec<_>, Vec<_>) =
+            listeners.partition(|listener| listener.scope == Scope::Probes);
+
+        let handler = new_handler();
+        for listener in for_clients {
+            self.tasks.spawn(listen::serve(listener, &settings, handler.clone())?);
+        }
+        if for_probes.is_empty() {
+            return Ok(());
+        }
+
+        // A socket belongs to the runtime in which it is registered.
+        self.probe_thread = host.start_probe_thread()?;
+        let probe_runtime = self.probe_thread.as_ref().map(|thread| &thread.handle);
+        let _entered = probe_runtime.map(Handle::enter);
+
+        // With a router of their own, these scrapes do not queue behind those at the client URLs.
+        let handler = new_handler();
+        for listener in for_probes {
             self.tasks.spawn(listen::serve(listener, &settings, handler.clone())?);
         }
         Ok(())

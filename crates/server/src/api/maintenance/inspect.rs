@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use quorate_proto::v1::{
 };
 use quorate_state::ServerState;
 use quorate_state::time::Selection;
-use quorate_store::{KeySummary, Lag, View};
+use quorate_store::{KeySummary, Lag, Reader, View};
 use tokio::time::Instant;
 
 use crate::common::{Error, KeyRange, NO_END, prefix_range};
@@ -36,6 +37,9 @@ const CLAIM_VALUE_BYTES_MAX: usize = 100;
 
 /// The number of revisions whose times one call may request.
 const REVISIONS_MAX: usize = 10_000;
+
+/// The number of revisions above which their conversion needs a turn.
+const REVISIONS_WITHOUT_TURN_MAX: usize = 64;
 
 /// The size of the names at which a page of children ends.
 const PAGE_BYTES: usize = 256 << 10;
@@ -155,7 +159,7 @@ pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageRes
             });
         }
 
-        Ok(largest.finish(view.revision(), total_name))
+        Ok(largest.finish(view.revision(), total_name.clone()))
     };
 
     read(call, &request.prefix, sum_groups).await
@@ -378,6 +382,11 @@ pub(crate) async fn times(call: &Call, request: TimesRequest) -> Result<TimesRes
     call.await_read(None, false).await?;
     call.authorize_read(Access::AnyUser).await?;
 
+    // The conversion runs on the driver thread, whose queue one caller must not fill.
+    let readers = &call.member.resources.readers;
+    let needs_turn = request.revisions.len() > REVISIONS_WITHOUT_TURN_MAX;
+    let _turn = if needs_turn { Some(readers.reserve(call.owner()).await) } else { None };
+
     let now = call.member.clock.now().unwrap_or_default();
     let convert =
         call.member.node.stale_read(move |machine| convert_times(&machine.state, &request, now));
@@ -419,50 +428,41 @@ fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> 
     response
 }
 
-/// The outcome of a scan on a blocking thread.
-struct Scanned<T> {
-    response: Result<T, Error>,
-    /// The scanned ranges, which the thread returns for the second check of the permissions.
-    ranges: Vec<KeyRange>,
-}
-
 /// Runs a linearizable read on the parts of a prefix that the caller may read. `build`
 /// receives those parts, and runs on a blocking thread.
 async fn read<T: Message + 'static>(
     call: &Call,
     prefix: &[u8],
-    build: impl FnOnce(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + 'static,
+    build: impl Fn(&View, &[KeyRange]) -> Result<T, quorate_store::Error> + Send + Sync + 'static,
 ) -> Result<T, Error> {
     let staleness = None;
     let is_serializable = false;
     call.await_read(staleness, is_serializable).await?;
     call.authorize_read(Access::AnyUser).await?;
-    let ranges = readable_ranges(call, prefix);
+    let ranges: Arc<[KeyRange]> = readable_ranges(call, prefix).into();
 
     // The size of the response is unknown before the read, so the charge begins with the maximum.
     let delivery = call.delivery();
     delivery.reserve(RESPONSE_BYTES_MAX).await;
 
-    let reader = call.member.data.reader.clone();
-    let scan = move || {
+    let scanned_ranges = ranges.clone();
+    let scan = move |reader: &Reader| {
         let view = reader.view();
-        let response = if view.status().is_discarded {
+        if view.status().is_discarded {
             // The member has freed its keys to load a peer's snapshot.
-            Err(Error::TimedOut)
-        } else {
-            build(&view, &ranges).map_err(Error::Store)
-        };
-        Scanned { response, ranges }
+            return Err(Error::TimedOut);
+        }
+        build(&view, &scanned_ranges).map_err(Error::Store)
     };
-    let scanned = call.run_long(scan).await?;
+    let scanned = call.read_long(&call.member.data.reader, scan).await?;
 
     // The data may be newer than the permissions that selected the ranges.
-    for range in &scanned.ranges {
+    for range in ranges.iter() {
         call.authorize_read(Access::Read(&range.start, &range.end)).await?;
     }
 
     // The size of the response is now known, so the rest of the charge is released.
-    let response = scanned.response?;
+    let response = scanned?;
     delivery.shrink_to(response_memory(&response));
     Ok(response)
 }

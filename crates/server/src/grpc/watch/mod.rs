@@ -24,6 +24,7 @@ use super::encode::{State, respond};
 use super::requests::Requests;
 use crate::api::watch::Watchers;
 use crate::common::Error;
+use crate::limits::inline::{UNIT_BYTES, spend_bytes};
 use crate::member::{Call, LocalMember};
 
 /// The maximum number of requests that a stream handles between two notifications.
@@ -40,10 +41,9 @@ pub(super) async fn open(
     let watchers = Watchers::open(call, responses).await?;
 
     let member = call.member.clone();
-    let traffic = member.telemetry.metrics.clone();
     let stream = Stream {
         watchers,
-        requests: Some(Requests::new(body, call.account(), traffic, message_bytes_max)),
+        requests: Some(Requests::new(call, body, message_bytes_max)),
         interruption: member.interruption(&head.headers),
         state: State::Open,
         member,
@@ -88,6 +88,9 @@ impl Stream {
                 Poll::Ready(Some(request)) => {
                     self.member.telemetry.calls.on_streamed(super::WATCH);
                     self.watchers.on_request(request);
+
+                    // Even the smallest request changes the watchers, and causes a response.
+                    spend_bytes(UNIT_BYTES);
                 }
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return Ok(()),

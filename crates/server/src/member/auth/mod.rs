@@ -98,6 +98,26 @@ impl Call {
         Ok(())
     }
 
+    /// Fails if the caller is a user without a role, who may use no key. It needs no request.
+    pub(crate) async fn require_role(&self) -> Result<(), Error> {
+        if !self.is_without_role() {
+            return Ok(());
+        }
+
+        // This member may be behind, so it catches up before it denies the call.
+        self.linearize().await?;
+        if self.is_without_role() {
+            return Err(self.caller.denial(Denial::PermissionDenied));
+        }
+        Ok(())
+    }
+
+    fn is_without_role(&self) -> bool {
+        let auth = &self.member.access.auth;
+        let Some(name) = self.caller.user() else { return false };
+        auth.is_enabled() && auth.view().user(&name).is_some_and(|user| user.roles.is_empty())
+    }
+
     /// Waits until the caller lacks an access.
     pub(crate) async fn revocation(&self, access: Access<'_>) -> Error {
         let mut changes = self.member.access.auth_changes.clone();

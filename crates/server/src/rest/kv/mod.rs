@@ -31,7 +31,7 @@ use super::json::{Form, Value};
 use super::lease::{LeaseId, Ttl};
 use super::request::encoding::Encoding;
 use super::request::{self, bad_json};
-use super::{Parsed, PathTail, Reply, response};
+use super::{Parsed, PathTail, Reply, parse, response};
 use crate::api::{kv, leases};
 use crate::common::Error;
 use crate::member::Call;
@@ -46,7 +46,8 @@ pub(super) async fn put_all(call: Call, request: Request) -> Reply {
     let fence = FencingToken::of(request.uri())?;
     let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
 
-    let puts = parse_puts(&body, encoding, call.member.settings.limits.txn_ops_max)?;
+    let pairs_max = call.member.settings.limits.txn_ops_max;
+    let puts = parse(&call, body, move |body| parse_puts(body, encoding, pairs_max)).await?;
     let txn = TxnRequest { success: puts, ..TxnRequest::default() };
 
     let Transacted { lease, reply } = transact(&call, session, fence, expiry, txn).await?;
@@ -120,7 +121,7 @@ pub(super) async fn write(call: Call, PathTail(key): PathTail, request: Request)
     let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
 
     let key = Bytes::from(key);
-    let value = value_of(&body, encoding)?;
+    let value = parse(&call, body, move |body| value_of(body, encoding)).await?;
     let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
 
     // A put without any option needs no transaction.
