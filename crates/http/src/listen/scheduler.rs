@@ -45,7 +45,7 @@ const BACKLOG_MIN: Duration = Duration::from_millis(24);
 /// The time that one class of tasks may use in each round.
 const QUANTUM: Duration = Duration::from_millis(10);
 
-/// The most time that a class owes. A poll also seems long if the process was suspended.
+/// The limit on the time that a class is charged. A poll also seems long if the process was suspended.
 const USED_MAX: Duration = Duration::from_millis(200);
 
 /// The assumed duration of a task's first poll.
@@ -91,9 +91,9 @@ struct Class {
 /// The use of the runtime by one class.
 #[derive(Debug, Default)]
 struct Share {
-    /// The time that it has used in this round, or owes from earlier ones.
+    /// The time that it has used in this round, and beyond its earlier quanta.
     used: Duration,
-    /// The waiting tasks by their tickets. A woken task keeps its place until it runs.
+    /// The waiting tasks by their tickets. A woken task stays here until it runs.
     waiters: BTreeMap<u64, Waiter>,
     /// The number of the last ticket whose turn has come.
     woken_through: u64,
@@ -106,7 +106,7 @@ struct Waiter {
     cost: Duration,
 }
 
-/// The place of a waiting task.
+/// The position of a task in its queue.
 #[derive(Clone, Copy, Debug)]
 struct Ticket {
     class: Class,

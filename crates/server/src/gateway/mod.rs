@@ -33,7 +33,7 @@ use quorate_http::upload::PREFIX_BYTES;
 
 use crate::common::methods;
 use crate::limits::inline::spend_bytes;
-use crate::limits::workers::Decoders;
+use crate::limits::workers::Workers;
 use crate::member::Call;
 
 /// The time for converting a byte of JSON, as a multiple of that for decoding a byte of protobuf.
@@ -45,13 +45,13 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The limits that all gateway calls of a member share.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    decoders: Decoders,
+    decoders: Workers,
     /// The maximum size of one request's JSON.
     json_bytes_max: usize,
 }
 
 impl Gateway {
-    pub(crate) fn new(decoders: Decoders, json_bytes_max: usize) -> Self {
+    pub(crate) fn new(decoders: Workers, json_bytes_max: usize) -> Self {
         Self { decoders, json_bytes_max }
     }
 
@@ -243,7 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_large_requests_are_converted_on_another_thread() {
-        let gateway = Gateway::new(Decoders::default(), 0);
+        let gateway = Gateway::new(Workers::decoders(), 0);
         let bytes_max = INLINE_BYTES_MAX / CONVERSION_FACTOR;
 
         for (bytes, is_inline) in [(bytes_max, true), (bytes_max + 1, false)] {

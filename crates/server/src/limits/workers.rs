@@ -30,20 +30,24 @@ const READERS_MAX: usize = 5;
 /// The interval at which a read checks whether it must give way. Most reads end sooner.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The threads for large requests. Their work is bounded by their size, so it is not interrupted.
+/// Threads for work that is bounded, and thus needs no interrupt.
 #[derive(Clone, Debug)]
-pub(crate) struct Decoders {
+pub(crate) struct Workers {
     threads: Budget,
 }
 
-impl Default for Decoders {
-    fn default() -> Self {
+impl Workers {
+    /// Returns the threads for large requests. A stranger gets only one of them.
+    pub(crate) fn decoders() -> Self {
         // The owners leave one thread of the capacity free, and the exemption adds one.
         Self { threads: Budget::new(DECODERS_MAX) }
     }
-}
 
-impl Decoders {
+    /// Returns a single thread.
+    pub(crate) fn single() -> Self {
+        Self { threads: Budget::displaceable(1) }
+    }
+
     /// Decodes a request of `bytes`: at once if it is small, and else in the owner's turn. Fails
     /// only during a shutdown.
     pub(crate) async fn decode<T: Send + 'static>(
@@ -85,7 +89,8 @@ impl Decoders {
         }
     }
 
-    async fn run<T: Send + 'static>(
+    /// Runs `work` in the owner's turn. Fails only during a shutdown.
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         owner: Owner,
         work: impl FnOnce() -> T + Send + 'static,
@@ -321,7 +326,7 @@ mod tests {
     #[tokio::test]
     async fn only_large_requests_are_decoded_on_another_thread() {
         for (bytes, is_inline) in [(INLINE_BYTES_MAX, true), (INLINE_BYTES_MAX + 1, false)] {
-            let used = Decoders::default().decode(GREEDY, bytes, || thread::current().id()).await;
+            let used = Workers::decoders().decode(GREEDY, bytes, || thread::current().id()).await;
             assert_eq!(used.unwrap() == thread::current().id(), is_inline);
         }
     }
@@ -338,13 +343,13 @@ mod tests {
             Poll::Pending
         });
 
-        let threads = Decoders::default().drive(GREEDY, handler.boxed()).await.unwrap();
+        let threads = Workers::decoders().drive(GREEDY, handler.boxed()).await.unwrap();
         assert!(!threads.contains(&thread::current().id()));
     }
 
     #[tokio::test]
     async fn neither_a_waiting_handler_nor_an_unpolled_caller_holds_a_turn() {
-        let decoders = Decoders::default();
+        let decoders = Workers::decoders();
 
         let mut callers = Vec::new();
         for _ in 0..2 * DECODERS_MAX {

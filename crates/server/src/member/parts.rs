@@ -17,7 +17,7 @@ use super::quota::Quota;
 use super::waiters::Waiters;
 use crate::limits::memory::Memory;
 use crate::limits::scans::Scans;
-use crate::limits::workers::{Decoders, Readers};
+use crate::limits::workers::{Readers, Workers};
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
 use crate::metrics::load::LoadMeter;
@@ -72,7 +72,7 @@ pub(crate) struct Resources {
     pub(crate) budgets: Budgets,
     /// The calls that use `budgets.responses`.
     pub(crate) deliveries: Arc<Deliveries>,
-    pub(crate) decoders: Decoders,
+    pub(crate) decoders: Workers,
     pub(crate) readers: Readers,
     pub(crate) scans: Scans,
     /// The maximum number of pairs in a response.
@@ -89,7 +89,7 @@ impl Resources {
             admission: Admission::new(memory),
             deliveries: Deliveries::new(budgets.responses.clone()),
             budgets,
-            decoders: Decoders::default(),
+            decoders: Workers::decoders(),
             readers: Readers::default(),
             scans: Scans::default(),
             pairs_max: memory.pairs_max(),

@@ -2,6 +2,7 @@
 
 mod advisories;
 mod inspect;
+mod large;
 mod login;
 mod outage;
 mod revocation;

@@ -18,7 +18,7 @@ use self::jwt::Jwt;
 use super::config::{AuthConfig, Provider};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
-use crate::limits::reads::LongReads;
+use crate::limits::workers::Workers;
 use crate::member::{Call, LocalMember};
 
 const INVALID: Error = Error::Auth(Denial::InvalidToken);
@@ -33,7 +33,7 @@ pub(crate) struct Tokens {
     provider: Provider,
     table: Arc<simple::Table>,
     /// The thread for signatures, each of which can need milliseconds.
-    signatures: LongReads,
+    signatures: Workers,
 }
 
 impl Tokens {
@@ -42,7 +42,7 @@ impl Tokens {
         Self {
             provider: config.token_provider.0.clone(),
             table: Arc::new(simple::Table::new(ttl)),
-            signatures: LongReads::new(1),
+            signatures: Workers::single(),
         }
     }
 
