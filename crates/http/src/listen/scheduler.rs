@@ -45,7 +45,7 @@ const BACKLOG_MIN: Duration = Duration::from_millis(24);
 /// The time that one class of tasks may use in each round.
 const QUANTUM: Duration = Duration::from_millis(10);
 
-/// The limit on the time that a class is charged. A poll also seems long if the process was suspended.
+/// The limit on the time that a class is charged. A suspended process makes a poll seem long.
 const USED_MAX: Duration = Duration::from_millis(200);
 
 /// The assumed duration of a task's first poll.
