@@ -7,6 +7,7 @@
 
 pub mod clients;
 pub mod clock;
+pub mod costly;
 pub mod directory;
 pub mod pki;
 pub mod ports;

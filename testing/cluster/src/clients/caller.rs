@@ -33,7 +33,8 @@ pub fn methods() -> &'static [MethodDescriptor] {
     &METHODS
 }
 
-fn method(name: &str) -> &'static MethodDescriptor {
+/// Returns the gRPC method with this name, which lacks its service.
+pub fn method(name: &str) -> &'static MethodDescriptor {
     methods().iter().find(|method| method.name() == name).expect(name)
 }
 
