@@ -98,7 +98,7 @@ impl Server {
     }
 
     /// Makes a member run this server with its default timers.
-    fn configure(&self, member: &mut Member) {
+    pub(crate) fn configure(&self, member: &mut Member) {
         use quorate_cluster::Server::{Etcd, Quorate};
         member.timing = None;
         member.flags = vec!["--log-level=error".into()];
@@ -164,9 +164,14 @@ impl Cluster {
             server.configure(member);
             member.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
         }
+        Self::start_configured(local).await
+    }
+
+    /// Starts members that [`Server::configure`] has prepared, and waits until they serve requests.
+    pub(crate) async fn start_configured(local: quorate_cluster::Cluster) -> Outcome<Self> {
         let urls = local.members.iter().map(Member::client_url).collect();
         let mut cluster = Self { local, urls };
-        (0..count).try_for_each(|member| cluster.start_again(member))?;
+        (0..cluster.urls.len()).try_for_each(|member| cluster.start_again(member))?;
         cluster.wait_for_put(&[0]).await?;
         Ok(cluster)
     }
