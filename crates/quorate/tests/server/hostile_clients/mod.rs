@@ -1,6 +1,7 @@
 //! Slow, silent and malformed clients end no call of another client, and make none wait.
 
 mod anonymous;
+mod costly;
 mod frames;
 mod slow;
 
