@@ -2,6 +2,7 @@
 //!
 //! Apply calls it too, so its results are part of the log format.
 
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -89,7 +90,14 @@ impl View {
             return Err(Error::OldRevision);
         }
 
-        let rights = Rights { view: self, name, user, lease_key: &lease_key };
+        let rights = Rights {
+            view: self,
+            name,
+            user,
+            lease_key: &lease_key,
+            readable: Searches::default(),
+            writable: Searches::default(),
+        };
         if user.is_admin() || rights.has(access) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
@@ -118,6 +126,51 @@ struct Rights<'a> {
     name: &'a str,
     user: &'a User,
     lease_key: LeaseKey<'a>,
+    readable: Searches,
+    writable: Searches,
+}
+
+/// The searches that one check has made in a user's roles, for one mode.
+///
+/// A search visits every role. Once the visits have cost as much as a union of the roles, the check
+/// builds that union. Its work is thus the sum of its keys and the permissions, not their product.
+#[derive(Default)]
+struct Searches {
+    /// The number of roles that the searches have visited.
+    visits: Cell<usize>,
+    /// The number of intervals in all roles.
+    intervals: OnceCell<usize>,
+    union: OnceCell<Ranges>,
+}
+
+/// The number of visits to roles that cost as much as one interval of their union.
+const UNION_VISITS: usize = 8;
+
+/// The number of visits below which a check does not even count the intervals.
+const SHORT_CHECK_VISITS_MAX: usize = 256;
+
+impl Searches {
+    /// Returns the highest end of any interval of the `roles` that contains `key`.
+    fn end_after<'s>(
+        &'s self,
+        roles: impl Iterator<Item = &'s Ranges> + Clone,
+        key: &[u8],
+    ) -> Option<End<&'s [u8]>> {
+        let visits = self.visits.get();
+        if visits > SHORT_CHECK_VISITS_MAX {
+            let intervals = self.intervals.get_or_init(|| roles.clone().map(Ranges::len).sum());
+            if visits / UNION_VISITS > *intervals {
+                return self.union.get_or_init(|| Ranges::union(roles)).end_after(key);
+            }
+        }
+
+        let mut highest = None;
+        for ranges in roles {
+            self.visits.update(|visits| visits + 1);
+            highest = highest.max(ranges.end_after(key));
+        }
+        highest
+    }
 }
 
 impl Rights<'_> {
@@ -217,11 +270,10 @@ impl Rights<'_> {
     /// Returns the highest end of any permitted interval that contains `key`.
     fn end_after(&self, mode: Mode, key: &[u8]) -> Option<End<&[u8]>> {
         let roles = self.user.roles.iter().filter_map(|name| self.view.roles.get(name));
-        let ends = roles.filter_map(|role| match mode {
-            Mode::Read => role.readable.end_after(key),
-            Mode::Write => role.writable.end_after(key),
-        });
-        ends.max()
+        match mode {
+            Mode::Read => self.readable.end_after(roles.map(|role| &role.readable), key),
+            Mode::Write => self.writable.end_after(roles.map(|role| &role.writable), key),
+        }
     }
 }
 
@@ -236,5 +288,32 @@ impl<'a> Access<'a> {
             Some(Request::RequestTxn(txn)) => Access::Txn(txn),
             None => Access::AnyUser,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::authpb::Permission;
+
+    use super::*;
+
+    /// Returns a role with the 20 keys that have `remainder` modulo 100.
+    fn role(remainder: u16) -> Ranges {
+        let keys = (0..20).map(|hundreds: u16| (hundreds * 100 + remainder).to_be_bytes());
+        let permission = |key: [u8; 2]| Permission { key: key.to_vec().into(), ..<_>::default() };
+        Ranges::of(&Vec::from_iter(keys.map(permission)), Type::Read)
+    }
+
+    #[test]
+    fn many_searches_do_not_each_visit_every_role() {
+        let roles = Vec::from_iter((0..50).map(role));
+        let searches = Searches::default();
+
+        for number in 0..5_000_u16 {
+            let is_permitted = number < 2_000 && number % 100 < 50;
+            let end = searches.end_after(roles.iter(), &number.to_be_bytes());
+            assert_eq!(end.is_some(), is_permitted, "{number}");
+        }
+        assert!(searches.visits.get() < 10_000, "{:?}", searches.visits);
     }
 }

@@ -20,8 +20,16 @@ impl Ranges {
     pub(crate) fn of(permissions: &[Permission], kind: Type) -> Self {
         let kinds = [kind, Type::Readwrite].map(i32::from);
         let allowed = permissions.iter().filter(|one| kinds.contains(&one.perm_type));
-        let mut intervals: Vec<_> = allowed.filter_map(interval).collect();
+        Self::joining(allowed.filter_map(interval).collect())
+    }
 
+    /// Returns the keys that are in any of the sets.
+    pub(crate) fn union<'r>(sets: impl Iterator<Item = &'r Self>) -> Self {
+        Self::joining(sets.flat_map(|set| set.0.iter().cloned()).collect())
+    }
+
+    /// Sorts the intervals, and joins those that overlap or touch.
+    fn joining(mut intervals: Vec<(Bytes, End<Bytes>)>) -> Self {
         intervals.sort();
         intervals.dedup_by(|(begin, end), (_, last_end)| {
             let is_joined = End::Before(begin.clone()) <= *last_end;
@@ -32,6 +40,11 @@ impl Ranges {
         });
 
         Self(intervals)
+    }
+
+    /// Returns the number of intervals.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
     }
 
     /// Returns each interval as a key and a range end, as in a range request.

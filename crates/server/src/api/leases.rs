@@ -136,6 +136,7 @@ pub(crate) async fn try_keep_alive(call: &Call, ids: &[i64]) -> Result<Renewals,
     }
     for &id in ids {
         call.authorize_read(Access::WriteLease(id)).await?;
+        consume_budget().await;
     }
 
     // The revision is read first, so a renewed lease had not ended at that revision.

@@ -34,7 +34,8 @@ pub(crate) fn spend_steps(steps: u64) {
     spend(usize::try_from(steps / UNIT_STEPS).unwrap_or(usize::MAX));
 }
 
-fn spend(units: usize) {
+/// Charges the current task for `units` of its budget.
+pub(crate) fn spend(units: usize) {
     for _ in 0..units.min(TASK_BUDGET) {
         if !has_budget_remaining() {
             return;

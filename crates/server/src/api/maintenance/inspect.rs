@@ -21,6 +21,7 @@ use quorate_proto::v1::{
 use quorate_state::ServerState;
 use quorate_state::time::Selection;
 use quorate_store::{KeySummary, Lag, Reader, View};
+use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::common::{Error, KeyRange, NO_END, prefix_range};
@@ -459,6 +460,7 @@ async fn read<T: Message + 'static>(
     // The data may be newer than the permissions that selected the ranges.
     for range in ranges.iter() {
         call.authorize_read(Access::Read(&range.start, &range.end)).await?;
+        consume_budget().await;
     }
 
     // The size of the response is now known, so the rest of the charge is released.

@@ -19,6 +19,7 @@ use super::audit::Audit;
 use super::login::{self, Credentials};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
+use crate::limits::inline::spend;
 use crate::member::{Call, LocalMember};
 
 /// The headers that carry credentials.
@@ -219,7 +220,11 @@ impl Caller {
             return Ok(identity);
         }
 
-        let lease_key = |lease, from: &[u8]| member.data.reader.lease_key_from(lease, from);
+        // The keys of a lease may lie in thousands of permitted ranges, and each needs a search.
+        let lease_key = |lease, from: &[u8]| {
+            spend(1);
+            member.data.reader.lease_key_from(lease, from)
+        };
         member.access.auth.view().check(identity.as_ref(), access, lease_key)?;
         Ok(identity)
     }
