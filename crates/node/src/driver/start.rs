@@ -346,8 +346,14 @@ impl<M: Machine> OpenedReplica<M> {
     /// Returns whether the membership lists this member, and no other voter or learner.
     fn is_only_member(&self) -> bool {
         let own_number = self.replica.raft().id().value();
-        let numbers = self.replica.members().membership.members().map(NodeId::value);
-        numbers.eq([own_number])
+        let mut members = Vec::from_iter(self.replica.members().membership.members());
+
+        // Before the founding, the log has no membership, and the settings name the founders.
+        if members.is_empty() {
+            members.extend(self.initial_contexts.keys());
+        }
+
+        members.into_iter().map(NodeId::value).eq([own_number])
     }
 
     /// Returns the identity and the greeting with which this replica meets its peers.

@@ -79,7 +79,12 @@ fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
             assert!(!put(other).await);
             let delete = async || client.delete("key", DeleteOptions::new()).await.ok()?.header;
             let revision = wait_for("the key is deleted", delete).await.revision;
-            client.compact(revision, CompactOptions::new()).await.unwrap();
+
+            // A member above its quota also compacts by itself, and may be first.
+            if let Err(error) = client.compact(revision, CompactOptions::new()).await {
+                assert_eq!(error.kind(), Some(quorate_client::ErrorKind::Compacted), "{error}");
+            }
+
             let write = async || client.put("key", "", PutOptions::new()).await.ok();
             wait_for("the alarm is cleared", write).await;
         },
