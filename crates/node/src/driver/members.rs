@@ -476,6 +476,7 @@ impl<M: Machine> Driver<M> {
     /// Asks `peers` for the current members, because one of them contradicts this member's log. An
     /// old copy of the only voter follows no leader, so no heartbeat reveals it.
     pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
+        self.replica.contradicted(self.clock.now());
         if !self.is_only_voter_with_data() || !self.can_check() {
             return;
         }

@@ -3,7 +3,7 @@
 //! The caller may be the real cluster, which grew before this member lost its disk. Without peer
 //! certificates, it may also be anyone else, and nothing that it sends distinguishes the two. The
 //! member is then *contested*: it stops, and after a restart it elects itself only once such calls
-//! have ended. A real cluster never ends them.
+//! have ended. A real cluster continues them as long as it lists this member.
 //!
 //! **Invariants**
 //! - Such a caller never changes the log, and never prevents a start.
@@ -57,6 +57,19 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.contest.authenticates_peers
     }
 
+    /// Handles a caller of this history that contradicts the log, but has no quorum's confirmation.
+    /// Such a call contests nothing. However, it extends a wait, because the real cluster may only
+    /// have lost its quorum.
+    pub fn contradicted(&mut self, now: Instant) {
+        if self.is_waiting_for_callers() {
+            self.wait_for_callers(now);
+        }
+    }
+
+    fn is_waiting_for_callers(&self) -> bool {
+        self.contest.ends_at.is_some() && !self.raft.is_leader()
+    }
+
     /// Begins the wait of a contested member, or begins it again.
     pub(crate) fn wait_for_callers(&mut self, now: Instant) {
         let wait = self.election_timeout * WAIT_TIMEOUTS;
@@ -79,7 +92,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
 
         let Some(statement) = self.contest.statement.take() else { return Ok(()) };
-        if self.contest.ends_at.is_some() && !self.raft.is_leader() {
+        if self.is_waiting_for_callers() {
             self.wait_for_callers(now);
             return Ok(());
         }

@@ -113,6 +113,21 @@ fn a_member_never_leads_while_its_cluster_calls() {
 }
 
 #[test]
+fn an_old_copy_waits_while_its_cluster_calls_without_a_quorum() {
+    let mut member = Member::sole_founder(false);
+    member.replica.contradicted(member.now);
+    assert!(member.leads_after(1), "an unconfirmed call begins no wait");
+
+    member.call(Call::OtherVoters);
+    let mut member = member.after_crash();
+    for _ in 0..3 {
+        assert!(!member.leads_after(WAIT - 1));
+        member.replica.contradicted(member.now);
+    }
+    assert!(member.leads_after(WAIT));
+}
+
+#[test]
 fn an_authenticated_call_prevents_the_next_start() {
     for call in CALLS {
         let mut member = Member::sole_founder(true);
