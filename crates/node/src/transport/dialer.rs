@@ -66,8 +66,13 @@ impl Dialer {
         timing: Timing,
         local_address: Option<IpAddr>,
     ) -> Self {
+        // Before a start, the listeners are unknown here. The advertised URLs stand for them.
+        let has_only_tls = !own.is_empty() && own.iter().all(|url| is_tls_url(url));
+
         Self {
             tls: tls.cloned(),
+            requires_certificates: has_only_tls
+                && tls.is_some_and(Tls::requires_client_certificate),
             local_address,
             own_urls: own.into(),
             backoff_max: Config::reconnect_time_max(timing.election_timeout) / 4,

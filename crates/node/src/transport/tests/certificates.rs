@@ -108,6 +108,22 @@ async fn a_member_that_requires_certificates_sends_no_clear_text_to_a_clear_url(
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joining_member_that_requires_certificates_trusts_no_answer_in_clear_text() {
+    let dir = tempfile::tempdir().unwrap();
+    let [tls, _] = two_certificates(dir.path());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peers = [format!("http://{}", listener.local_addr().unwrap())];
+    let own = ["https://127.0.0.1:1".to_owned()];
+
+    let timing = Timing::new(Duration::from_millis(10), Duration::from_millis(100));
+    let first_byte = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
+    tokio::select! {
+        byte = first_byte => assert_eq!(byte, HANDSHAKE_RECORD),
+        _ = crate::Joined::find(&peers, &own, timing, Some(&tls), None) => panic!("no dial"),
+    }
+}
+
 /// During a move to TLS, the peer has its certificate, but still its former URL and listener.
 #[tokio::test]
 async fn a_member_that_has_moved_to_tls_connects_to_one_that_has_not() {
