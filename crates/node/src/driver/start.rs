@@ -242,6 +242,11 @@ impl<M: Machine> Driver<M> {
             config.listeners.clear();
             config.tls_listeners.clear();
             shared.peers.has_closed_listeners.store(true, Ordering::Relaxed);
+        } else if !config.listens_alone {
+            tracing::warn!(
+                "this member has peers, but its settings name no peer URL. After the loss of its \
+                 disk, it would found a second cluster; set --initial-advertise-peer-urls"
+            );
         }
 
         let local = opened.local_identity(&config);
