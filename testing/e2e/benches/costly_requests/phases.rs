@@ -43,14 +43,14 @@ const NO_ROLE: &[Choice] = &[
     ("gRPC Txn: deep puts", LARGE),
 ];
 
-/// The costly reads, and then the costly writes. Large values would only fill the quota.
+/// The costly reads, and then the costly writes. Large values and many messages are omitted,
+/// because they fill the quota, which all writers share.
 const ONE_PREFIX: &[Choice] = &[
     ("GET /kv: large values", SMALL),
     ("JSON Range: all pairs by value", SMALL),
     ("gRPC Watch: filtered histories", MEDIUM),
     ("gRPC Txn: sorted short range", SMALL),
     ("gRPC Txn: compared keys", LARGE),
-    ("gRPC Append: many messages", MEDIUM),
     ("gRPC Txn: deleted tombstones", LARGE),
     ("gRPC Txn: deep puts", LARGE),
     ("gRPC Txn: sorted short range, and a put", MEDIUM),
