@@ -205,7 +205,11 @@ fn timing_entries(section: Vec<Entry>, problems: &mut Problems) -> Vec<Entry> {
 fn shared_entries(mut section: Vec<Entry>, problems: &mut Problems) -> Vec<Entry> {
     for entry in section.extract_if(.., |entry| RESERVED_KEYS.contains(&entry.key.as_str())) {
         let cause = format!("'{}' is not allowed in [settings]", entry.key);
-        let remedy = "use [[member]], [timing], the top-level key 'token', or a flag";
+        let remedy = if TIMING_KEYS.contains(&entry.key.as_str()) {
+            "move it to [timing]"
+        } else {
+            "use [[member]], [timing], the top-level key 'token', or a flag"
+        };
         problems.push(Problem::new(&entry.key, cause, remedy).at(&entry.origin));
     }
 

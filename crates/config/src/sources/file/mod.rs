@@ -24,6 +24,12 @@ use crate::{Problem, Problems, Settings};
 /// The remedy for an unknown key that resembles no setting.
 const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
+/// The remedy for a key of the log, whose options no file can set.
+const USE_LOG_FLAGS: &str = "set the log's options as flags or variables";
+
+/// The remedy for a file that is not TOML.
+const CORRECT_SYNTAX: &str = "correct the TOML, or pass a YAML file of etcd with --config-file";
+
 /// The remedy for a fault in the structure of a cluster file.
 const SEE_GUIDE: &str = "see docs/operating/configuration.md for the format";
 
@@ -53,7 +59,7 @@ impl File {
             return addresses::read(text, problems).map(Self::Cluster);
         }
 
-        let keys: Keys = text.parse_toml(SEE_HELP)?;
+        let keys: Keys = text.parse_toml(CORRECT_SYNTAX)?;
         if cluster_file::is_cluster_file(&keys) {
             return cluster_file::read(text, keys, problems).map(Self::Cluster);
         }
@@ -163,7 +169,8 @@ impl Entry {
         let is_key = |flag: &&clap::Arg| !flag.is_hide_set();
         let Some(flag) = own_flag(flags, &setting.name).filter(is_key) else {
             let known = flags.get_arguments().filter(is_key).filter_map(clap::Arg::get_long);
-            return Err(self.unknown(known, SEE_HELP));
+            let remedy = if self.key.starts_with("log-") { USE_LOG_FLAGS } else { SEE_HELP };
+            return Err(self.unknown(known, remedy));
         };
 
         // As a text, `audit-log = false` would name a file.
@@ -254,6 +261,8 @@ mod tests {
         for (entry, expected) in [
             ("election-time = 3", "unknown key 'election-time'; did you mean 'election-timeout'?"),
             ("speed = 3", "unknown key 'speed'; see 'quorate serve --help' for the keys"),
+            ("log-level = 'debug'", "set the log's options as flags or variables"),
+            ("election-timeout: 1000", "pass a YAML file of etcd with --config-file"),
             ("root-password = 'a'", "did you mean 'root-password-file'?"),
             ("election-timeout = 'long'", "invalid value 'long' for election-timeout; use a "),
             ("initial-cluster-state = 'old'", "; use one of new, existing"),
