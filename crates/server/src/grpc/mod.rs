@@ -22,6 +22,7 @@ use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue,
 use crate::common::Error;
 use crate::limits::inline::INLINE_BYTES_MAX;
 use crate::limits::lists::{Lists, has_fields_at_most};
+use crate::limits::workers::Offload;
 use crate::member::Call;
 
 /// The pending response of an adapter.
@@ -129,9 +130,12 @@ async fn serve_large(
         call.require_role().await?;
     }
 
-    let moved = call.clone();
+    let offload = Offload::new(&call.member.resources.decoders);
+    let mut moved = call.clone();
+    moved.offload = Some(offload.clone());
+
     let handler = Box::pin(async move { adapter(RawRequest::new(&moved, request)).await });
-    call.member.resources.decoders.drive(call.owner(), handler).await?
+    offload.drive(call.owner(), handler).await?
 }
 
 /// Returns the number of bytes that the decoder of a request must examine.

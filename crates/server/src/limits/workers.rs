@@ -68,27 +68,6 @@ impl Workers {
         Box::pin(self.run(owner, decode)).await
     }
 
-    /// Runs each poll of a handler in the owner's turn. This covers all steps whose work grows with
-    /// the request, such as its validation and its access check. A waiting handler holds no turn.
-    pub(crate) async fn drive<T: Send + 'static>(
-        &self,
-        owner: Owner,
-        mut handler: BoxFuture<'static, T>,
-    ) -> Result<T, Error> {
-        let wakeup = Arc::new(Wakeup::default());
-
-        loop {
-            let waker = Waker::from(wakeup.clone());
-            let poll = move || (handler.as_mut().poll(&mut Context::from_waker(&waker)), handler);
-
-            match self.run(owner, poll).await? {
-                (Poll::Ready(output), _) => return Ok(output),
-                (Poll::Pending, waiting) => handler = waiting,
-            }
-            wakeup.signal.notified().await;
-        }
-    }
-
     /// Runs `work` in the owner's turn. Fails only during a shutdown.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
@@ -106,6 +85,45 @@ impl Workers {
             working.await.map_err(|_| Error::Stopped)
         })
         .await
+    }
+}
+
+/// The workers that poll the handler of one large request. Clones refer to the same handler.
+#[derive(Clone, Debug)]
+pub(crate) struct Offload {
+    workers: Arc<Mutex<Workers>>,
+}
+
+impl Offload {
+    pub(crate) fn new(workers: &Workers) -> Self {
+        Self { workers: Arc::new(Mutex::new(workers.clone())) }
+    }
+
+    /// Lets other `workers` run the further polls.
+    pub(crate) fn move_to(&self, workers: &Workers) {
+        self.workers.lock().clone_from(workers);
+    }
+
+    /// Runs each poll of a handler in the owner's turn. This covers all steps whose work grows with
+    /// the request, such as its validation and its access check. A waiting handler holds no turn.
+    pub(crate) async fn drive<T: Send + 'static>(
+        &self,
+        owner: Owner,
+        mut handler: BoxFuture<'static, T>,
+    ) -> Result<T, Error> {
+        let wakeup = Arc::new(Wakeup::default());
+
+        loop {
+            let waker = Waker::from(wakeup.clone());
+            let poll = move || (handler.as_mut().poll(&mut Context::from_waker(&waker)), handler);
+
+            let workers = self.workers.lock().clone();
+            match workers.run(owner, poll).await? {
+                (Poll::Ready(output), _) => return Ok(output),
+                (Poll::Pending, waiting) => handler = waiting,
+            }
+            wakeup.signal.notified().await;
+        }
     }
 }
 
@@ -266,6 +284,7 @@ mod tests {
     use quorate_proto::etcdserverpb::PutRequest;
     use quorate_store::{ReplyMode, Store};
     use tokio::sync::Semaphore;
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -343,17 +362,37 @@ mod tests {
             Poll::Pending
         });
 
-        let threads = Workers::decoders().drive(GREEDY, handler.boxed()).await.unwrap();
+        let threads =
+            Offload::new(&Workers::decoders()).drive(GREEDY, handler.boxed()).await.unwrap();
         assert!(!threads.contains(&thread::current().id()));
+    }
+
+    #[tokio::test]
+    async fn a_moved_handler_does_not_wait_for_its_former_workers() {
+        let decoders = Workers::single();
+        let offload = Offload::new(&decoders);
+
+        let moved = offload.clone();
+        let handler = async move {
+            moved.move_to(&Workers::single());
+
+            // This stands for another request of the same owner, which takes the only decoder.
+            let _turn = decoders.threads.reserve(GREEDY, 1).await;
+        };
+
+        // The turn is granted while the handler waits, so its next poll needs other workers.
+        let driven = timeout(Duration::from_secs(60), offload.drive(GREEDY, handler.boxed()));
+        assert_eq!(driven.await, Ok(Ok(())));
     }
 
     #[tokio::test]
     async fn neither_a_waiting_handler_nor_an_unpolled_caller_holds_a_turn() {
         let decoders = Workers::decoders();
 
+        let offload = Offload::new(&decoders);
         let mut callers = Vec::new();
         for _ in 0..2 * DECODERS_MAX {
-            let mut caller = Box::pin(decoders.drive(GREEDY, pending::<()>().boxed()));
+            let mut caller = Box::pin(offload.drive(GREEDY, pending::<()>().boxed()));
             assert!(caller.as_mut().now_or_never().is_none());
             callers.push(caller);
         }

@@ -283,6 +283,10 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
         demand = Demand::of(call, entry, Stage::Waiting).await?;
     }
 
+    if let Some(offload) = &call.offload {
+        offload.move_to(&member.resources.proposers);
+    }
+
     let charges = match demand.try_reserve(member, owner) {
         Some(charges) => charges,
         None => Box::pin(wait(call, entry, owner, demand)).await?,

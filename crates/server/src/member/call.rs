@@ -19,6 +19,7 @@ use super::auth::{Caller, Source};
 use super::measurements::Measurements;
 use crate::common::Error;
 use crate::common::methods::Row;
+use crate::limits::workers::Offload;
 use crate::metrics::load::prefix_of;
 
 /// The parts of a call that exist before its route and its credentials are read.
@@ -40,6 +41,8 @@ pub(crate) struct Call {
     pub(crate) measurements: Measurements,
     /// The memory of the request and its response, unless the call is detached or the member's.
     memory: Option<HandlerMemory>,
+    /// The workers that poll the handler, if the request is too large for a client thread.
+    pub(crate) offload: Option<Offload>,
 }
 
 /// The memory that a handler charges to its connection.
@@ -64,6 +67,7 @@ impl Call {
             caller: Caller::of_request(member, row, headers, source),
             measurements,
             memory: Some(HandlerMemory { account, outgoing }),
+            offload: None,
         }
     }
 
@@ -79,7 +83,13 @@ impl Call {
     }
 
     fn without_handler(member: &Arc<LocalMember>, caller: Caller) -> Self {
-        Self { member: member.clone(), caller, measurements: Measurements::NONE, memory: None }
+        Self {
+            member: member.clone(),
+            caller,
+            measurements: Measurements::NONE,
+            memory: None,
+            offload: None,
+        }
     }
 
     /// Returns the account that pays for the request.

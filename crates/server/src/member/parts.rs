@@ -73,6 +73,9 @@ pub(crate) struct Resources {
     /// The calls that use `budgets.responses`.
     pub(crate) deliveries: Arc<Deliveries>,
     pub(crate) decoders: Workers,
+    /// The threads for large writes from their admission on. Behind its owner's other requests, a
+    /// write would keep its share from the other owners.
+    pub(crate) proposers: Workers,
     pub(crate) readers: Readers,
     pub(crate) scans: Scans,
     /// The maximum number of pairs in a response.
@@ -90,6 +93,7 @@ impl Resources {
             deliveries: Deliveries::new(budgets.responses.clone()),
             budgets,
             decoders: Workers::decoders(),
+            proposers: Workers::decoders(),
             readers: Readers::default(),
             scans: Scans::default(),
             pairs_max: memory.pairs_max(),
