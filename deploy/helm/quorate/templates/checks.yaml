@@ -9,7 +9,7 @@
 {{- end }}
 {{- /* The default is true, so that value alone does not ask an installed release to change. */}}
 {{- if ternary (not .peer.secureTransport) (not (empty .peer.existingSecret)) $hasPeerTLS }}
-{{- fail "auth.peer.secureTransport cannot change; restore a backup into a new release instead" }}
+{{- fail "auth.peer.secureTransport cannot change; restore a backup into a new release instead. If the volumes have the other scheme, uninstall the release and install it again; the volumes stay" }}
 {{- end }}
 {{- if and .client.enableAuthentication .client.existingSecret (not .client.existingRootSecret) }}
 {{- fail "scaling needs a client certificate for root; set auth.client.existingRootSecret" }}
