@@ -17,7 +17,7 @@ use crate::error::Halted;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::join::save_rejoin_urls;
-use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
+use crate::membership::{MemberMetadata, PeerUrls, contest, peer_urls, removal, urls};
 use crate::transport::{self, Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
@@ -416,6 +416,24 @@ impl<M: Machine> Driver<M> {
         targets
     }
 
+    /// Stores the URLs of a caller that may contest this member, for [`Self::survey_caller`].
+    pub(super) fn remember_caller(&self, urls: &[String]) {
+        let has_other_voters = !self.peers.is_empty() && !self.replica.is_only_voter();
+        let can_be_contested = !self.replica.authenticates_peers() && !has_other_voters;
+        if can_be_contested && !urls.is_empty() && !self.transport.is_in_memory() {
+            contest::save_caller(&self.data_dir, urls);
+        }
+    }
+
+    /// Starts the task that extends the wait of a contested member.
+    pub(super) fn survey_caller(&self) {
+        let local = self.transport.local().clone();
+        let data_dir = self.data_dir.clone();
+        let inbox = self.shared.inbox.clone();
+        let election_timeout = self.membership.election_timeout;
+        tokio::spawn(contest::survey_caller(local, data_dir, election_timeout, inbox));
+    }
+
     /// Handles a call from a cluster that lists this member under other ids than the settings
     /// yield. An empty member must join that cluster, and a sole founder must stop serving.
     pub(super) fn on_expected(
@@ -427,6 +445,7 @@ impl<M: Machine> Driver<M> {
     ) {
         // If this member has founded a cluster by itself, the replica's next poll fails.
         if self.peers.is_empty() {
+            self.remember_caller(urls);
             self.replica.contacted(now, peer, history);
         }
 
@@ -477,6 +496,10 @@ impl<M: Machine> Driver<M> {
     /// old copy of the only voter follows no leader, so no heartbeat reveals it.
     pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
         self.replica.contradicted(self.clock.now());
+        if let Some(peer) = peers.first() {
+            self.remember_caller(&peer.urls);
+        }
+
         if !self.is_only_voter_with_data() || !self.can_check() {
             return;
         }

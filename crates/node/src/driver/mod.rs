@@ -279,7 +279,11 @@ impl<M: Machine> Driver<M> {
             // Signs that this member's settings or log contradict the cluster.
             Event::Rejected => self.on_rejected(),
             Event::Removed(reason) => self.on_removed(now, reason),
-            Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
+            Event::Contacted(peer, history, urls) => {
+                self.remember_caller(&urls);
+                _ = self.replica.contacted(now, peer, history);
+            }
+            Event::Contradicted => self.replica.contradicted(now),
             Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
             Event::Unlisted(id, urls) => self.check_only_voter(vec![Peer { id, urls }]),
             Event::EtcdCalled(urls) => self.replica.contacted_by_etcd(urls),

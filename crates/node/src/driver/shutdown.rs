@@ -80,6 +80,7 @@ impl<M: Machine> Driver<M> {
             | Event::Contacted(..)
             | Event::Expected(..)
             | Event::Unlisted(..)
+            | Event::Contradicted
             | Event::EtcdCalled(_)
             | Event::Failed(_)
             | Event::Listed(..)

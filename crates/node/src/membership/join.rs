@@ -182,6 +182,7 @@ pub fn abandon_rejoin(data_dir: &Path, error: JoinError) -> Result<(), JoinError
 
     // A sole founder must leave that cluster the time to call again. If the file remains, the next
     // start only tries its URLs again.
+    super::contest::save_caller(data_dir, &rejoin_urls(data_dir));
     std::fs::rename(data_dir.join(UNVERIFIED_REJOIN_FILE), data_dir.join(CONTESTED)).ok();
     Ok(())
 }

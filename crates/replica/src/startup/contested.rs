@@ -3,7 +3,7 @@
 //! The caller may be the real cluster, which grew before this member lost its disk. Without peer
 //! certificates, it may also be anyone else, and nothing that it sends distinguishes the two. The
 //! member is then *contested*: it stops, and after a restart it elects itself only once such calls
-//! have ended. A real cluster continues them as long as it lists this member.
+//! have ended. The node also reports a cluster that still runs, but no longer calls.
 //!
 //! **Invariants**
 //! - Such a caller never changes the log, and never prevents a start.
@@ -57,8 +57,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.contest.authenticates_peers
     }
 
-    /// Handles a caller of this history that contradicts the log, but has no quorum's confirmation.
-    /// Such a call contests nothing. However, it extends a wait, because the real cluster may only
+    /// Handles a peer that contradicts the log, but has no quorum's confirmation.
+    /// Such a peer contests nothing. However, it extends a wait, because the real cluster may only
     /// have lost its quorum.
     pub fn contradicted(&mut self, now: Instant) {
         if self.is_waiting_for_callers() {

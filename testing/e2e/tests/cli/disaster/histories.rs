@@ -227,6 +227,24 @@ fn without_certificates_a_sole_founder_waits_while_its_cluster_calls() {
 }
 
 #[test]
+fn without_certificates_a_sole_founder_waits_after_its_cluster_has_removed_it() {
+    let mut cluster = grown();
+    found_again(&mut cluster);
+    cluster.members[0].process().stderr.wait_for(WAITS);
+    cluster.members[0].kill();
+
+    write(&cluster.members[1], "kept");
+    let endpoint = format!("--endpoints={}", cluster.members[1].client_url());
+    succeeds(&["member", "remove", "n1", &endpoint]);
+
+    // A survey follows every five election timeouts, so eleven of them outlast the wait.
+    cluster.members[0].start();
+    let log = cluster.members[0].process().stderr.clone();
+    log.wait_for_times("contests this member still runs", 11);
+    assert!(!log.text().contains(READY), "{}", log.text());
+}
+
+#[test]
 fn a_sole_founder_stops_if_its_cluster_appears_later() {
     let mut cluster = grow(Cluster::new_tls(3));
     found_again(&mut cluster);
