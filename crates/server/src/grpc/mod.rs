@@ -21,7 +21,7 @@ use crate::api::maintenance::inspect;
 use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue, users};
 use crate::common::Error;
 use crate::limits::inline::INLINE_BYTES_MAX;
-use crate::limits::lists::{Lists, has_fields_at_most};
+use crate::limits::lists::{Lists, has_fields_at_most, is_flat_txn};
 use crate::limits::workers::Offload;
 use crate::member::Call;
 
@@ -141,10 +141,17 @@ async fn serve_large(
 /// Returns the number of bytes that the decoder of a request must examine.
 fn decoded_bytes(request: &Request<Bytes>) -> usize {
     let message = request.body();
+    if message.len() <= INLINE_BYTES_MAX {
+        return message.len();
+    }
 
-    // The value of a put is shared with its message, so its size costs nothing.
-    let is_large_put = message.len() > INLINE_BYTES_MAX && request.uri().path() == PUT;
-    if is_large_put && has_fields_at_most(message, PUT_FIELDS) { 0 } else { message.len() }
+    // Keys and values are shared with their message, so only the number of fields costs time.
+    let has_few_fields = match request.uri().path() {
+        PUT => has_fields_at_most(message, PUT_FIELDS),
+        TXN => is_flat_txn(message),
+        _ => false,
+    };
+    if has_few_fields { 0 } else { message.len() }
 }
 
 /// Serves a method that has a stream of requests, each of at most `bytes_max` bytes.
@@ -216,6 +223,27 @@ mod tests {
         declared.sort_unstable();
 
         assert_eq!(served, declared);
+    }
+
+    #[test]
+    fn only_a_flat_transaction_is_exempt_from_the_inline_limit() {
+        use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest, request_op};
+
+        let txn_of = |request: request_op::Request, count| TxnRequest {
+            compare: vec![Compare { key: "k".into(), ..Compare::default() }],
+            success: vec![RequestOp { request: Some(request) }; count],
+            failure: Vec::new(),
+        };
+        let is_inline = |txn: &TxnRequest| {
+            decoded_bytes(&Request::post(TXN).body(txn.encode_to_vec().into()).unwrap()) == 0
+        };
+
+        let put = PutRequest { value: vec![0; INLINE_BYTES_MAX].into(), ..PutRequest::default() };
+        let put = request_op::Request::RequestPut(put);
+        let flat = txn_of(put.clone(), 1);
+        assert!(is_inline(&flat));
+        assert!(!is_inline(&txn_of(put, 16)));
+        assert!(!is_inline(&txn_of(request_op::Request::RequestTxn(flat), 1)));
     }
 
     #[test]

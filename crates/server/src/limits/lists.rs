@@ -13,6 +13,9 @@ use tonic::Status;
 
 use crate::common::Error;
 
+/// The number of fields in each message of a flat transaction. A `RangeRequest` has 13.
+const FLAT_FIELDS_MAX: usize = 16;
+
 /// The number of comparisons and operations that nested transactions may have in total. Every
 /// member decodes them at once. Only operations below 24 bytes reach it in a request of 1.5 MiB.
 const NESTED_OPS_MAX: usize = 1 << 16;
@@ -71,6 +74,28 @@ pub(crate) fn has_fields_at_most(mut message: &[u8], count: usize) -> bool {
         }
     }
     message.is_empty()
+}
+
+/// Returns whether a transaction has only a few comparisons and operations, and nests none. Those
+/// of Kubernetes and Vault are flat, however large their values are.
+pub(crate) fn is_flat_txn(txn: &[u8]) -> bool {
+    let is_flat_request = |request: Field<'_>| {
+        request.number != REQUEST_TXN && has_fields_at_most(request.value, FLAT_FIELDS_MAX)
+    };
+    let is_flat_part = |part: Field<'_>| match part.number {
+        SUCCESS | FAILURE => {
+            has_fields_at_most(part.value, 1) && all_fields(part.value, is_flat_request)
+        }
+        _ => has_fields_at_most(part.value, FLAT_FIELDS_MAX),
+    };
+
+    has_fields_at_most(txn, FLAT_FIELDS_MAX) && all_fields(txn, is_flat_part)
+}
+
+/// Returns whether a message is well-formed, and each of its fields satisfies `predicate`.
+fn all_fields(message: &[u8], predicate: impl Fn(Field<'_>) -> bool) -> bool {
+    let failures = sum_fields(message, |field| Ok(usize::from(!predicate(field))));
+    failures.is_ok_and(|failures| failures == 0)
 }
 
 /// Returns the memory for the comparisons and operations of a `TxnRequest`.
