@@ -27,8 +27,8 @@ const DECODERS_MAX: usize = 2;
 /// The maximum number of concurrent long reads of the store.
 const READERS_MAX: usize = 5;
 
-/// The interval at which a read checks whether it must give way. Most reads end sooner.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a read checks whether it must give way. Another owner waits as long.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Threads for work that is bounded, and thus needs no interrupt.
 #[derive(Clone, Debug)]
