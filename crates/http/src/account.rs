@@ -4,8 +4,8 @@
 //! same memory. The memory of each connection includes a few *spare* calls, which fit under any
 //! load. A login, an unlock or a keep-alive therefore always finds room.
 //!
-//! All strangers have one owner, which also pays for each call until its caller is checked. The
-//! calls of strangers therefore leave room for unchecked ones, and have a deadline.
+//! All anonymous callers have one owner, which also pays for each call until its caller is checked.
+//! The calls of anonymous callers therefore leave room for unchecked ones, and have a deadline.
 
 use std::future::poll_fn;
 use std::mem;
@@ -55,7 +55,8 @@ pub struct Accounts {
     budgets: Budgets,
     connection: Arc<Connection>,
     spares: Arc<Semaphore>,
-    /// The time limit for a stranger's call, and for a request whose queue does not advance.
+    /// The time limit for an anonymous caller's call, and for a request whose queue does not
+    /// advance.
     wait_max: Duration,
 }
 
@@ -120,7 +121,7 @@ impl Accounts {
             task: OnceLock::new(),
         });
 
-        if owner.is_stranger() {
+        if owner.is_anonymous() {
             account.start_deadline();
         }
         account
@@ -145,7 +146,7 @@ pub struct Account {
     state: Mutex<State>,
     /// True if received data was dropped, because no memory was left to keep it.
     has_overflowed: AtomicBool,
-    /// The handle whose drop cancels the deadline for strangers.
+    /// The handle whose drop cancels the deadline for anonymous callers.
     deadline: OnceLock<oneshot::Sender<()>>,
     /// The task of an HTTP/2 call. Aborting it resets the stream.
     pub task: OnceLock<AbortHandle>,
@@ -201,7 +202,7 @@ impl Account {
     /// Charges the call to its checked caller, before its request is read. Fails if neither that
     /// caller's share of the budget nor a spare call can hold it.
     pub fn settle(self: &Arc<Self>, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
-        if owner.is_stranger() {
+        if owner.is_anonymous() {
             self.start_deadline();
         }
 
@@ -211,13 +212,13 @@ impl Account {
 
         let is_paid = before.owner == owner
             && before.lifetime == lifetime
-            && before.must_leave_room() == terms.must_leave_room();
+            && before.needs_headroom() == terms.needs_headroom();
         if is_paid {
             return Ok(());
         }
 
         let streams = &self.accounts.budgets.streams;
-        let charge = if terms.must_leave_room() || lifetime == Lifetime::Essential {
+        let charge = if terms.needs_headroom() || lifetime == Lifetime::Essential {
             streams.try_reserve_lasting(owner, self.bytes)
         } else {
             streams.try_reserve(owner, self.bytes)
@@ -238,7 +239,7 @@ impl Account {
         Ok(())
     }
 
-    /// Ends the call at a deadline, if it then still belongs to a stranger.
+    /// Ends the call at a deadline, if it then still belongs to an anonymous caller.
     fn start_deadline(self: &Arc<Self>) {
         self.deadline.get_or_init(|| {
             let (handle, dropped) = oneshot::channel();
@@ -256,9 +257,10 @@ impl Account {
     }
 
     fn on_deadline(&self) {
-        // The only essential stream that a stranger may open is a probe, which may last for ever.
+        // The only essential stream that an anonymous caller may open is a probe, which may last
+        // for ever.
         let Terms { owner, lifetime, .. } = self.terms();
-        if !owner.is_stranger() || lifetime == Lifetime::Essential {
+        if !owner.is_anonymous() || lifetime == Lifetime::Essential {
             return;
         }
 
@@ -360,8 +362,8 @@ struct Terms {
 
 impl Terms {
     /// Returns true if the call's charges must leave room for other calls of the same owner.
-    fn must_leave_room(self) -> bool {
-        self.lifetime == Lifetime::Lasting || (self.is_settled && self.owner.is_stranger())
+    fn needs_headroom(self) -> bool {
+        self.lifetime == Lifetime::Lasting || (self.is_settled && self.owner.is_anonymous())
     }
 }
 
@@ -396,7 +398,7 @@ impl Cover {
         if missing == 0 {
             charge.shrink_to(bytes);
             true
-        } else if terms.must_leave_room() {
+        } else if terms.needs_headroom() {
             charge.try_grow_lasting(missing)
         } else {
             charge.try_grow(missing)
@@ -427,7 +429,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_calls_of_strangers_leave_room_for_the_first_calls_of_a_user() {
+    async fn the_calls_of_anonymous_callers_leave_capacity_for_the_first_calls_of_a_user() {
         let accounts = Accounts::for_test(160 * CALL_BYTES);
         let open = || accounts.open(Owner::Anonymous, CALL_BYTES);
         let is_admitted =
@@ -440,7 +442,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_calls_of_strangers_end_at_the_deadline() {
+    async fn only_the_calls_of_anonymous_callers_end_at_the_deadline() {
         let accounts = Accounts::for_test(160 * CALL_BYTES);
         let cases = [
             (Owner::Anonymous, None, true),

@@ -4,10 +4,11 @@
 //! so there is no idle timeout. However, a new connection must soon send a request or complete the
 //! HTTP/2 handshake.
 //!
-//! A new connection is *anonymous*, and always receives a stranger's slot. Once it is established,
-//! and a call on it has identified a user, it claims a slot of that user. If users are disabled,
-//! any call on a client URL is enough, and the connection is its own owner. If the claim fails, the
-//! connection is still served, but stays anonymous. Probes and logins therefore always get in.
+//! A new connection is *anonymous*, and always receives an anonymous caller's slot. Once it is
+//! established, and a call on it has identified a user, it claims a slot of that user. If users are
+//! disabled, any call on a client URL is enough, and the connection is its own owner. If the claim
+//! fails, the connection is still served, but stays anonymous. Probes and logins therefore always
+//! get in.
 //!
 //! The metrics URLs have their own, smaller table, in which all connections are anonymous.
 //!
@@ -146,7 +147,7 @@ impl Connections {
         let descriptor = descriptor.expect("the semaphore is never closed");
 
         let connection = Arc::new(Connection::new(self.epoch, address));
-        let occupancy = self.slots.occupy(connection.stranger(), connection.clone());
+        let occupancy = self.slots.occupy(connection.unidentified(), connection.clone());
         *connection.occupancy.lock() = occupancy;
 
         let first_call_by = Instant::now() + self.first_call_max;
@@ -240,14 +241,14 @@ impl Connection {
         self.is_identified.load(Ordering::Relaxed)
     }
 
-    /// Returns true while the connection has a stranger's slot.
+    /// Returns true while the connection has an anonymous caller's slot.
     pub fn is_anonymous(&self) -> bool {
         self.is_anonymous.load(Ordering::Relaxed)
     }
 
     /// Returns the owner of the connection while it is anonymous.
-    fn stranger(&self) -> Owner {
-        Owner::stranger((self.address.ip(), self.is_established()))
+    fn unidentified(&self) -> Owner {
+        Owner::unidentified((self.address.ip(), self.is_established()))
     }
 
     /// Records that a caller on this connection may use the member's data.
@@ -288,7 +289,7 @@ impl Connection {
         }
 
         if self.is_anonymous() {
-            occupancy.transfer(self.stranger());
+            occupancy.transfer(self.unidentified());
         }
     }
 
@@ -446,19 +447,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_displace_only_strangers_and_the_largest_crowd_goes_first() {
+    async fn anonymous_callers_displace_only_anonymous_callers_and_the_largest_crowd_goes_first() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let others = open(&connections, 2).await;
         drop(user_call(&others[0]));
 
-        let mut strangers = Vec::new();
-        flood(&connections, &mut strangers, None, 500).await;
-        assert_eq!(strangers.len(), SLOTS - others.len());
+        let mut anonymous = Vec::new();
+        flood(&connections, &mut anonymous, None, 500).await;
+        assert_eq!(anonymous.len(), SLOTS - others.len());
         assert!(evicted(&others).is_empty());
     }
 
     #[tokio::test]
-    async fn root_gets_in_and_stays_although_users_hold_all_slots_and_strangers_flood() {
+    async fn root_gets_in_and_stays_although_users_hold_all_slots_and_anonymous_callers_flood() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let [first, second] = [1, 2].map(Owner::User);
         let mut busy = Vec::new();
@@ -468,7 +469,7 @@ mod tests {
         flood(&connections, &mut busy, Some(second), 200).await;
         assert_eq!([held(&busy, first), held(&busy, second)], [USER_SLOTS / 2; 2]);
 
-        // Strangers from the same address keep arriving during the login.
+        // Anonymous callers from the same address keep arriving during the login.
         let root = connections.open(HOST).await;
         root.connection.establish();
         flood(&connections, &mut busy, None, SLOTS - USER_SLOTS - 1).await;

@@ -364,7 +364,7 @@ impl NodeBuilder {
             accept_data_loss: self.accept_data_loss,
             listeners: Vec::new(),
             tls_listeners: Vec::new(),
-            listens_alone: true,
+            listens_without_peers: true,
             shared_port: None,
             tls: self.tls,
             local_address: None,

@@ -51,7 +51,7 @@ pub struct NodeConfig {
     /// The peer listeners for TLS.
     pub tls_listeners: Vec<Listener>,
     /// If false, a member that starts as the only one closes its listeners unused.
-    pub listens_alone: bool,
+    pub listens_without_peers: bool,
     /// The routes on the application's server, which can replace the listeners.
     pub shared_port: Option<SharedPort>,
     /// The settings for `tls_listeners` and `https://` peers. They also let `listeners` accept TLS.
@@ -437,7 +437,7 @@ mod tests {
             accept_data_loss: false,
             listeners: vec![std::net::TcpListener::bind("127.0.0.1:0").unwrap().into()],
             tls_listeners: Vec::new(),
-            listens_alone: true,
+            listens_without_peers: true,
             shared_port: None,
             tls: None,
             local_address: None,

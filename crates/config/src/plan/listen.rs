@@ -211,12 +211,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_with_a_peer_url_listens_while_it_is_alone() {
+    fn a_member_without_peers_listens_only_if_it_has_a_peer_url() {
         const IMAGE: &str = "QUORATE_LISTEN_PEER_URLS_DEFAULT=http://0.0.0.0:2380";
         const CLUSTER: &str = "--initial-cluster default=http://localhost:2380";
         const ADVERTISED: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS=http://n1:2380";
 
-        for (line, url, listens_alone) in [
+        for (line, url, listens_without_peers) in [
             ("quorate serve".to_owned(), "http://localhost:2380", false),
             (format!("quorate serve {CLUSTER}"), "http://localhost:2380", true),
             (format!("{IMAGE} quorate serve"), "http://0.0.0.0:2380", false),
@@ -226,7 +226,7 @@ mod tests {
         ] {
             let plan = crate::sources::tests::run(&line).unwrap().plan().unwrap();
             assert_eq!(plan.peer_urls, [url], "{line}");
-            assert_eq!(plan.config.listens_alone, listens_alone, "{line}");
+            assert_eq!(plan.config.listens_without_peers, listens_without_peers, "{line}");
         }
     }
 

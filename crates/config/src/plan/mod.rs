@@ -223,7 +223,7 @@ fn server_config(
         data_dir: directories.data,
         etcd_wal_dir: directories.etcd_wal,
         peer_local_address,
-        listens_alone: expects_peers(settings),
+        listens_without_peers: expects_peers(settings),
         advertise_peer_urls: identity.peer_urls,
         advertise_client_urls: urls.advertised_client.clone(),
         joins: settings.initial_cluster_state == Some(ClusterState::Existing),

@@ -1,7 +1,7 @@
 //! A resource that clients share fairly, such as memory, threads or connections.
 //!
 //! **The rule.** If the resource is exhausted, an authenticated owner displaces a larger one that
-//! is above its fair share, idle holdings first. Strangers displace only strangers.
+//! is above its fair share, idle holdings first. Anonymous callers displace only anonymous callers.
 //!
 //! A budget takes an [`Occupancy`] back by itself. It cannot do that with a [`Charge`], whose
 //! holder must end once it is [contended](Budget::contended) or
@@ -15,9 +15,9 @@
 //!   capacity, and each further one still finds room (Choudhury and Hahne, "Dynamic queue length
 //!   thresholds for shared-memory packet switches").
 //! - **One charge at a time is exempt.** The waiting owners take turns to receive this exemption,
-//!   except for strangers. A reservation is therefore served even if it exceeds the capacity, as
-//!   long as the member has the memory for it ([`Budget::limit_exemption`]). The amount in use is
-//!   at most the capacity plus the largest reservation.
+//!   except for anonymous callers. A reservation is therefore served even if it exceeds the
+//!   capacity, as long as the member has the memory for it ([`Budget::limit_exemption`]). The
+//!   amount in use is at most the capacity plus the largest reservation.
 
 mod occupancy;
 mod rule;
@@ -52,7 +52,7 @@ pub enum Owner {
     /// All callers without a user, while users are enabled.
     Anonymous,
     /// A group of connections on which no caller is known yet. The number is a hash of its address.
-    Stranger(u64),
+    Unidentified(u64),
     /// The member's own tasks.
     #[default]
     Member,
@@ -69,15 +69,15 @@ impl Owner {
         Self::Connection(hash(address))
     }
 
-    /// Returns the owner that stands for the strangers with this origin.
-    pub fn stranger(origin: impl Hash) -> Self {
-        Self::Stranger(hash(origin))
+    /// Returns the owner that stands for the anonymous callers with this origin.
+    pub fn unidentified(origin: impl Hash) -> Self {
+        Self::Unidentified(hash(origin))
     }
 
     /// Returns true if the owner has not proved that it may use the member.
-    pub fn is_stranger(self) -> bool {
+    pub fn is_anonymous(self) -> bool {
         match self {
-            Self::Anonymous | Self::Stranger(_) => true,
+            Self::Anonymous | Self::Unidentified(_) => true,
             Self::User(_) | Self::Connection(_) | Self::Member => false,
         }
     }
@@ -314,7 +314,7 @@ impl State {
         let fits = |owner: &Owner| {
             self.holdings[owner].first_amount().is_some_and(|amount| amount <= self.exempt_max)
         };
-        self.by_turn.values().copied().filter(|owner| !owner.is_stranger()).find(fits)
+        self.by_turn.values().copied().filter(|owner| !owner.is_anonymous()).find(fits)
     }
 
     /// Grants the amount of an owner's first waiter, from the exemption or from the capacity.
@@ -595,7 +595,7 @@ impl Charge {
     }
 
     /// Returns true if this charge must give way even though it is in use. Its owner is then a
-    /// stranger or above its fair share, and a smaller one waits.
+    /// anonymous caller or above its fair share, and a smaller one waits.
     pub fn is_displaced(&self) -> bool {
         self.is_claimed(Activity::Busy, false)
     }
@@ -730,18 +730,18 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_gets_no_exemption_and_has_no_claim_to_a_user() {
+    fn an_anonymous_caller_gets_no_exemption_and_has_no_claim_to_a_user() {
         let budget = Budget::new(100);
         let held = take_all(&budget, A);
-        let mut stranger = pin!(budget.reserve(Owner::Anonymous, 40));
-        assert!(stranger.as_mut().now_or_never().is_none());
+        let mut anonymous = pin!(budget.reserve(Owner::Anonymous, 40));
+        assert!(anonymous.as_mut().now_or_never().is_none());
 
         let exempt = exempt(&budget, B);
         assert!(!exempt.is_contended());
         assert!(!held[0].is_contended());
 
         drop(held);
-        assert!(stranger.now_or_never().is_some());
+        assert!(anonymous.now_or_never().is_some());
     }
 
     #[test]
@@ -767,7 +767,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_holders_and_strangers_take_turns() {
+    fn equal_holders_and_anonymous_callers_take_turns() {
         let budget = Budget::displaceable(1);
         let mut holder = budget.try_reserve(A, 1).unwrap();
         let owners = [A, A, Owner::Anonymous, Owner::Anonymous, B];

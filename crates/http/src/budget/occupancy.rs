@@ -3,8 +3,8 @@
 //! Each [`Occupant`] holds one unit, and never waits for it.
 //!
 //! **Invariants**
-//! - Authenticated owners leave a sixteenth of the capacity to strangers. A stranger therefore
-//!   always finds a free unit, or another stranger to displace.
+//! - Authenticated owners leave a sixteenth of the capacity to anonymous callers. An anonymous
+//!   caller therefore always finds a free unit, or another anonymous caller to displace.
 //! - No occupant is displaced or dropped under the budget's lock.
 
 use std::cmp::Reverse;
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use super::rule::{Activity, Claim, Party};
 use super::{Budget, Owner, State};
 
-/// The ratio of the capacity to the part that authenticated owners leave to strangers.
-const STRANGERS_DIVISOR: usize = 16;
+/// The ratio of the capacity to the part that authenticated owners leave to anonymous callers.
+const ANONYMOUS_DIVISOR: usize = 16;
 
 /// The number of idle occupants that are compared to find the one that was idle the longest.
 const IDLE_SAMPLE: usize = 128;
@@ -49,11 +49,11 @@ struct Key {
 /// The occupants of a budget.
 #[derive(Debug, Default)]
 pub(super) struct Occupants {
-    strangers: Group,
+    anonymous: Group,
     authenticated: Group,
 }
 
-/// The occupants of either the strangers or the authenticated owners.
+/// The occupants of either the anonymous callers or the authenticated owners.
 #[derive(Debug, Default)]
 struct Group {
     /// The occupants of each owner, by their numbers. No owner's map is empty.
@@ -78,10 +78,10 @@ impl Budget {
     pub fn occupy(&self, owner: Owner, occupant: Arc<dyn Occupant>) -> Option<Occupancy> {
         let mut state = self.shared.state.lock();
 
-        let victim = if !owner.is_stranger() && !self.has_vacancy_in(&state) {
+        let victim = if !owner.is_anonymous() && !self.has_vacancy_in(&state) {
             Some(state.occupants.authenticated.victim_of(owner)?)
         } else if state.free == 0 {
-            Some(state.occupants.strangers.oldest_of_largest()?)
+            Some(state.occupants.anonymous.oldest_of_largest()?)
         } else {
             None
         };
@@ -104,8 +104,8 @@ impl Budget {
     }
 
     fn has_vacancy_in(&self, state: &State) -> bool {
-        let for_strangers = self.capacity().div_ceil(STRANGERS_DIVISOR);
-        state.occupants.authenticated.len < self.capacity() - for_strangers
+        let for_anonymous = self.capacity().div_ceil(ANONYMOUS_DIVISOR);
+        state.occupants.authenticated.len < self.capacity() - for_anonymous
     }
 }
 
@@ -114,14 +114,15 @@ impl Occupancy {
         &self.budget
     }
 
-    /// Passes a stranger's unit to `owner`, and displaces another occupant if necessary. Returns
-    /// false if the rule lets `owner` displace none, or if this occupant was displaced itself.
+    /// Passes an anonymous caller's unit to `owner`, and displaces another occupant if necessary.
+    /// Returns false if the rule lets `owner` displace none, or if this occupant was displaced
+    /// itself.
     pub(crate) fn transfer(&mut self, owner: Owner) -> bool {
-        assert!(self.key.owner.is_stranger(), "only a stranger's unit changes its owner");
+        assert!(self.key.owner.is_anonymous(), "only an anonymous unit changes its owner");
         let mut state = self.budget.shared.state.lock();
 
         let mut victim = None;
-        if !owner.is_stranger() && !self.budget.has_vacancy_in(&state) {
+        if !owner.is_anonymous() && !self.budget.has_vacancy_in(&state) {
             victim = state.occupants.authenticated.victim_of(owner);
             if victim.is_none() {
                 return false;
@@ -170,7 +171,7 @@ impl State {
 
 impl Occupants {
     fn group_of(&mut self, owner: Owner) -> &mut Group {
-        if owner.is_stranger() { &mut self.strangers } else { &mut self.authenticated }
+        if owner.is_anonymous() { &mut self.anonymous } else { &mut self.authenticated }
     }
 }
 
@@ -198,8 +199,9 @@ impl Group {
         result
     }
 
-    /// Returns the stranger that gives way. Activity protects no stranger, because anybody can
-    /// feign it. The order of age leaves each newcomer as much time as possible to log in.
+    /// Returns the anonymous caller that gives way. Activity protects no anonymous caller, because
+    /// anybody can feign it. The order of age leaves each newcomer as much time as possible to log
+    /// in.
     fn oldest_of_largest(&self) -> Option<Key> {
         let largest = self.by_size.first()?;
         Some(Key { owner: largest.owner, number: largest.oldest })
@@ -267,7 +269,7 @@ mod tests {
     use super::*;
 
     const CAPACITY: usize = 18;
-    const FOR_STRANGERS: usize = 2;
+    const FOR_ANONYMOUS: usize = 2;
 
     #[derive(Debug)]
     struct Guest {
@@ -303,11 +305,11 @@ mod tests {
         }
 
         fn users(&self) -> impl Iterator<Item = &Entry> {
-            self.entries.iter().filter(|entry| !entry.owner.is_stranger())
+            self.entries.iter().filter(|entry| !entry.owner.is_anonymous())
         }
 
         fn is_full_for(&self, owner: Owner) -> bool {
-            !owner.is_stranger() && self.users().count() == CAPACITY - FOR_STRANGERS
+            !owner.is_anonymous() && self.users().count() == CAPACITY - FOR_ANONYMOUS
         }
 
         /// Returns the positions of the occupants among which a user must choose.
@@ -316,20 +318,20 @@ mod tests {
             let rank = |entry: &Entry| {
                 let held = self.held(entry.owner);
                 let is_idle = entry.guest.idle_since.is_some();
-                let is_above_share = CAPACITY - FOR_STRANGERS <= held * owners.len();
+                let is_above_share = CAPACITY - FOR_ANONYMOUS <= held * owners.len();
                 let lead_min = if is_idle { 0 } else { 2 };
                 let gives_way = is_above_share && self.held(user) + lead_min <= held;
                 let rank = (!is_idle, Reverse(held), entry.guest.idle_since);
-                (gives_way && !entry.owner.is_stranger()).then_some(rank)
+                (gives_way && !entry.owner.is_anonymous()).then_some(rank)
             };
 
             let Some(best) = self.entries.iter().filter_map(rank).min() else { return Vec::new() };
             (0..self.entries.len()).filter(|&at| rank(&self.entries[at]) == Some(best)).collect()
         }
 
-        fn oldest_of_largest_stranger(&self) -> usize {
-            let strangers = (0..CAPACITY).filter(|&at| self.entries[at].owner.is_stranger());
-            strangers.min_by_key(|&at| Reverse(self.held(self.entries[at].owner))).unwrap()
+        fn oldest_of_largest_anonymous(&self) -> usize {
+            let anonymous = (0..CAPACITY).filter(|&at| self.entries[at].owner.is_anonymous());
+            anonymous.min_by_key(|&at| Reverse(self.held(self.entries[at].owner))).unwrap()
         }
 
         /// Asserts that one of `victims` was displaced, unless the list is empty, and removes it.
@@ -350,7 +352,7 @@ mod tests {
             let victims = if is_full {
                 self.victims_of_user(owner)
             } else if self.entries.len() == CAPACITY {
-                vec![self.oldest_of_largest_stranger()]
+                vec![self.oldest_of_largest_anonymous()]
             } else {
                 Vec::new()
             };
@@ -363,9 +365,9 @@ mod tests {
             self.entries.extend(occupancy.map(|occupancy| Entry { owner, guest, occupancy }));
         }
 
-        fn transfer_a_stranger(&mut self, owner: Owner) {
-            let is_stranger = |entry: &Entry| entry.owner.is_stranger();
-            let Some(at) = self.entries.iter().rposition(is_stranger) else { return };
+        fn transfer_anonymous(&mut self, owner: Owner) {
+            let is_anonymous = |entry: &Entry| entry.owner.is_anonymous();
+            let Some(at) = self.entries.iter().rposition(is_anonymous) else { return };
             let is_full = self.is_full_for(owner);
             let victims = if is_full { self.victims_of_user(owner) } else { Vec::new() };
 
@@ -383,7 +385,7 @@ mod tests {
             3 => Just(Owner::User(0)),
             3 => (1..4_u64).prop_map(Owner::User),
             1 => any::<u64>().prop_map(Owner::Connection),
-            3 => (0..3_u64).prop_map(Owner::Stranger),
+            3 => (0..3_u64).prop_map(Owner::Unidentified),
         ]
     }
 
@@ -400,15 +402,15 @@ mod tests {
                     0 if !model.entries.is_empty() => {
                         model.entries.remove(position % model.entries.len());
                     }
-                    1 | 2 => model.transfer_a_stranger(owner),
+                    1 | 2 => model.transfer_anonymous(owner),
                     _ => model.arrive(&budget, owner, idle_since),
                 }
                 prop_assert_eq!(budget.shared.state.lock().free, CAPACITY - model.entries.len());
             }
 
             drop(model);
-            let Occupants { strangers, authenticated } = &budget.shared.state.lock().occupants;
-            for group in [strangers, authenticated] {
+            let Occupants { anonymous, authenticated } = &budget.shared.state.lock().occupants;
+            for group in [anonymous, authenticated] {
                 prop_assert!(group.by_owner.is_empty() && group.by_size.is_empty());
             }
         }

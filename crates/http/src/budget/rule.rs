@@ -34,10 +34,10 @@ impl Claim {
     /// Returns true if `holder` must give up a holding with this activity.
     pub(super) fn displaces(self, holder: Party, activity: Activity) -> bool {
         let Self { claimant, amount, fair_share } = self;
-        if holder.owner.is_stranger() {
+        if holder.owner.is_anonymous() {
             return true;
         }
-        if claimant.owner.is_stranger() {
+        if claimant.owner.is_anonymous() {
             return false;
         }
 

@@ -8,7 +8,7 @@
 //!   round, and its further tasks wait in order (Shreedhar and Varghese, "Efficient fair queuing
 //!   using deficit round robin").
 //! - An owner's light tasks have a quantum of their own. A probe or a login is anonymous, and would
-//!   otherwise wait behind all costly requests of strangers.
+//!   otherwise wait behind all costly requests of anonymous callers.
 //!
 //! **Invariants**
 //! - A task waits only for other tasks, never for a timer. A sole owner thus gets all the time.

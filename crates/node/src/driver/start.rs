@@ -239,11 +239,11 @@ impl<M: Machine> Driver<M> {
         let opened = OpenedReplica::open(&config, disk, machine, &shared.peers)?;
 
         // The settings may omit the other members, so only the log shows whether there are any.
-        if !config.listens_alone && opened.is_only_member() {
+        if !config.listens_without_peers && opened.is_only_member() {
             config.listeners.clear();
             config.tls_listeners.clear();
             shared.peers.has_closed_listeners.store(true, Ordering::Relaxed);
-        } else if !config.listens_alone {
+        } else if !config.listens_without_peers {
             tracing::warn!(
                 "this member has peers, but its settings name no peer URL. After the loss of its \
                  disk, it would found a second cluster; set --initial-advertise-peer-urls"

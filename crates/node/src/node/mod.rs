@@ -327,7 +327,8 @@ where
         outcome.await.unwrap_or(Err(LeadershipTransferError::Stopped))
     }
 
-    /// Returns whether this member closed its listeners, as [`NodeConfig::listens_alone`] allows.
+    /// Returns whether this member closed its listeners, as [`NodeConfig::listens_without_peers`]
+    /// allows.
     #[must_use]
     pub fn has_closed_listeners(&self) -> bool {
         self.inner.peers.has_closed_listeners.load(Ordering::Relaxed)

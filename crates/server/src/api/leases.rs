@@ -87,7 +87,7 @@ fn random(owner: Owner) -> u64 {
 
     match owner {
         Owner::Connection(hash) => (hash & !suffix_mask) | (random & suffix_mask),
-        Owner::User(_) | Owner::Anonymous | Owner::Stranger(_) | Owner::Member => random,
+        Owner::User(_) | Owner::Anonymous | Owner::Unidentified(_) | Owner::Member => random,
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Returns the threads for large requests. A stranger gets only one of them.
+    /// Returns the threads for large requests. An anonymous caller gets only one of them.
     pub(crate) fn decoders() -> Self {
         // The owners leave one thread of the capacity free, and the exemption adds one.
         Self { threads: Budget::new(DECODERS_MAX) }

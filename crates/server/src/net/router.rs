@@ -78,7 +78,8 @@ impl Router {
             return Owner::connection(connection.address);
         }
 
-        // Many calls can arrive before the first one is checked. Strangers must not crowd them out.
+        // Many calls can arrive before the first one is checked. Anonymous callers must not crowd
+        // them out.
         if connection.user().is_none()
             && let Some(user) = presumed_user(&self.member, headers, client.certificate.as_deref())
         {

@@ -81,7 +81,7 @@ pub struct ServerConfig {
     /// The listeners for peer connections with TLS, which need `peer_tls`.
     pub peer_tls_listeners: Vec<Listener>,
     /// True to listen for peers even if this member starts as the only one.
-    pub listens_alone: bool,
+    pub listens_without_peers: bool,
     /// True to accept a peer whose certificate does not name its address.
     pub peer_skip_client_san_verification: bool,
     /// The source address of connections to peers, if it is fixed.

@@ -58,7 +58,8 @@ pub(super) async fn node_config(
 
     // A log that has lost entries is replaced by an empty one, which does not list the peers yet.
     let data_dir = files(&config.data_dir);
-    let listens_alone = config.listens_alone || quorate_node::has_lost_entries(&data_dir);
+    let listens_without_peers =
+        config.listens_without_peers || quorate_node::has_lost_entries(&data_dir);
 
     Ok(NodeConfig {
         cluster,
@@ -72,7 +73,7 @@ pub(super) async fn node_config(
         accept_data_loss: config.accept_data_loss,
         listeners: mem::take(&mut config.peer_listeners),
         tls_listeners: mem::take(&mut config.peer_tls_listeners),
-        listens_alone,
+        listens_without_peers,
         shared_port: None,
         tls: config.peer_tls.clone(),
         local_address: config.peer_local_address,

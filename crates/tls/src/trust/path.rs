@@ -54,8 +54,8 @@ pub(super) fn verify(
 
 /// A depth-first search for one valid path.
 ///
-/// It extends a path by names alone, and verifies it only once it ends with a root. So a stranger
-/// cannot choose the keys with which signatures are checked.
+/// It extends a path by names alone, and verifies it only once it ends with a root. So an anonymous
+/// caller cannot choose the keys with which signatures are checked.
 ///
 /// It considers every issuer that Go considers, in Go's order. So it reaches [`CANDIDATES_MAX`] no
 /// later than Go, and finds no path that Go misses.

@@ -202,15 +202,15 @@ async fn unfinished_logins_refuse_no_call_on_a_new_connection() {
     const CALLS: u32 = 20;
     let target = Target::start().await;
 
-    let mut stranger = connect(&target.client_socket).await;
-    http2::open(&mut stranger).await;
+    let mut anonymous = connect(&target.client_socket).await;
+    http2::open(&mut anonymous).await;
     let login = |number| http2::whole_head(2 * number + 1, "/etcdserverpb.Auth/Authenticate");
-    stranger.write_all(&(0..LOGINS).flat_map(login).collect::<Vec<_>>()).await.unwrap();
+    anonymous.write_all(&(0..LOGINS).flat_map(login).collect::<Vec<_>>()).await.unwrap();
 
     // The answer to a later call shows that the member has received all logins.
     let last = 2 * LOGINS + 1;
-    stranger.write_all(&head(last, "GET", "/version", END_STREAM)).await.unwrap();
-    http2::wait_for_end_of_stream(&mut stranger, last).await;
+    anonymous.write_all(&head(last, "GET", "/version", END_STREAM)).await.unwrap();
+    http2::wait_for_end_of_stream(&mut anonymous, last).await;
 
     let fields = [
         (":method", "GET"),

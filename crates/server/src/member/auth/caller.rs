@@ -53,7 +53,8 @@ struct Context {
     credentials: HeaderMap,
     /// The result of verifying `credentials`.
     verified: OnceCell<Verdict>,
-    /// The owner of a caller without valid credentials, once it has proved to be no stranger.
+    /// The owner of a caller without valid credentials, once it has proved to be no anonymous
+    /// caller.
     admitted: OnceLock<Owner>,
     audit: Option<Audit>,
 }

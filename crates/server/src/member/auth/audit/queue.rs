@@ -16,8 +16,9 @@ use tokio::sync::oneshot;
 
 use super::Record;
 
-/// The number of lines of strangers that each method or route may have between two summaries.
-pub(super) const STRANGER_LINES_MAX: u64 = 100;
+/// The number of lines of anonymous callers that each method or route may have between two
+/// summaries.
+pub(super) const ANONYMOUS_LINES_MAX: u64 = 100;
 
 /// The queue of an audit log.
 #[derive(Debug)]
@@ -27,8 +28,8 @@ pub(super) struct Queue {
     next_number: AtomicU64,
     lines: Budget,
     changes: Budget,
-    /// The number of lines of strangers for each method or route, since the last summary.
-    strangers: Mutex<BTreeMap<&'static str, u64>>,
+    /// The number of lines of anonymous callers for each method or route, since the last summary.
+    anonymous: Mutex<BTreeMap<&'static str, u64>>,
     /// The number of lines that were displaced, refused, or part of a failed write.
     pub(super) lost: AtomicU64,
 }
@@ -86,18 +87,18 @@ impl Queue {
             next_number: AtomicU64::new(0),
             lines: Budget::displaceable(lines_max),
             changes: Budget::displaceable(lines_max),
-            strangers: Mutex::default(),
+            anonymous: Mutex::default(),
             lost: AtomicU64::new(0),
         })
     }
 
     /// Appends a line, unless it is omitted or lost. Returns true if it was appended.
     pub(super) fn push_line(self: &Arc<Self>, record: Record) -> bool {
-        if record.owner.is_stranger() && !record.is_change {
-            let mut strangers = self.strangers.lock();
-            let count = strangers.entry(record.call).or_default();
+        if record.owner.is_anonymous() && !record.is_change {
+            let mut anonymous = self.anonymous.lock();
+            let count = anonymous.entry(record.call).or_default();
             *count += 1;
-            if STRANGER_LINES_MAX < *count {
+            if ANONYMOUS_LINES_MAX < *count {
                 return false;
             }
         }
@@ -143,9 +144,9 @@ impl Queue {
 
     /// Returns the number of omitted lines of each method or route, and begins a new count.
     pub(super) fn take_omitted(&self) -> BTreeMap<&'static str, u64> {
-        let mut counts = mem::take(&mut *self.strangers.lock());
+        let mut counts = mem::take(&mut *self.anonymous.lock());
         for count in counts.values_mut() {
-            *count = count.saturating_sub(STRANGER_LINES_MAX);
+            *count = count.saturating_sub(ANONYMOUS_LINES_MAX);
         }
         counts.retain(|_, omitted| 0 < *omitted);
         counts

@@ -265,7 +265,7 @@ mod tests {
     use quorate_http::budget::Owner;
     use serde_json::Value;
 
-    use super::super::queue::STRANGER_LINES_MAX;
+    use super::super::queue::ANONYMOUS_LINES_MAX;
     use super::*;
 
     fn write(log: &AuditLog, owner: Owner, call: &'static str, count: u64) {
@@ -285,31 +285,31 @@ mod tests {
         let (log, mut writer) = AuditLog::new(&path, 32);
 
         write(&log, Owner::User(1), "small", 5);
-        write(&log, Owner::Anonymous, "stranger", 50);
+        write(&log, Owner::Anonymous, "anonymous", 50);
         write(&log, Owner::User(2), "large", 500);
         write(&log, Owner::User(1), "small", 5);
-        write(&log, Owner::Anonymous, "stranger", 50);
+        write(&log, Owner::Anonymous, "anonymous", 50);
         writer.step();
 
-        let counts = ["small", "large", "stranger"].map(|call| lines_of(&path, call).len());
+        let counts = ["small", "large", "anonymous"].map(|call| lines_of(&path, call).len());
         assert_eq!(counts, [10, 20, 2]);
         assert_eq!(log.lost(), 610 - 32);
     }
 
     #[tokio::test]
-    async fn the_lines_of_strangers_are_limited_and_summed_up() {
+    async fn the_lines_of_anonymous_callers_are_limited_and_summed_up() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
         let (log, mut writer) = AuditLog::new(&path, QUEUED_MAX);
 
-        write(&log, Owner::Anonymous, "watch", STRANGER_LINES_MAX + 5000);
+        write(&log, Owner::Anonymous, "watch", ANONYMOUS_LINES_MAX + 5000);
         write(&log, Owner::Anonymous, "login", 1);
         assert!(log.flush(SUMMARY_INTERVAL).now_or_never().is_none());
         writer.step();
 
         let mut watches = lines_of(&path, "watch");
         assert_eq!(watches.pop().unwrap()["omitted"], 5000);
-        assert_eq!(watches.len() as u64, STRANGER_LINES_MAX);
+        assert_eq!(watches.len() as u64, ANONYMOUS_LINES_MAX);
         assert_eq!(lines_of(&path, "login").len(), 1);
         assert_eq!(log.lost(), 0);
     }
