@@ -10,18 +10,19 @@
 //! with the same result on every member.
 
 use std::ops::ControlFlow;
+use std::sync::RwLockWriteGuard;
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
-    ResponseOp, TxnRequest, TxnResponse,
+    DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
-use crate::mvcc::{ReadContext, Shared};
+use crate::mvcc::{ReadContext, Shared, Versions};
 use crate::ops::compare;
 use crate::ops::range::{SizeLimit, header, is_get, limit, range, sorting};
 use crate::ops::work::{Puts, Work, WorkLimit};
@@ -32,6 +33,9 @@ use crate::{Error, ReplyMode};
 /// store. Without this limit, a small request could repeat a large range until memory runs out.
 /// It must be equal on all members.
 pub(crate) const REPEATED_PAIRS_MAX: usize = 1 << 22;
+
+/// The number of puts after which a transaction briefly releases the lock.
+const PUT_STEP: usize = 64;
 
 /// Returns whether all branches of a transaction, including nested ones, contain only reads. Such a
 /// transaction can bypass the log.
@@ -88,7 +92,7 @@ pub(crate) fn apply(
     shared.activity.txns.add(1);
     let plan = Plan::checked(&change.context(shared), request, work_limit)?;
 
-    let response = plan.apply(shared, change).expect("the plan was checked");
+    let response = plan.apply(&mut Writer::new(shared), change).expect("the plan was checked");
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
 
@@ -247,22 +251,22 @@ impl<'r> Plan<'r> {
     }
 
     /// Executes the plan.
-    fn apply(&self, shared: &Shared, change: &mut Change<'_>) -> Result<TxnResponse, Error> {
+    fn apply(
+        &self,
+        writer: &mut Writer<'_>,
+        change: &mut Change<'_>,
+    ) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
             Step::Range(request) => {
+                let shared = writer.unlock();
                 Ok(Some(Response::ResponseRange(range_in_change(shared, change, request)?)))
             }
-            Step::Put(request) => {
-                shared.activity.on_put(request);
-                let reply_mode =
-                    if change.pairs_left == 0 { ReplyMode::NoReply } else { ReplyMode::Reply };
-                let response = put(&mut shared.write(), change, request, reply_mode);
-                Ok(Some(Response::ResponsePut(response)))
-            }
+            Step::Put(request) => Ok(Some(Response::ResponsePut(writer.put(change, request)))),
             Step::DeleteRange(request) => {
+                let shared = writer.unlock();
                 Ok(Some(Response::ResponseDeleteRange(delete_range(shared, change, request))))
             }
-            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.apply(shared, change)?))),
+            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.apply(writer, change)?))),
             Step::Nothing => Ok(None),
         })
     }
@@ -280,6 +284,43 @@ impl<'r> Plan<'r> {
 
         let header = Some(ResponseHeader::default());
         Ok(TxnResponse { header, succeeded: self.succeeded, responses })
+    }
+}
+
+/// The write lock of a transaction. It is kept over consecutive puts, because each acquisition
+/// waits for the running readers.
+struct Writer<'s> {
+    shared: &'s Shared,
+    versions: Option<RwLockWriteGuard<'s, Versions>>,
+    /// The number of puts since the lock was acquired.
+    puts: usize,
+}
+
+impl<'s> Writer<'s> {
+    fn new(shared: &'s Shared) -> Self {
+        Self { shared, versions: None, puts: 0 }
+    }
+
+    fn put(&mut self, change: &mut Change<'_>, request: &PutRequest) -> PutResponse {
+        self.shared.activity.on_put(request);
+        let reply_mode = if change.pairs_left == 0 { ReplyMode::NoReply } else { ReplyMode::Reply };
+
+        let versions = self.versions.get_or_insert_with(|| self.shared.write());
+        let response = put(versions, change, request, reply_mode);
+
+        // With `ignore_value`, a small request may have copied a large value.
+        self.puts += 1;
+        if self.puts == PUT_STEP || request.ignore_value {
+            self.unlock();
+        }
+        response
+    }
+
+    /// Releases the lock, and returns the store for an operation that locks it by itself.
+    fn unlock(&mut self) -> &'s Shared {
+        self.versions = None;
+        self.puts = 0;
+        self.shared
     }
 }
 
