@@ -246,7 +246,7 @@ impl<M: Machine> Driver<M> {
         } else if !config.listens_without_peers {
             tracing::warn!(
                 "this member has peers, but its settings name no peer URL. After the loss of its \
-                 disk, it would found a second cluster; set --initial-advertise-peer-urls"
+                 disk, it could not rejoin them; set --initial-advertise-peer-urls"
             );
         }
 

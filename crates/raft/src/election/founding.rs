@@ -27,11 +27,17 @@ use crate::roles::Role;
 use crate::{Config, Event, Instant, Membership, NodeId, Raft, Source};
 
 impl Config {
-    /// Returns the time within which a member must try again to reach a peer. The only voter
-    /// waits a quarter longer before it elects itself.
+    /// Returns the time within which a member must try again to reach a peer.
     #[must_use]
     pub fn reconnect_time_max(election_timeout_min: Duration) -> Duration {
         election_timeout_min.min(Duration::from_secs(1))
+    }
+
+    /// Returns the time for which the only voter waits for members of an existing cluster.
+    #[must_use]
+    pub fn only_voter_wait(election_timeout_min: Duration) -> Duration {
+        let time = Self::reconnect_time_max(election_timeout_min);
+        time + time / 4
     }
 }
 
@@ -72,8 +78,7 @@ impl Core {
 
     /// Returns the time until which the only voter waits for members of an existing cluster.
     pub(crate) fn only_voter_deadline(&self) -> Instant {
-        let time = Config::reconnect_time_max(self.config.election_timeout_min);
-        self.now.after(time + time / 4)
+        self.now.after(Config::only_voter_wait(self.config.election_timeout_min))
     }
 
     /// Returns the members that vote in this member's elections: the founders if the log is blank,

@@ -7,6 +7,7 @@ mod health;
 pub(crate) mod host;
 mod node;
 mod probes;
+mod sole_founder;
 
 use std::io;
 use std::net::IpAddr;
@@ -177,6 +178,17 @@ pub enum ServerError {
     /// The member's name is not in the initial cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// A peer has called an empty member that has no peer settings.
+    #[error(
+        "this member has no data, but {0} calls its peer port, so it may have lost the disk of a \
+         running cluster. To rejoin that cluster, set --initial-advertise-peer-urls to the URL in \
+         its 'member list'. To found a new one, stop the caller, or change \
+         --listen-peer-urls-default"
+    )]
+    CalledByPeer(quorate_net::RemoteAddress),
+    /// The peer port fails before the node has started.
+    #[error("the peer URL cannot be served: {0}")]
+    PeerPort(io::Error),
     /// The variable for the memory limit is invalid.
     #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; {form}", form = crate::Memory::FORM)]
     MemoryLimit(String),

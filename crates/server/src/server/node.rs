@@ -9,7 +9,7 @@ use quorate_node::{
 use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
 
-use super::{ServerConfig, ServerError};
+use super::{ServerConfig, ServerError, sole_founder};
 use crate::backup::etcd::import_directory;
 use crate::common::data_dir::{self, files};
 use crate::common::initial_cluster::{Cluster, InitialMember};
@@ -55,11 +55,8 @@ pub(super) async fn node_config(
 ) -> Result<NodeConfig, ServerError> {
     let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
     let peers = initial_peers(config, id);
-
-    // A log that has lost entries is replaced by an empty one, which does not list the peers yet.
     let data_dir = files(&config.data_dir);
-    let listens_without_peers =
-        config.listens_without_peers || quorate_node::has_lost_entries(&data_dir);
+    let listens_without_peers = listens_without_peers(config);
 
     Ok(NodeConfig {
         cluster,
@@ -86,6 +83,23 @@ pub(super) async fn node_config(
         names,
         buffer_bytes_max: memory.node_buffers(),
     })
+}
+
+/// Returns whether the peer port stays open, even if the log lists no other member.
+fn listens_without_peers(config: &ServerConfig) -> bool {
+    // A log that has lost entries is replaced by an empty one, which does not list the peers yet.
+    config.listens_without_peers || quorate_node::has_lost_entries(&files(&config.data_dir))
+}
+
+/// Fails if a peer calls this empty member, which would otherwise found a second cluster.
+async fn check_no_peer_calls(config: &ServerConfig) -> Result<(), ServerError> {
+    let listeners = config.peer_listeners.iter().chain(&config.peer_tls_listeners).cloned();
+    let peer = sole_founder::wait_for_peer(listeners, config.timing.election_timeout).await;
+
+    match peer.map_err(ServerError::PeerPort)? {
+        Some(address) => Err(ServerError::CalledByPeer(address)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the other members of `--initial-cluster`.
@@ -138,6 +152,10 @@ impl Identity {
                 Err(error) if config.joins => return Err(StartError::Join(error).into()),
                 Err(error) => abandon_rejoin(&directory, error).map_err(StartError::Join)?,
             }
+        }
+
+        if !listens_without_peers(config) {
+            check_no_peer_calls(config).await?;
         }
 
         let member = NodeId::new(initial.id);
