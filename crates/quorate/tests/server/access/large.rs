@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 
 use super::World;
 
-/// Returns a transaction that puts the same key twice, which is invalid.
+/// Returns a transaction that puts the same key twice, which is invalid. It is nested, because a
+/// flat one is cheap to decode at any size.
 fn invalid_txn(value_bytes: usize) -> Value {
     let put = json!({"request_put": {"key": "shop/k", "value": "v".repeat(value_bytes)}});
-    json!({"success": [put, put]})
+    json!({"success": [put, {"request_txn": {"success": [put]}}]})
 }
 
 #[tokio::test(start_paused = true)]
