@@ -81,8 +81,8 @@ error_kinds! {
         "quorate: the transaction's reads return over {} pairs more than the store has keys, so \
          nothing was changed; set limits, or avoid overlapping ranges";
     TxnTooCostly: ResourceExhausted,
-        "quorate: the transaction needs more than {} steps, so nothing was changed; use fewer or \
-         smaller ranges, or split the transaction";
+        "quorate: the transaction needs more than {} steps, and would delay all other writes, so \
+         nothing was changed; read large ranges in their own request, or split the transaction";
     TxnTooDeep: InvalidArgument,
         "quorate: the transaction has more than {} levels of nested transactions; use fewer levels";
     WritesInRead: Internal, "quorate: a transaction that writes cannot run as a read";
