@@ -356,7 +356,7 @@ fn explain_cluster_mismatch(
          id: the caller's --initial-cluster lists {caller_founders}, and the receiver's lists \
          {founders}. --initial-cluster and --initial-cluster-token must be the same on all members \
          that found a cluster. To add a member to a running cluster, start it with \
-         '--initial-cluster-state existing'"
+         '--initial-cluster-state existing'. A member that has only lost its disk rejoins by itself"
     )
 }
 

@@ -178,12 +178,12 @@ pub enum ServerError {
     /// The member's name is not in the initial cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A peer has called an empty member that has no peer settings.
+    /// A peer has called an empty member whose settings let it hear no peer.
     #[error(
         "this member has no data, but {0} calls its peer port, so it may have lost the disk of a \
-         running cluster. To rejoin that cluster, set --initial-advertise-peer-urls to the URL in \
-         its 'member list'. To found a new one, stop the caller, or change \
-         --listen-peer-urls-default"
+         running cluster. To rejoin that cluster, give the member its former --listen-peer-urls, \
+         --initial-advertise-peer-urls and certificates. To found a new one, stop the caller, or \
+         change --listen-peer-urls-default"
     )]
     CalledByPeer(quorate_net::RemoteAddress),
     /// The peer port fails before the node has started.

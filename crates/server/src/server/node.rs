@@ -2,6 +2,7 @@
 
 use std::{fs, io, mem};
 
+use quorate_net::is_tls_url;
 use quorate_node::{
     JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
     abandon_rejoin,
@@ -91,6 +92,15 @@ fn listens_without_peers(config: &ServerConfig) -> bool {
     config.listens_without_peers || quorate_node::has_lost_entries(&files(&config.data_dir))
 }
 
+/// Returns whether this member founds a cluster by itself, and its node could answer no peer.
+fn is_deaf_sole_founder(config: &ServerConfig) -> bool {
+    let advertises_tls = config.advertise_peer_urls.iter().any(|url| is_tls_url(url));
+    let lacks_certificate = advertises_tls && config.peer_tls.is_none();
+
+    let is_sole_founder = config.cluster.members.len() == 1;
+    is_sole_founder && (lacks_certificate || !listens_without_peers(config))
+}
+
 /// Fails if a peer calls this empty member, which would otherwise found a second cluster.
 async fn check_no_peer_calls(config: &ServerConfig) -> Result<(), ServerError> {
     let listeners = config.peer_listeners.iter().chain(&config.peer_tls_listeners).cloned();
@@ -154,7 +164,7 @@ impl Identity {
             }
         }
 
-        if !listens_without_peers(config) {
+        if is_deaf_sole_founder(config) {
             check_no_peer_calls(config).await?;
         }
 

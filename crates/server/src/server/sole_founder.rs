@@ -1,7 +1,8 @@
-//! The check before a member without peer settings founds a cluster by itself.
+//! The check before a member that cannot answer peers founds a cluster by itself.
 //!
-//! Such a member closes its peer port, so it would never hear a cluster that has grown around it
-//! before it lost its disk. It therefore waits for that cluster's calls once, before it founds.
+//! Without peer settings, a member closes its peer port. Without a certificate, it rejects TLS.
+//! After the loss of its disk, it would then never hear the cluster that has grown from it. It
+//! therefore waits for that cluster's calls once, before it founds.
 //!
 //! **Invariant.** No call is answered, and nothing is stored. A caller without a certificate can
 //! therefore neither act as a member nor prevent a later start.

@@ -143,6 +143,12 @@ fn a_single_member_has_no_peer_port_until_it_grows() {
     empty.stderr.wait_for("calls its peer port");
     drop(empty);
 
+    // The same holds if it names an https URL, but lacks the certificate.
+    let tls_url = ("QUORATE_INITIAL_ADVERTISE_PEER_URLS", url("n1").replace("http:", "https:"));
+    let empty = Process::spawn(container(&site, "n1", "").envs([new_disk.clone()]).envs([tls_url]));
+    empty.stderr.wait_for("calls its peer port");
+    drop(empty);
+
     // The setting that the error names lets it rejoin.
     let mut command = container(&site, "n1", "");
     command.envs([new_disk]).env("QUORATE_INITIAL_ADVERTISE_PEER_URLS", url("n1"));
