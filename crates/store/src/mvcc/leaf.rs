@@ -16,6 +16,7 @@ use std::ops::{ControlFlow, Range};
 use crate::mvcc::compact::Floor;
 use crate::mvcc::history::Position;
 use crate::mvcc::node::Summary;
+use crate::mvcc::slot_set::SlotSet;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::usage::Usage;
@@ -32,6 +33,8 @@ pub(crate) struct Leaf {
     ends: Vec<u32>,
     /// The history of each key.
     entries: Vec<Entry>,
+    /// The slots whose newest version is no tombstone.
+    live: SlotSet,
     summary: Summary,
     /// The number of versions that a compaction might remove: all except the newest version of each
     /// live key.
@@ -135,6 +138,7 @@ impl Leaf {
                 assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
                 self.summary.replace(Summary::of(key, &entry.newest), Summary::of(key, &version));
                 self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
+                self.live.set(at, is_live);
                 entry.push(version);
             }
             Err(at) => {
@@ -155,6 +159,7 @@ impl Leaf {
 
         self.summary.add(Summary::of(key, &entry.newest));
         self.stale += entry.stale();
+        self.live.set(self.entries.len(), !entry.newest.is_tombstone());
 
         if self.is_empty() {
             self.keys.reserve_exact(BYTES_MAX.min(KEYS_MAX * key.len()));
@@ -179,7 +184,7 @@ impl Leaf {
         self.entries[self.find(key).ok()?].at(revision)
     }
 
-    /// Runs the part of a scan that lies in this leaf. Each key is one of the `steps`.
+    /// Runs the part of a scan that lies in this leaf. Each examined key is one of the `steps`.
     pub(crate) fn scan(
         &self,
         Scan { span, direction, revision }: Scan<'_>,
@@ -191,15 +196,15 @@ impl Leaf {
             return ControlFlow::Continue(());
         }
 
-        let slots = self.slots(span);
+        let slots = self.slots_at(span, revision);
         if !visitor.counts_only() {
             // This loop lets the cache misses of the records overlap. The visits cannot do that.
-            let newest = slots.clone().map(|at| &self.entries[at].newest);
-            let records = newest.filter(|version| !version.is_tombstone()).map(Version::checksum);
+            let live = slots.intersection(self.live).iter(direction);
+            let records = live.map(|at| self.entries[at].newest.checksum());
             std::hint::black_box(records.fold(0, u32::wrapping_add));
         }
 
-        for at in direction.order(slots) {
+        for at in slots.iter(direction) {
             *steps += 1;
             let entry = &self.entries[at];
             if revision < entry.newest.revision() {
@@ -221,7 +226,8 @@ impl Leaf {
     pub(crate) fn copy_for(&self, Scan { span, revision, .. }: Scan<'_>) -> Self {
         let mut copy = Self::default();
         let mut history = Vec::new();
-        for version in self.slots(span).filter_map(|at| self.entries[at].at(revision)) {
+        let slots = self.slots_at(span, revision).iter(Direction::Ascending);
+        for version in slots.filter_map(|at| self.entries[at].at(revision)) {
             history.push(version.clone());
             copy.append(version.key_bytes(), &mut history);
         }
@@ -234,7 +240,7 @@ impl Leaf {
     /// long, and the [count of steps](crate::ops::work) cannot include it.
     pub(crate) fn edge(&self, Scan { span, direction, revision }: Scan<'_>) -> Option<Box<[u8]>> {
         let is_needed = |newest: &Version| !newest.is_tombstone() || revision < newest.revision();
-        let mut slots = direction.order(self.slots(span));
+        let mut slots = self.slots_at(span, revision).iter(direction);
         let key = self.key(slots.find(|at| is_needed(&self.entries[*at].newest))?);
 
         Some(match direction {
@@ -367,8 +373,7 @@ impl Leaf {
             keys: self.keys.split_off(keys_end),
             ends: self.ends.split_off(middle),
             entries: self.entries.split_off(middle),
-            summary: Summary::default(),
-            stale: 0,
+            ..Self::default()
         };
         for end in &mut upper.ends {
             *end -= offset(keys_end);
@@ -450,6 +455,13 @@ impl Leaf {
         start..end
     }
 
+    /// Returns the slots in `span` that a scan at `revision` must examine. If nothing has changed
+    /// since, it omits the deleted keys, which the [count of steps](crate::ops::work) cannot see.
+    fn slots_at(&self, span: Span<'_>, revision: i64) -> SlotSet {
+        let slots = SlotSet::of(self.slots(span));
+        if self.summary.newest <= revision { slots.intersection(self.live) } else { slots }
+    }
+
     fn key_start(&self, at: usize) -> usize {
         at.checked_sub(1).map_or(0, |before| self.key_end(before))
     }
@@ -478,6 +490,7 @@ impl Leaf {
             *end += offset(key.len());
         }
 
+        self.live.insert(at, !version.is_tombstone());
         self.entries.insert(at, Entry { newest: version, older: None });
     }
 
@@ -494,6 +507,7 @@ impl Leaf {
             *end -= offset(length);
         }
 
+        self.live.remove(at);
         self.entries.remove(at);
         if self.entries.len() * 2 < self.entries.capacity() {
             self.shrink();
@@ -503,6 +517,11 @@ impl Leaf {
     fn recount(&mut self) {
         self.summary = self.summaries(Span::new(b"", b"\0"), Direction::Ascending).collect();
         self.stale = self.entries.iter().map(Entry::stale).sum();
+
+        self.live = SlotSet::default();
+        for (at, entry) in self.entries.iter().enumerate() {
+            self.live.set(at, !entry.newest.is_tombstone());
+        }
     }
 
     fn shrink(&mut self) {
@@ -636,6 +655,9 @@ impl Entry {
 
 /// The maximum number of keys in a leaf.
 const KEYS_MAX: usize = 64;
+
+// A leaf has one more key just before it splits.
+const _: () = assert!(KEYS_MAX < SlotSet::CAPACITY);
 
 /// The total key size above which a leaf splits, so that moving keys stays cheap.
 const BYTES_MAX: usize = 1 << 16;

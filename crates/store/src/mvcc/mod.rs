@@ -20,6 +20,7 @@ pub(crate) mod history;
 pub(crate) mod leaf;
 pub(crate) mod node;
 pub(crate) mod records;
+mod slot_set;
 pub(crate) mod span;
 pub(crate) mod tree;
 pub(crate) mod usage;

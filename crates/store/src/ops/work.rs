@@ -19,7 +19,7 @@
 //!   unfreed versions, on the layout of a version, or on whether this member builds the reply.
 //! - **The count is a format.** A change to it needs a new cluster version.
 //! - **The count bounds the work of every member**, including that of the counting. A member may
-//!   need a constant factor more, because a scan passes the deleted neighbours of each key.
+//!   need a constant factor more, because a scan passes the empty leaves beside each key.
 
 use std::ops::ControlFlow;
 
@@ -45,8 +45,9 @@ const RANGE_STEPS: u64 = 64;
 /// The steps for visiting a key.
 const KEY_STEPS: u64 = 2;
 
-/// The additional steps for finding an old version of a key.
-const CHANGED_KEY_STEPS: u64 = 4;
+/// The additional steps for finding an old version of a key. A scan also examines the deleted keys
+/// in its leaf.
+const CHANGED_KEY_STEPS: u64 = 32;
 
 /// The additional steps for returning a key, or for keeping it until a sort.
 const PAIR_STEPS: u64 = 2;

@@ -14,10 +14,6 @@ use crate::fixture::{Fixture, compare, delete, op, put, range, txn};
 use crate::requests::{self, Step};
 use crate::snapshot::{bytes, restored};
 
-/// The factor by which a member's steps may exceed the count. A scan passes up to 63 deleted keys
-/// and 31 empty leaves for each live key, which counts two steps.
-const FACTOR_MAX: u64 = 48;
-
 const MB: usize = 1_000_000;
 
 fn apply(store: &mut Store, request: &TxnRequest, limit: WorkLimit) -> Result<(), Error> {
@@ -186,7 +182,7 @@ fn the_count_is_frozen() {
         (read(RangeRequest { limit: 9, ..keys() }), 104),
         (read(RangeRequest { limit: 9, min_mod_revision: 9, ..keys() }), 1_884),
         (read(RangeRequest { count_only: true, ..keys() }), 64),
-        (read(RangeRequest { count_only: true, revision: 2, ..keys() }), 2_464),
+        (read(RangeRequest { count_only: true, revision: 2, ..keys() }), 5_264),
         (read(sorted(SortTarget::Mod, 1, keys())), 5_014),
         (read(sorted(SortTarget::Mod, 0, keys())), 5_914),
         (read(sorted(SortTarget::Value, 0, range("k", "m"))), 7_130),
@@ -231,6 +227,11 @@ fn skewed() -> (Store, i64) {
     fixture.put("old/a", &"v".repeat(MB));
     let revision = fixture.put("old/b", &"v".repeat(MB));
     fixture.delete("old/", "old0");
+
+    // One key in each sparse leaf changes after that revision.
+    for key in (0..6_400).step_by(64) {
+        fixture.put(&format!("sparse/{key:06}"), "");
+    }
     (fixture.store, revision)
 }
 
@@ -242,23 +243,23 @@ fn the_steps_of_a_member_stay_within_a_factor_of_the_count() {
     let differs = compare("sort/", CompareTarget::Value, CompareResult::NotEqual, operand);
     let copy = PutRequest { ignore_value: true, ..put("sort/0", "") };
 
-    // The last number is the factor that the data of the case may cause.
-    for (name, request, factor) in [
-        ("kept values", repeated(sorted(SortTarget::Value, 15, prefix("sort/")), 1), 2),
-        ("all values", repeated(sorted(SortTarget::Value, 0, prefix("sort/")), 1), 2),
-        ("old values", repeated(sorted(SortTarget::Value, 1, old()), 3), 2),
-        ("old count", repeated(RangeRequest { count_only: true, ..old() }, 3), 2),
-        ("filter", repeated(RangeRequest { limit: 1, max_mod_revision: 1, ..prefix("so") }, 3), 2),
-        ("operand", comparing(Compare { range_end: "sort/9".into(), ..differs }, 3), 2),
-        ("deleted long key", repeated(prefix("edge/"), 3), 2),
-        ("long neighbour", repeated(sorted(SortTarget::Value, 0, range("hot/a", "hot/b")), 3), 2),
-        ("deleted keys", comparing(all_exist("sparse/"), 3), FACTOR_MAX),
-        ("copy", txn(vec![op(copy)]), 2),
+    for (name, request) in [
+        ("kept values", repeated(sorted(SortTarget::Value, 15, prefix("sort/")), 1)),
+        ("all values", repeated(sorted(SortTarget::Value, 0, prefix("sort/")), 1)),
+        ("old values", repeated(sorted(SortTarget::Value, 1, old()), 3)),
+        ("old count", repeated(RangeRequest { count_only: true, ..old() }, 3)),
+        ("filter", repeated(RangeRequest { limit: 1, max_mod_revision: 1, ..prefix("so") }, 3)),
+        ("operand", comparing(Compare { range_end: "sort/9".into(), ..differs }, 3)),
+        ("deleted long key", repeated(prefix("edge/"), 3)),
+        ("long neighbour", repeated(sorted(SortTarget::Value, 0, range("hot/a", "hot/b")), 3)),
+        ("deleted keys", comparing(all_exist("sparse/"), 3)),
+        ("changed sparse keys", repeated(RangeRequest { revision, ..prefix("sparse/") }, 3)),
+        ("copy", txn(vec![op(copy)])),
     ] {
         let count = count(&store, &request);
         let (steps, result) = measure(&mut store, &request, WorkLimit::Bounded);
         assert_eq!(result, Ok(()), "{name}");
-        assert!(0 < steps && steps <= factor * count, "{name}: {steps} steps, {count} counted");
+        assert!(0 < steps && steps <= 4 * count, "{name}: {steps} steps, {count} counted");
     }
 }
 
