@@ -2,6 +2,7 @@
 //! and stops a removed member.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -416,7 +417,7 @@ impl<M: Machine> Driver<M> {
         targets
     }
 
-    /// Stores the URLs of a caller that may contest this member, for [`Self::survey_caller`].
+    /// Stores the URLs of a caller that may contest this member, for [`Self::survey_callers`].
     pub(super) fn remember_caller(&self, urls: &[String]) {
         let has_other_voters = !self.peers.is_empty() && !self.replica.is_only_voter();
         let can_be_contested = !self.replica.authenticates_peers() && !has_other_voters;
@@ -426,12 +427,17 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Starts the task that extends the wait of a contested member.
-    pub(super) fn survey_caller(&self) {
+    pub(super) fn survey_callers(&self) {
+        // Closing the peer port must end the influence of an earlier caller.
+        if self.shared.peers.has_closed_listeners.load(Ordering::Relaxed) {
+            return;
+        }
+
         let local = self.transport.local().clone();
         let data_dir = self.data_dir.clone();
         let inbox = self.shared.inbox.clone();
         let election_timeout = self.membership.election_timeout;
-        tokio::spawn(contest::survey_caller(local, data_dir, election_timeout, inbox));
+        tokio::spawn(contest::survey_callers(local, data_dir, election_timeout, inbox));
     }
 
     /// Handles a call from a cluster that lists this member under other ids than the settings

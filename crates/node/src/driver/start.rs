@@ -224,7 +224,7 @@ impl<M: Machine> Driver<M> {
         // A new directory has its identity file only now that the log is open.
         let identity = IdentityFile::open(&data_dir).map_err(unusable)?;
         tokio::spawn(identity.watch(driver.shared.inbox.clone(), check_interval));
-        driver.survey_caller();
+        driver.survey_callers();
         Ok(driver)
     }
 

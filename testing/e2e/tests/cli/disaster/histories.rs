@@ -228,6 +228,8 @@ fn without_certificates_a_sole_founder_waits_while_its_cluster_calls() {
 
 #[test]
 fn without_certificates_a_sole_founder_waits_after_its_cluster_has_removed_it() {
+    const ANSWERS: &str = "contests this member still answers";
+
     let mut cluster = grown();
     found_again(&mut cluster);
     cluster.members[0].process().stderr.wait_for(WAITS);
@@ -240,8 +242,15 @@ fn without_certificates_a_sole_founder_waits_after_its_cluster_has_removed_it() 
     // A survey follows every five election timeouts, so eleven of them outlast the wait.
     cluster.members[0].start();
     let log = cluster.members[0].process().stderr.clone();
-    log.wait_for_times("contests this member still runs", 11);
+    log.wait_for_times(ANSWERS, 11);
     assert!(!log.text().contains(READY), "{}", log.text());
+
+    // Either of the two voters keeps it waiting, whichever has called last.
+    for stopped in [1, 2] {
+        cluster.members[stopped].kill();
+        log.wait_for_times(ANSWERS, log.text().matches(ANSWERS).count() + 2);
+        cluster.members[stopped].start();
+    }
 }
 
 #[test]
