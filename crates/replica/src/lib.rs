@@ -154,7 +154,7 @@ pub use snapshot::job::{SnapshotDone, SnapshotJob};
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::bootstrap;
-pub use startup::contested::CONTESTED;
+pub use startup::contested::{CONTESTED, CONTESTED_TIMEOUTS};
 pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
 pub use startup::salvage::{Salvaged, salvage};

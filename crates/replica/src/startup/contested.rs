@@ -26,7 +26,7 @@ pub const CONTESTED: &str = "contested";
 /// The number of election timeouts without a call after which a contested member serves again.
 /// After a restart, the cluster may dial the member's former address until its cached name expires.
 /// In Kubernetes, that takes 30 s.
-const WAIT_TIMEOUTS: u32 = 45;
+pub const CONTESTED_TIMEOUTS: u32 = 45;
 
 /// The number of election timeouts between two notices.
 const NOTICE_TIMEOUTS: u32 = 10;
@@ -72,7 +72,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Begins the wait of a contested member, or begins it again.
     pub(crate) fn wait_for_callers(&mut self, now: Instant) {
-        let wait = self.election_timeout * WAIT_TIMEOUTS;
+        let wait = self.election_timeout * CONTESTED_TIMEOUTS;
         let ends_at = now.after(wait);
         self.contest.ends_at = Some(ends_at);
 

@@ -178,14 +178,6 @@ pub enum ServerError {
     /// The member's name is not in the initial cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A peer has called an empty member whose settings let it hear no peer.
-    #[error(
-        "this member has no data, but {0} calls its peer port, so it may have lost the disk of a \
-         running cluster. To rejoin that cluster, give the member its former --listen-peer-urls, \
-         --initial-advertise-peer-urls and certificates. To found a new one, stop the caller, or \
-         change --listen-peer-urls-default"
-    )]
-    CalledByPeer(quorate_net::RemoteAddress),
     /// The peer port fails before the node has started.
     #[error("the peer URL cannot be served: {0}")]
     PeerPort(io::Error),

@@ -10,7 +10,8 @@ use quorate_node::{
 use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
 
-use super::{ServerConfig, ServerError, sole_founder};
+use super::sole_founder::wait_until_uncalled;
+use super::{ServerConfig, ServerError};
 use crate::backup::etcd::import_directory;
 use crate::common::data_dir::{self, files};
 use crate::common::initial_cluster::{Cluster, InitialMember};
@@ -101,17 +102,6 @@ fn is_deaf_sole_founder(config: &ServerConfig) -> bool {
     is_sole_founder && (lacks_certificate || !listens_without_peers(config))
 }
 
-/// Fails if a peer calls this empty member, which would otherwise found a second cluster.
-async fn check_no_peer_calls(config: &ServerConfig) -> Result<(), ServerError> {
-    let listeners = config.peer_listeners.iter().chain(&config.peer_tls_listeners).cloned();
-    let peer = sole_founder::wait_for_peer(listeners, config.timing.election_timeout).await;
-
-    match peer.map_err(ServerError::PeerPort)? {
-        Some(address) => Err(ServerError::CalledByPeer(address)),
-        None => Ok(()),
-    }
-}
-
 /// Returns the other members of `--initial-cluster`.
 fn initial_peers(config: &ServerConfig, own_id: NodeId) -> Vec<Peer> {
     // A member that has joined has another id than the settings yield, so names are compared too.
@@ -165,7 +155,9 @@ impl Identity {
         }
 
         if is_deaf_sole_founder(config) {
-            check_no_peer_calls(config).await?;
+            let listeners = config.peer_listeners.iter().chain(&config.peer_tls_listeners).cloned();
+            let uncalled = wait_until_uncalled(listeners, config.timing.election_timeout).await;
+            uncalled.map_err(ServerError::PeerPort)?;
         }
 
         let member = NodeId::new(initial.id);

@@ -2,69 +2,91 @@
 //!
 //! Without peer settings, a member closes its peer port. Without a certificate, it rejects TLS.
 //! After the loss of its disk, it would then never hear the cluster that has grown from it. It
-//! therefore waits for that cluster's calls once, before it founds.
+//! therefore listens for that cluster's calls before it founds, and waits as long as a contested
+//! member would.
 //!
 //! **Invariant.** No call is answered, and nothing is stored. A caller without a certificate can
-//! therefore neither act as a member nor prevent a later start.
+//! therefore neither act as a member nor affect a later start.
 
 use std::io;
 use std::time::Duration;
 
-use quorate_net::{Listener, RemoteAddress};
+use quorate_net::{Incoming, Listener, RemoteAddress};
+use quorate_replica::CONTESTED_TIMEOUTS;
 use quorate_tls::HANDSHAKE_RECORD;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The first bytes of the preface of HTTP/2, which peers send in clear text (RFC 9113, §3.4).
 const HTTP2_PREFIX: [u8; 3] = *b"PRI";
 
-/// Returns the address of the first peer that calls at `listeners`, or `None` after a peer's
-/// longest pause between two calls.
-pub(super) async fn wait_for_peer(
+/// The number of election timeouts between two log lines about the callers.
+const NOTICE_TIMEOUTS: u32 = 10;
+
+/// The number of silent connections above which all of them are closed.
+const SILENT_MAX: usize = 128;
+
+/// The pause after a failed accept, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns once no peer calls at `listeners`. Fails if one of them cannot be used.
+pub(super) async fn wait_until_uncalled(
     listeners: impl Iterator<Item = Listener>,
     election_timeout: Duration,
-) -> io::Result<Option<RemoteAddress>> {
+) -> io::Result<()> {
+    // The channel keeps only one caller, so no backlog of calls prolongs the wait.
+    let (report, mut callers) = mpsc::channel(1);
     let mut accepting = JoinSet::new();
     for listener in listeners {
-        accepting.spawn(accept_peer(listener));
+        accepting.spawn(report_peers(listener.incoming()?, report.clone()));
     }
 
-    let wait = quorate_raft::Config::only_voter_wait(election_timeout);
-    let first = timeout(wait, accepting.join_next()).await;
+    let mut wait = quorate_raft::Config::only_voter_wait(election_timeout);
+    while let Ok(Some(caller)) = timeout(wait, callers.recv()).await {
+        wait = election_timeout * CONTESTED_TIMEOUTS;
+        tracing::error!(
+            "this member has no data, but {caller} calls its peer port, so it may have lost the \
+             disk of a running cluster. To rejoin, restart it with its former --listen-peer-urls, \
+             --initial-advertise-peer-urls and certificates. Stop it before you run 'member \
+             remove', because it founds a new cluster once the calls have ended for {wait:?}"
+        );
+        sleep(election_timeout * NOTICE_TIMEOUTS).await;
+    }
 
     // The tasks hold the sockets, which must close as soon as the node drops its listeners.
     accepting.shutdown().await;
-    match first {
-        Ok(Some(Ok(peer))) => peer.map(Some),
-        Ok(Some(Err(_)) | None) | Err(_) => Ok(None),
-    }
+    Ok(())
 }
 
-/// Accepts connections until one is from a peer.
-async fn accept_peer(listener: Listener) -> io::Result<RemoteAddress> {
-    let incoming = listener.incoming()?;
-
+/// Accepts connections for ever, and reports those of peers.
+async fn report_peers(incoming: Incoming, report: mpsc::Sender<RemoteAddress>) {
     // A silent connection, such as a probe of the port, must not hide a later one.
     let mut reading = JoinSet::new();
+
     loop {
-        tokio::select! {
-            accepted = incoming.accept() => {
-                let (stream, address) = accepted?;
-                reading.spawn(async move { is_peer(stream).await.then_some(address) });
-            }
-            Some(Ok(caller)) = reading.join_next() => {
-                if let Some(address) = caller {
-                    return Ok(address);
-                }
-            }
+        let Ok((stream, address)) = incoming.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+
+        while reading.try_join_next().is_some() {}
+        if SILENT_MAX < reading.len() {
+            reading.shutdown().await;
         }
+
+        let report = report.clone();
+        reading.spawn(async move {
+            if is_peer(stream).await {
+                report.try_send(address).ok();
+            }
+        });
     }
 }
 
 /// Returns whether a connection begins like that of a peer, with HTTP/2 or with TLS.
-async fn is_peer(mut stream: TcpStream) -> bool {
+async fn is_peer(mut stream: impl AsyncRead + Unpin) -> bool {
     let mut prefix = [0; HTTP2_PREFIX.len()];
     let is_complete = stream.read_exact(&mut prefix).await.is_ok();
     is_complete && (prefix == HTTP2_PREFIX || prefix[0] == HANDSHAKE_RECORD)
@@ -77,29 +99,23 @@ mod tests {
 
     use super::*;
 
-    /// Waits for a peer, after each of `greetings` was sent on its own connection.
-    async fn finds_peer(greetings: &[&[u8]]) -> bool {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-
-        let mut streams = Vec::new();
-        for greeting in greetings {
-            let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            stream.write_all(greeting).unwrap();
-            streams.push(stream);
-        }
-
-        let listeners = std::iter::once(listener.into());
-        wait_for_peer(listeners, Duration::from_secs(1)).await.unwrap().is_some()
+    #[tokio::test]
+    async fn only_http2_and_tls_are_peers() {
+        assert!(is_peer(&b"PRI * HTTP/2.0\r\n"[..]).await);
+        assert!(is_peer(&[HANDSHAKE_RECORD, 3, 1][..]).await);
+        assert!(!is_peer(&b"GET /health HTTP/1.1\r\n"[..]).await);
+        assert!(!is_peer(&b""[..]).await);
     }
 
     #[tokio::test]
     async fn a_peer_is_found_behind_a_silent_connection() {
-        assert!(finds_peer(&[b"", b"PRI * HTTP/2.0\r\n"]).await);
-        assert!(finds_peer(&[b"", &[HANDSHAKE_RECORD, 3, 1]]).await);
-    }
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let _silent = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        peer.write_all(&HTTP2_PREFIX).unwrap();
 
-    #[tokio::test]
-    async fn a_probe_is_no_peer() {
-        assert!(!finds_peer(&[b"", b"GET /health HTTP/1.1\r\n"]).await);
+        let (report, mut callers) = mpsc::channel(1);
+        tokio::spawn(report_peers(Listener::from(listener).incoming().unwrap(), report));
+        assert_eq!(callers.recv().await, Some(RemoteAddress::Tcp(peer.local_addr().unwrap())));
     }
 }
