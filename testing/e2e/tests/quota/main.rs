@@ -7,6 +7,7 @@ mod backups;
 mod bodies;
 mod history;
 mod large_ranges;
+mod long_reads;
 mod memory;
 mod requests;
 mod resident;

@@ -78,9 +78,13 @@ impl Member {
 
     /// Starts the member from its disk, without waiting until it is ready.
     pub(crate) async fn start(&mut self) {
-        assert!(!self.is_running(), "{} runs already", self.name);
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
-        let host = Host::in_memory(self.network.clone(), memory, self.descriptors);
+        self.start_on(Host::in_memory(self.network.clone(), memory, self.descriptors)).await;
+    }
+
+    /// Starts the member on a given host. A real one needs the real clock.
+    pub(crate) async fn start_on(&mut self, host: Host) {
+        assert!(!self.is_running(), "{} runs already", self.name);
         self.server = Some(Server::start(self.config(), host).await.unwrap());
     }
 

@@ -3,6 +3,7 @@
 mod anonymous;
 mod costly;
 mod frames;
+mod probes;
 mod slow;
 
 /// A limit on file descriptors that leaves 40 connections for clients, and 16 for metrics.
