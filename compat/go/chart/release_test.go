@@ -68,7 +68,8 @@ func (i *installation) deploy(size int, flags ...string) error {
 // uninstall returns once the pods are gone. Helm can return earlier, and a new installation would
 // then adopt a StatefulSet that is being deleted.
 func (i *installation) uninstall() {
-	_, err := i.helm("uninstall", release, "--wait", "--cascade", "foreground")
+	// The default strategy sometimes fails while a resource terminates (helm/helm#31766).
+	_, err := i.helm("uninstall", release, "--wait=legacy", "--cascade", "foreground")
 	i.check(err)
 	path := "/apis/apps/v1/namespaces/" + namespace + "/statefulsets/" + release
 	i.await(func() error {
