@@ -117,6 +117,29 @@ error_kinds! {
         "quorate: invalid number of deliveries; acknowledge 1 to {} per request";
     TooManyInFlight: ResourceExhausted,
         "quorate: {} messages are already in flight; acknowledge some first";
+    InvalidDelay: InvalidArgument,
+        "quorate: the delay is invalid; use at most 365 days, and none for an unprocessed message";
+    InvalidMaxAge: InvalidArgument,
+        "quorate: the maximum age is out of range; use 1 second to 365 days, or 0 for no limit";
+    NoDeadLetterTopic: InvalidArgument,
+        "quorate: a limit on deliveries needs a dead-letter topic; name one, or remove the limit";
+    OwnDeadLetterTopic: InvalidArgument,
+        "quorate: a topic cannot be its own dead-letter topic; name another one";
+    DeadLetterTopicInUse: FailedPrecondition,
+        "quorate: the topic receives the dead letters of another one; change or delete that topic \
+         first";
+    TopicFull: ResourceExhausted,
+        "quorate: the topic is full, so nothing was sent; let its consumers catch up, or raise its \
+         maximum size";
+    TopicsFull: ResourceExhausted,
+        "quorate: the topic has used its part of the space for topics, so nothing was sent; let \
+         the consumers catch up, or raise the quota";
+    DeliveryLost: FailedPrecondition,
+        "quorate: a delivery is no longer valid, so nothing was changed; its message has been \
+         acknowledged, given back or delivered again, so abandon this attempt";
+    TooManyTopicOps: InvalidArgument,
+        "quorate: the transaction has too many operations on topics; use at most {} appends and \
+         acknowledgements each";
 
     // Users and roles
     RootUserNotFound: FailedPrecondition, "etcdserver: root user does not exist";

@@ -76,15 +76,15 @@ package! {
     entry, "/entry.rs"
 }
 
-package! {
-    /// quorate's own API: topics and upgrades.
-    v1, "/quorate.v1.rs"
-}
-
 /// The path at which generated code expects the package `quorate.v1`.
 mod quorate {
-    pub(crate) use crate::v1;
+    package! {
+        /// quorate's own API: topics and upgrades.
+        v1, "/quorate.v1.rs"
+    }
 }
+
+pub use quorate::v1;
 
 /// Omits the hash of the password or token.
 impl fmt::Debug for entry::AuthCommand {

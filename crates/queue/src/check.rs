@@ -3,7 +3,10 @@
 //! Requests are validated before they are proposed and again when they are applied. The limits are
 //! therefore part of the state machine, and are equal on all members.
 
-use quorate_proto::v1::{AckRequest, AppendRequest, Message, TakeRequest};
+use quorate_proto::v1::{
+    AckRequest, AppendRequest, ExtendRequest, NackRequest, TakeRequest, TopicSettings,
+    TransactRequest,
+};
 
 use crate::Error;
 
@@ -33,11 +36,26 @@ pub const MESSAGE_OVERHEAD: usize = 1 + 4 + 1 + 10 + 1 + 4;
 /// tags, the delivery number and the number of deliveries.
 pub const DELIVERY_OVERHEAD: usize = 1 + 10 + 1 + 5;
 
+/// The additional overhead of a message with a time, in bytes.
+pub const TIME_OVERHEAD: usize = 1 + 10;
+
+/// The additional overhead of a dead letter, in bytes. It covers the longest name of its origin.
+pub const DEAD_LETTER_OVERHEAD: usize = (1 + 2) + (1 + 2 + NAME_BYTES_MAX) + (1 + 10) + (1 + 5) + 2;
+
 /// The maximum number of messages in flight, over all topics.
 pub const IN_FLIGHT_MAX: usize = 100_000;
 
 /// The maximum time for an acknowledgement, in milliseconds: 24 hours.
 pub const ACK_WITHIN_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+
+/// The maximum delay, and the highest limit on the age of messages, in milliseconds: 365 days.
+pub const DELAY_MS_MAX: u64 = 365 * ACK_WITHIN_MS_MAX;
+
+/// The lowest limit on the age of messages, in milliseconds.
+pub const AGE_MS_MIN: u64 = 1000;
+
+/// The maximum number of appends in a transaction, and also that of its acknowledgements.
+pub const TOPIC_OPS_MAX: usize = 128;
 
 /// Checks the name of a topic.
 ///
@@ -56,7 +74,8 @@ pub fn name(name: &str) -> Result<(), Error> {
 /// Checks an append request.
 ///
 /// # Errors
-/// Fails if the name is invalid, the batch is empty or too long, or a message is too large.
+/// Fails if the name or the delay is invalid, the batch is empty or too long, or a message is too
+/// large.
 pub fn append(request: &AppendRequest) -> Result<(), Error> {
     name(&request.topic)?;
     if request.messages.is_empty() {
@@ -71,7 +90,7 @@ pub fn append(request: &AppendRequest) -> Result<(), Error> {
         return Err(Error::MessageTooLarge);
     }
 
-    Ok(())
+    if request.delay_ms > DELAY_MS_MAX { Err(Error::Delay) } else { Ok(()) }
 }
 
 /// Checks a take request.
@@ -88,8 +107,80 @@ pub fn take(request: &TakeRequest) -> Result<(), Error> {
 /// # Errors
 /// Fails if the name is invalid, or the list of deliveries is empty or too long.
 pub fn ack(request: &AckRequest) -> Result<(), Error> {
-    name(&request.topic)?;
-    let is_valid = (1..=MESSAGES_MAX).contains(&request.deliveries.len());
+    deliveries(&request.topic, &request.deliveries)
+}
+
+/// Checks an extension.
+///
+/// # Errors
+/// Fails like [`ack`], or if the new time is out of range.
+pub fn extend(request: &ExtendRequest) -> Result<(), Error> {
+    deliveries(&request.topic, &request.deliveries)?;
+
+    let is_valid = (1..=ACK_WITHIN_MS_MAX).contains(&request.ack_within_ms);
+    if is_valid { Ok(()) } else { Err(Error::AckTime) }
+}
+
+/// Checks a negative acknowledgement.
+///
+/// # Errors
+/// Fails like [`ack`], or if the delay is invalid.
+pub fn nack(request: &NackRequest) -> Result<(), Error> {
+    deliveries(&request.topic, &request.deliveries)?;
+
+    // An unprocessed message keeps its place, which a delay would give up.
+    let delay_ms_max = if request.is_unprocessed { 0 } else { DELAY_MS_MAX };
+    if request.delay_ms > delay_ms_max { Err(Error::Delay) } else { Ok(()) }
+}
+
+/// Checks the name of a topic, and the changes to its settings.
+///
+/// # Errors
+/// Fails if a name or the age is invalid, or if the topic would be its own dead-letter topic.
+pub fn settings(topic: &str, changes: Option<&TopicSettings>) -> Result<(), Error> {
+    name(topic)?;
+    let Some(changes) = changes else { return Ok(()) };
+
+    // An empty name removes the dead-letter topic.
+    let dead_letter_topic = changes.dead_letter_topic();
+    if dead_letter_topic == topic {
+        return Err(Error::OwnDeadLetterTopic);
+    }
+    if !dead_letter_topic.is_empty() {
+        name(dead_letter_topic)?;
+    }
+
+    match changes.max_age_ms() {
+        0 | AGE_MS_MIN..=DELAY_MS_MAX => Ok(()),
+        _ => Err(Error::MaxAge),
+    }
+}
+
+/// Checks the acknowledgements and the appends of a transaction, but not its operations on keys.
+///
+/// # Errors
+/// Fails if one of them is invalid, or if together they exceed the limits of a single request.
+pub fn transact(request: &TransactRequest) -> Result<(), Error> {
+    let TransactRequest { acks, appends, .. } = request;
+    if acks.len().max(appends.len()) > TOPIC_OPS_MAX {
+        return Err(Error::TooManyTopicOps);
+    }
+
+    acks.iter().try_for_each(ack)?;
+    appends.iter().try_for_each(append)?;
+
+    let deliveries: usize = acks.iter().map(|ack| ack.deliveries.len()).sum();
+    if deliveries > MESSAGES_MAX {
+        return Err(Error::AckCount);
+    }
+
+    let messages: usize = appends.iter().map(|append| append.messages.len()).sum();
+    if messages > MESSAGES_MAX { Err(Error::TooManyMessages) } else { Ok(()) }
+}
+
+fn deliveries(topic: &str, deliveries: &[u64]) -> Result<(), Error> {
+    name(topic)?;
+    let is_valid = (1..=MESSAGES_MAX).contains(&deliveries.len());
     if is_valid { Ok(()) } else { Err(Error::AckCount) }
 }
 
@@ -118,9 +209,10 @@ impl ReplyBudget {
         Self { overhead: MESSAGE_OVERHEAD + DELIVERY_OVERHEAD, ..Self::new(max) }
     }
 
-    /// Reserves space for a message. Returns false if the message does not fit.
-    pub(crate) fn try_reserve(&mut self, message: &[u8]) -> bool {
-        let bytes_left = self.bytes_left.checked_sub(message.len() + self.overhead);
+    /// Reserves space for a message whose body and details need `bytes`. Returns false if the
+    /// message does not fit.
+    pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
+        let bytes_left = self.bytes_left.checked_sub(bytes + self.overhead);
         let (Some(messages_left), Some(bytes_left)) =
             (self.messages_left.checked_sub(1), bytes_left)
         else {
@@ -132,18 +224,15 @@ impl ReplyBudget {
     }
 }
 
-/// Copies a stored message into its protobuf form.
-pub(crate) fn to_proto(id: u64, body: &[u8]) -> Message {
-    Message { id, body: bytes::Bytes::copy_from_slice(body), ..Message::default() }
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_proto::v1::Message;
+
     use super::*;
 
     fn appended(messages: &[usize]) -> Result<(), Error> {
         let messages = messages.iter().map(|length| vec![7; *length].into()).collect();
-        append(&AppendRequest { topic: "t".into(), messages })
+        append(&AppendRequest { topic: "t".into(), messages, delay_ms: 0 })
     }
 
     #[test]
@@ -164,30 +253,31 @@ mod tests {
         assert_eq!(appended(&[0; MESSAGES_MAX]), Ok(()));
         assert_eq!(appended(&[0; MESSAGES_MAX + 1]), Err(Error::TooManyMessages));
 
-        let nameless = AppendRequest { topic: String::new(), messages: vec!["m".into()] };
+        let nameless =
+            AppendRequest { topic: String::new(), messages: vec!["m".into()], delay_ms: 0 };
         assert_eq!(append(&nameless), Err(Error::EmptyName));
     }
 
     #[test]
     fn the_largest_message_fits_into_a_reply() {
-        assert!(ReplyBudget::new(0).try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
+        assert!(ReplyBudget::new(0).try_reserve(MESSAGE_BYTES_MAX));
 
         let mut two = ReplyBudget::new(2);
-        assert!(two.try_reserve(b"") && two.try_reserve(b"") && !two.try_reserve(b""));
+        assert!(two.try_reserve(0) && two.try_reserve(0) && !two.try_reserve(0));
 
         let mut full = ReplyBudget::new(u32::MAX);
-        assert!(full.try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
-        assert!(!full.try_reserve(&vec![0; REPLY_BYTES_MAX - MESSAGE_BYTES_MAX]));
+        assert!(full.try_reserve(MESSAGE_BYTES_MAX));
+        assert!(!full.try_reserve(REPLY_BYTES_MAX - MESSAGE_BYTES_MAX));
     }
 
     #[test]
     fn message_overhead_is_an_upper_bound() {
         use prost::Message as _;
         let body = vec![7; REPLY_BYTES_MAX - MESSAGE_OVERHEAD];
-        let messages = vec![to_proto(u64::MAX, &body)];
+        let messages = vec![Message { id: u64::MAX, body: body.into(), ..Message::default() }];
         assert!(quorate_proto::v1::TakeResponse { messages }.encoded_len() <= REPLY_BYTES_MAX);
 
-        let mut message = to_proto(0, b"");
+        let mut message = Message::default();
         message.delivery = u64::MAX;
         message.delivery_count = u32::MAX;
         assert_eq!(message.encoded_len(), DELIVERY_OVERHEAD);

@@ -2,7 +2,9 @@
 
 use quorate_proto::{Code, ErrorKind};
 
-use crate::check::{IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPICS_MAX};
+use crate::check::{
+    IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPIC_OPS_MAX, TOPICS_MAX,
+};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,13 +39,32 @@ pub enum Error {
     /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
     #[error("{}", self.kind().text_with(&[IN_FLIGHT_MAX]))]
     TooManyInFlight,
+    /// A delay is too long, or belongs to an unprocessed message.
+    Delay,
+    /// The maximum age of a topic is out of range.
+    MaxAge,
+    /// A topic would limit its deliveries, but have no dead-letter topic.
+    NoDeadLetterTopic,
+    /// A topic would be its own dead-letter topic.
+    OwnDeadLetterTopic,
+    /// The topic to delete is the dead-letter topic of another one.
+    DeadLetterTopicInUse,
+    /// The messages would exceed the topic's own limit.
+    TopicFull,
+    /// The messages would exceed the topic's part of the space that all topics share.
+    TopicsFull,
+    /// A transaction acknowledges a delivery that is not valid.
+    DeliveryLost,
+    /// A transaction exceeds [`TOPIC_OPS_MAX`].
+    #[error("{}", self.kind().text_with(&[TOPIC_OPS_MAX]))]
+    TooManyTopicOps,
     /// A read arrived after [`Topics::discard`](crate::Topics::discard).
     Discarded,
 }
 
 impl Error {
     /// All errors of writes. Sessions save their positions, so only append to the list.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 20] = [
         Self::Exists,
         Self::NotFound,
         Self::EmptyName,
@@ -55,6 +76,15 @@ impl Error {
         Self::AckTime,
         Self::AckCount,
         Self::TooManyInFlight,
+        Self::Delay,
+        Self::MaxAge,
+        Self::NoDeadLetterTopic,
+        Self::OwnDeadLetterTopic,
+        Self::DeadLetterTopicInUse,
+        Self::TopicFull,
+        Self::TopicsFull,
+        Self::DeliveryLost,
+        Self::TooManyTopicOps,
     ];
 
     /// Returns the kind, which determines the text and the code.
@@ -71,6 +101,15 @@ impl Error {
             Self::AckTime => ErrorKind::InvalidAckTime,
             Self::AckCount => ErrorKind::InvalidAckCount,
             Self::TooManyInFlight => ErrorKind::TooManyInFlight,
+            Self::Delay => ErrorKind::InvalidDelay,
+            Self::MaxAge => ErrorKind::InvalidMaxAge,
+            Self::NoDeadLetterTopic => ErrorKind::NoDeadLetterTopic,
+            Self::OwnDeadLetterTopic => ErrorKind::OwnDeadLetterTopic,
+            Self::DeadLetterTopicInUse => ErrorKind::DeadLetterTopicInUse,
+            Self::TopicFull => ErrorKind::TopicFull,
+            Self::TopicsFull => ErrorKind::TopicsFull,
+            Self::DeliveryLost => ErrorKind::DeliveryLost,
+            Self::TooManyTopicOps => ErrorKind::TooManyTopicOps,
             Self::Discarded => ErrorKind::LoadingSnapshot,
         }
     }

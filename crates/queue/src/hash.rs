@@ -67,6 +67,13 @@ impl StateHash {
         self.numbers(KIND_SKIP, count);
     }
 
+    /// Hashes a change that only cluster version 0.3 has, with all numbers that describe it.
+    pub(crate) fn change(&mut self, change: Change, numbers: &[u64]) {
+        for number in numbers {
+            self.numbers(change as u64, *number);
+        }
+    }
+
     fn message(&mut self, kind: u64, created: u64, id: u64, message: &[u8]) {
         self.numbers(kind, created);
         self.numbers(id, 0);
@@ -90,6 +97,20 @@ const KIND_DELIVER: u64 = 5;
 const KIND_ACK: u64 = 6;
 const KIND_REDELIVER: u64 = 7;
 const KIND_SKIP: u64 = 8;
+
+/// The further kinds of changes. Their numbers are a part of the hash.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Change {
+    /// A message has entered a topic.
+    Arrival = 9,
+    /// A message has a new stage or place.
+    Stage = 10,
+    /// A message has left its topic without a consumer.
+    Departure = 11,
+    Settings = 12,
+    Tick = 13,
+    AgeMark = 14,
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,23 +1,36 @@
-//! A state machine for message queues, called topics. Each message is delivered once, in FIFO
-//! order. If a consumer asks for it, a message is redelivered until it is acknowledged.
+//! A state machine for message queues, called topics. Each message is delivered to one consumer at
+//! a time, in FIFO order. If a consumer asks for it, a message is redelivered until it is
+//! acknowledged.
 //!
 //! [`Topics`] applies commands in log order, on one thread. Any number of [`Reader`]s can read
 //! concurrently. The same commands produce the same topics, replies and [`Topics::state_hash`] on
 //! every member.
 //!
+//! # The life of a message
+//!
+//! ```text
+//!  append ──► delayed ──tick──► waiting ──take──► in flight ──ack──► gone
+//!                ▲               │   ▲               │
+//!                └───────────────│───┴───────────────┤ nack, or an expired timer
+//!                        max age ▼                   ▼ max deliveries
+//!                              the dead-letter topic ──redrive──► waiting
+//! ```
+//!
 //! # Design
 //!
 //! - Topics are ordered by their creation number, which is never reused.
-//! - Messages are copied from the log into chunks. Each topic numbers its messages from 1, and
-//!   consumers receive these numbers as IDs.
-//! - A [`Snapshot`] copies one pointer per chunk and no messages. Only the last chunk of a topic
-//!   can change. If a snapshot shares that chunk, the next append starts a new one.
+//! - Each topic numbers its messages from 1, and keeps all of them in one table by that ID. A
+//!   message records its own stage. The queues of waiting, delayed and running messages are only
+//!   indexes of that table.
+//! - A [`Snapshot`] shares the pages of the tables, and copies neither messages nor indexes.
+//! - A message's body never changes. A checkpoint therefore writes it once, into a delta.
 //!
 //! # Invariants
 //!
 //! - The result of a command depends only on earlier commands. It never depends on clocks,
 //!   randomness, hash map order, member settings or readers.
 //! - Commands are atomic: a batch of messages is appended completely or not at all.
+//! - Only a consumer, the deletion of its topic, or an explicit maximum age removes a message.
 //! - The reply to a take request always fits into the session cache ([`check::REPLY_BYTES_MAX`]),
 //!   so a retry receives the same messages.
 //! - No command and no invalid snapshot causes a panic.
@@ -25,20 +38,25 @@
 //! # Out of scope
 //!
 //! The session layer identifies clients and deduplicates their requests. The server implements
-//! waiting for messages, and uses an [`Observer`] to learn about new ones. It also measures the
-//! time for acknowledgements, and proposes [redeliveries](Topics::redeliver).
+//! waiting for messages, and uses an [`Observer`] to learn about new ones. It also measures time,
+//! and proposes [redeliveries](Topics::redeliver) and [ticks](Topics::tick).
 
 pub mod check;
-mod deliveries;
+mod commands;
 mod error;
 mod hash;
 mod messages;
+mod reader;
 mod snapshot;
 mod state;
+mod topic;
 mod topics;
 
+pub use commands::appends::Proposal;
+pub use commands::clock::{Clock, Schedule};
 pub use error::Error;
 pub use quorate_codec::ReplyMode;
+pub use reader::Reader;
 pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
-pub use state::Status;
-pub use topics::{Observer, Reader, Topics};
+pub use state::{Rules, Status};
+pub use topics::{Observer, Topics};

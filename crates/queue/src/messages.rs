@@ -1,205 +1,237 @@
-//! The messages of one topic.
+//! The messages of one topic, by their IDs.
 //!
-//! Messages are stored contiguously in chunks. A chunk that a snapshot shares is immutable, so the
-//! next append starts a new chunk. Members create snapshots at different times, so their chunk
-//! boundaries differ. The boundaries must therefore not affect any visible result.
+//! The table consists of pages, which snapshots share. A change to a shared page first copies it.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A FIFO queue of messages.
-///
-/// **Invariants:** every chunk contains at least one unconsumed message. `count` and `bytes`
-/// include only unconsumed messages.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Messages {
-    chunks: VecDeque<Arc<Chunk>>,
-    /// The number of consumed messages in the first chunk.
-    taken: usize,
-    count: u64,
-    bytes: u64,
-    /// An upper bound on the size of each message. It can differ between members.
-    largest: u64,
+use quorate_proto::v1::dead_letter::Reason;
+
+use crate::check::{DEAD_LETTER_OVERHEAD, TIME_OVERHEAD};
+
+/// The number of consecutive IDs in one page.
+const PAGE_IDS: u64 = 64;
+
+/// A message of a topic.
+#[derive(Clone, Debug)]
+pub(crate) struct Message {
+    pub(crate) id: u64,
+    pub(crate) content: Content,
+    pub(crate) progress: Progress,
 }
 
-/// A run of consecutive messages.
-#[derive(Debug, Default)]
-struct Chunk {
-    bytes: Vec<u8>,
-    /// The end offset of each message in `bytes`.
-    ends: Vec<usize>,
+/// The part of a message that never changes while it is in one topic.
+#[derive(Clone, Debug)]
+pub(crate) struct Content {
+    /// The revision of the topics at its arrival. It never decreases from one ID to the next.
+    pub(crate) revision: u64,
+    /// The cluster's time when it was first sent, in seconds since 1970, or 0.
+    pub(crate) sent_at: u64,
+    /// The origin of a dead letter.
+    pub(crate) origin: Option<Arc<Origin>>,
+    pub(crate) body: Arc<[u8]>,
+}
+
+/// The earlier life of a dead letter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) key: Key,
+    pub(crate) delivery_count: u32,
+    pub(crate) reason: Reason,
+}
+
+/// The part of a message that changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(crate) stage: Stage,
+    /// Its rank among the waiting messages, which it keeps while in flight. It is 0 during a delay.
+    pub(crate) place: u64,
+    /// The number of its deliveries in this topic.
+    pub(crate) delivery_count: u32,
+    /// The number of its valid delivery, or 0. That delivery may have expired.
+    pub(crate) delivery: u64,
+}
+
+/// The stage in the life of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The message's delay begins with the first tick that has seen `revision`.
+    Unstarted {
+        revision: u64,
+        delay_ms: u64,
+    },
+    /// The message begins to wait once the clock reaches `due`.
+    Delayed {
+        due: u64,
+    },
+    Waiting,
+    /// A consumer has the message, until the leader reports that the timer has expired.
+    InFlight {
+        timer: u64,
+        ack_within_ms: u64,
+    },
+}
+
+/// The address of a message among all topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    /// The creation number of its topic.
+    pub(crate) topic: u64,
+    pub(crate) id: u64,
+}
+
+impl Content {
+    /// Returns the bytes that a reply needs for the body and the details.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        let time_bytes = if self.sent_at == 0 { 0 } else { TIME_OVERHEAD };
+        let origin_bytes = if self.origin.is_some() { DEAD_LETTER_OVERHEAD } else { 0 };
+        self.body.len() + time_bytes + origin_bytes
+    }
+}
+
+impl Progress {
+    /// Returns the progress of a waiting message that was never delivered.
+    pub(crate) fn waiting_at(place: u64) -> Self {
+        Self { stage: Stage::Waiting, place, delivery_count: 0, delivery: 0 }
+    }
+
+    /// Returns the numbers that a snapshot stores, and that the state hash covers.
+    pub(crate) fn to_numbers(self) -> [u64; 6] {
+        let [kind, first, second] = match self.stage {
+            Stage::Waiting => [0, 0, 0],
+            Stage::Unstarted { revision, delay_ms } => [1, revision, delay_ms],
+            Stage::Delayed { due } => [2, due, 0],
+            Stage::InFlight { timer, ack_within_ms } => [3, timer, ack_within_ms],
+        };
+        [kind, first, second, self.place, self.delivery_count.into(), self.delivery]
+    }
+
+    /// Reverses [`Self::to_numbers`]. Returns `None` for numbers that it never returns.
+    pub(crate) fn from_numbers(numbers: [u64; 6]) -> Option<Self> {
+        let [kind, first, second, place, delivery_count, delivery] = numbers;
+        let stage = match [kind, first, second] {
+            [0, 0, 0] => Stage::Waiting,
+            [1, revision, delay_ms] => Stage::Unstarted { revision, delay_ms },
+            [2, due, 0] => Stage::Delayed { due },
+            [3, timer, ack_within_ms] => Stage::InFlight { timer, ack_within_ms },
+            _ => return None,
+        };
+        Some(Self { stage, place, delivery_count: delivery_count.try_into().ok()?, delivery })
+    }
+}
+
+/// A table of messages by their IDs. A clone shares the pages.
+///
+/// **Invariant:** no page is empty, and the IDs in a page ascend.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Messages {
+    pages: BTreeMap<u64, Arc<Vec<Message>>>,
 }
 
 impl Messages {
-    /// Returns a queue that has only the totals of its messages, so it must not be read.
-    pub(crate) fn totals(count: u64, bytes: u64) -> Self {
-        Self { count, bytes, ..Self::default() }
+    /// Adds a message whose ID is higher than all others.
+    pub(crate) fn push(&mut self, message: Message) {
+        let page = self.pages.entry(message.id / PAGE_IDS).or_default();
+        Arc::make_mut(page).push(message);
     }
 
-    pub(crate) fn count(&self) -> u64 {
-        self.count
+    pub(crate) fn get(&self, id: u64) -> Option<&Message> {
+        let page = self.pages.get(&(id / PAGE_IDS))?;
+        Some(&page[slot(page, id)?])
     }
 
-    /// Returns the total size of the messages.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut Message> {
+        let page = self.pages.get_mut(&(id / PAGE_IDS))?;
+        let slot = slot(page, id)?;
+        Some(&mut Arc::make_mut(page)[slot])
     }
 
-    /// Returns an upper bound on the total size of any `count` messages.
-    pub(crate) fn bytes_max(&self, count: u64) -> u64 {
-        self.bytes.min(count.saturating_mul(self.largest))
-    }
+    pub(crate) fn remove(&mut self, id: u64) -> Option<Message> {
+        let number = id / PAGE_IDS;
+        let page = self.pages.get_mut(&number)?;
+        let slot = slot(page, id)?;
 
-    /// Returns the memory of the consumed messages that the first chunk still holds.
-    pub(crate) fn consumed_bytes(&self) -> u64 {
-        let last = self.chunks.front().zip(self.taken.checked_sub(1));
-        last.map_or(0, |(chunk, last)| number(chunk.ends[last] + self.taken * size_of::<usize>()))
-    }
+        let page = Arc::make_mut(page);
+        let message = page.remove(slot);
 
-    /// Appends a copy of a message.
-    pub(crate) fn push(&mut self, message: &[u8]) {
-        self.largest = number(message.len()).max(if self.count == 0 { 0 } else { self.largest });
-        self.count += 1;
-        self.bytes += number(message.len());
-
-        // `get_mut` fails if a snapshot shares the chunk.
-        let last = self.chunks.back_mut().and_then(Arc::get_mut);
-        match last.filter(|chunk| chunk.can_fit(message.len())) {
-            Some(chunk) => chunk.push(message),
-            None => {
-                if let Some(full) = self.chunks.back_mut().and_then(Arc::get_mut) {
-                    full.bytes.shrink_to_fit();
-                }
-
-                let mut chunk = Chunk::default();
-                chunk.push(message);
-                self.chunks.push_back(Arc::new(chunk));
-            }
+        // A few messages with long delays must not keep the memory of all their neighbours.
+        if page.is_empty() {
+            self.pages.remove(&number);
+        } else if page.len() <= page.capacity() / 2 {
+            page.shrink_to_fit();
         }
+        Some(message)
     }
 
-    pub(crate) fn front(&self) -> Option<&[u8]> {
-        self.chunks.front().map(|chunk| chunk.at(self.taken))
+    /// Returns all messages, in the order of their IDs.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Message> {
+        self.pages.values().flat_map(|page| page.iter())
     }
 
-    /// Removes the first message, if there is one.
-    pub(crate) fn drop_front(&mut self) {
-        let Some(chunk) = self.chunks.front() else { return };
-
-        self.count -= 1;
-        self.bytes -= number(chunk.at(self.taken).len());
-        self.taken += 1;
-
-        if self.taken == chunk.ends.len() {
-            self.chunks.pop_front();
-            self.taken = 0;
-        }
+    /// Returns the messages from an ID on.
+    pub(crate) fn iter_from(&self, id: u64) -> impl Iterator<Item = &Message> {
+        let messages = self.pages.range(id / PAGE_IDS..).flat_map(|(_, page)| page.iter());
+        messages.skip_while(move |message| message.id < id)
     }
 
-    /// Returns all messages, oldest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        let all = self.chunks.iter().flat_map(|chunk| (0..chunk.ends.len()).map(|at| chunk.at(at)));
-        all.skip(self.taken)
+    /// Returns the lowest ID among the messages that arrived after a revision.
+    pub(crate) fn first_id_after(&self, revision: u64) -> Option<u64> {
+        let later = self.iter().rev().take_while(|message| revision < message.content.revision);
+        later.last().map(|message| message.id)
     }
 }
 
-impl Chunk {
-    fn can_fit(&self, bytes: usize) -> bool {
-        self.ends.len() < CHUNK_MESSAGES && self.bytes.len() + bytes <= CHUNK_BYTES
-    }
-
-    fn push(&mut self, message: &[u8]) {
-        // The usage omits spare capacity, so the last doubling must end at the size of a chunk.
-        if self.bytes.capacity() - self.bytes.len() < message.len() {
-            let growth = self.bytes.len().min(CHUNK_BYTES - self.bytes.len());
-            self.bytes.reserve_exact(growth.max(message.len()));
-        }
-
-        self.bytes.extend_from_slice(message);
-        self.ends.push(self.bytes.len());
-    }
-
-    fn at(&self, offset: usize) -> &[u8] {
-        let start = offset.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[start..self.ends[offset]]
-    }
+fn slot(page: &[Message], id: u64) -> Option<usize> {
+    page.binary_search_by_key(&id, |message| message.id).ok()
 }
 
 pub(crate) fn number(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits")
 }
 
-/// The maximum size of a chunk, unless it holds a single larger message. Larger chunks make
-/// snapshots cheaper, but keep consumed messages in memory for longer.
-const CHUNK_BYTES: usize = 64 * 1024;
-const CHUNK_MESSAGES: usize = 4096;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn all(messages: &Messages) -> Vec<Vec<u8>> {
-        messages.iter().map(<[u8]>::to_vec).collect()
-    }
-
-    #[test]
-    fn messages_leave_in_the_order_in_which_they_came() {
+    /// Returns a table in which each message has its ID as its revision.
+    fn table(count: u64) -> Messages {
         let mut messages = Messages::default();
-        let lengths = [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 0, 3, CHUNK_BYTES - 1, 2];
-        for (length, byte) in lengths.iter().zip(1..) {
-            messages.push(&vec![byte; *length]);
+        for id in 1..=count {
+            let content = Content { revision: id, sent_at: 0, origin: None, body: Arc::default() };
+            messages.push(Message { id, content, progress: Progress::waiting_at(id) });
         }
-
-        let expected: Vec<_> =
-            lengths.iter().zip(1..).map(|(length, byte)| vec![byte; *length]).collect();
-        for left in (0..=lengths.len()).rev() {
-            let expected = &expected[lengths.len() - left..];
-            assert!(all(&messages) == expected);
-            assert_eq!(messages.count(), number(left));
-            assert_eq!(messages.bytes(), expected.iter().map(|one| number(one.len())).sum::<u64>());
-            assert_eq!(messages.front(), expected.first().map(Vec::as_slice));
-            messages.drop_front();
-        }
-
-        assert!(messages.chunks.is_empty());
+        messages
     }
 
     #[test]
-    fn many_small_messages_share_few_chunks() {
-        let mut messages = Messages::default();
-        for _ in 0..10 * CHUNK_MESSAGES {
-            messages.push(b"m");
-        }
-        assert_eq!(messages.chunks.len(), 10);
-    }
-
-    #[test]
-    fn chunks_hold_little_more_than_their_messages() {
-        for length in [1, 100, 1000, 22_000, 33_000, 100_000] {
-            let mut messages = Messages::default();
-            while messages.chunks.len() < 10 {
-                messages.push(&vec![7; length]);
-            }
-
-            let capacity: usize = messages.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum();
-            assert!(number(capacity) <= messages.bytes() / 8 * 9, "{length}: {capacity}");
-        }
-    }
-
-    #[test]
-    fn shared_chunks_are_immutable() {
-        let mut messages = Messages::default();
-        messages.push(b"1");
-        messages.push(b"2");
-
+    fn a_clone_is_unaffected_by_later_changes() {
+        let mut messages = table(3);
         let shared = messages.clone();
-        messages.push(b"3");
-        messages.drop_front();
-        assert_eq!(all(&shared), [b"1", b"2"]);
-        assert_eq!(all(&messages), [b"2", b"3"]);
 
-        drop(shared);
-        messages.push(b"4");
-        assert_eq!(messages.chunks.len(), 2, "the last chunk is reused once it is unshared");
+        messages.remove(1);
+        messages.get_mut(2).unwrap().progress.delivery_count = 7;
+        assert_eq!(shared.iter().count(), 3);
+        assert_eq!(shared.get(2).unwrap().progress.delivery_count, 0);
+    }
+
+    #[test]
+    fn a_sparse_page_frees_its_slots() {
+        let mut messages = table(3 * PAGE_IDS - 1);
+        for id in (1..3 * PAGE_IDS).filter(|id| *id != PAGE_IDS + 5) {
+            messages.remove(id);
+        }
+
+        let capacities: Vec<_> = messages.pages.values().map(|page| page.capacity()).collect();
+        assert_eq!(capacities, [1]);
+    }
+
+    #[test]
+    fn messages_are_found_by_id_and_by_revision() {
+        let mut messages = table(200);
+        messages.remove(130);
+
+        assert_eq!(messages.iter_from(130).next().unwrap().id, 131);
+        assert_eq!(messages.first_id_after(129), Some(131));
+        assert_eq!(messages.first_id_after(200), None);
     }
 }

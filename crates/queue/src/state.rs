@@ -1,12 +1,18 @@
-//! The state that the writer and the readers share.
+//! The state that the writer and the readers share, and the upkeep of its indexes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::Error;
-use crate::deliveries::{Delivered, InFlight};
-use crate::hash::StateHash;
-use crate::messages::{Messages, number};
+use bytes::Bytes;
+use quorate_proto::v1::{self, DeadLetter};
+
+use crate::hash::{Change, StateHash};
+use crate::messages::{Key, Message, Messages, Progress, Stage, number};
+use crate::topic::{Amount, INDEXED, Place, TOPIC_BYTES, Topic, TopicData};
+use crate::{Clock, Error};
+
+/// The revision of the topics as long as cluster version 0.2 can represent them.
+pub(crate) const FIRST_REVISION: u64 = 1;
 
 /// The state behind a lock, which is held for one command or one read at a time.
 #[derive(Debug, Default)]
@@ -22,50 +28,17 @@ impl Shared {
     }
 }
 
-/// All topics. A clone shares their messages. The methods for acknowledgements are in
-/// `deliveries.rs`.
-///
-/// **Invariants:** `names` and `topics` contain the same topics. Each `created` is below `next`.
-/// `status` is the sum over all topics. The topic of each message in flight exists.
-#[derive(Clone, Debug)]
-pub(crate) struct State {
-    /// The creation number of each topic, by name.
-    names: BTreeMap<Arc<str>, u64>,
-    /// The topics, by creation number.
-    topics: BTreeMap<u64, Topic>,
-    /// The creation number of the next topic.
-    pub(crate) next: u64,
-    pub(crate) hash: StateHash,
-    status: Status,
-    /// The messages that await an acknowledgement, by delivery number.
-    pub(crate) in_flight: BTreeMap<u64, InFlight>,
-    /// The size of the messages in flight.
-    pub(crate) in_flight_bytes: u64,
-    /// The sum of [`Messages::consumed_bytes`], which can differ between members.
-    consumed_bytes: u64,
-    /// The number of the latest delivery, or 0 if acknowledgements were never used.
-    pub(crate) last_delivery: u64,
-    /// True if only the names and the totals of the topics remain.
-    pub(crate) is_discarded: bool,
+/// The cluster version whose behaviour the commands have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Rules {
+    /// An expired delivery is invalid, and its message always keeps its place.
+    #[default]
+    Version0_2,
+    /// Messages have times, delays and limits.
+    Version0_3,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Topic {
-    pub(crate) name: Arc<str>,
-    /// The creation number.
-    pub(crate) created: u64,
-    /// The ID of the first of `messages`. If that is empty, this is the ID of the next message.
-    pub(crate) first: u64,
-    /// The messages that were never delivered.
-    pub(crate) messages: Messages,
-    /// The messages whose delivery expired, by ID. They precede `messages`.
-    pub(crate) returned: BTreeMap<u64, Delivered>,
-    pub(crate) returned_bytes: u64,
-    /// The number of this topic's messages in flight.
-    pub(crate) in_flight: u64,
-}
-
-/// The totals over all topics, without the messages in flight.
+/// The totals over all topics, without the delayed messages and those in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The number of topics.
@@ -76,202 +49,335 @@ pub struct Status {
     pub bytes: u64,
 }
 
-impl Default for State {
+/// All topics. The files in `commands` have the methods for each kind of command.
+///
+/// **Invariant:** the indexes and totals describe exactly the messages in the topics' tables. Only
+/// [`Self::insert`], [`Self::remove`] and [`Self::set_progress`] change a table.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub(crate) counters: Counters,
+    /// The creation number of each topic, by name.
+    names: BTreeMap<Arc<str>, u64>,
+    /// The topics, by creation number.
+    topics: BTreeMap<u64, Topic>,
+    /// The topics that limit the age of their messages.
+    pub(crate) aging_topics: BTreeSet<u64>,
+    /// The messages in flight, by the numbers of their timers.
+    pub(crate) timers: BTreeMap<u64, Key>,
+    /// The messages that have a valid delivery, by its number.
+    pub(crate) deliveries: BTreeMap<u64, Key>,
+    /// The messages whose delay has not begun, by the revision that a tick must have seen.
+    pub(crate) unstarted: BTreeSet<Scheduled>,
+    /// The other delayed messages, by the end of their delay.
+    pub(crate) delayed: BTreeSet<Scheduled>,
+    /// The messages of all topics, in all stages.
+    pub(crate) all: Amount,
+    waiting: Amount,
+    /// The changes that the observer has not heard of.
+    pub(crate) notices: Notices,
+    /// True if only the names and the totals of the topics remain.
+    pub(crate) is_discarded: bool,
+}
+
+/// The replicated numbers that belong to no single topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Counters {
+    pub(crate) hash: StateHash,
+    /// The creation number of the next topic.
+    pub(crate) next_topic: u64,
+    /// The number of the latest delivery or timer, or 0 if acknowledgements were never used.
+    pub(crate) last_delivery: u64,
+    /// A number that rises with each arrival and each delay, from cluster version 0.3 on.
+    pub(crate) revision: u64,
+    pub(crate) clock: Clock,
+}
+
+/// A message that waits for a tick.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scheduled {
+    /// The revision or the clock that the tick must reach.
+    pub(crate) at: u64,
+    pub(crate) key: Key,
+}
+
+/// The changes of one command that may wake a task.
+#[derive(Debug, Default)]
+pub(crate) struct Notices {
+    /// The number of messages that have begun to wait, by topic.
+    pub(crate) available: BTreeMap<u64, usize>,
+    pub(crate) has_new_timers: bool,
+    /// True if the next tick may be due earlier, or the clock has changed.
+    pub(crate) has_new_schedule: bool,
+}
+
+/// The properties of a message on which its index entries depend.
+#[derive(Clone, Copy)]
+struct Indexed {
+    key: Key,
+    bytes: u64,
+    /// The topic from which a dead letter came.
+    origin: Option<u64>,
+    progress: Progress,
+}
+
+impl Default for Counters {
     fn default() -> Self {
-        Self::begin(1, StateHash::UNTOUCHED)
+        Self {
+            hash: StateHash::UNTOUCHED,
+            next_topic: 1,
+            last_delivery: 0,
+            revision: FIRST_REVISION,
+            clock: Clock::default(),
+        }
+    }
+}
+
+impl Counters {
+    /// Returns a new revision, for a command that only cluster version 0.3 has.
+    pub(crate) fn new_revision(&mut self) -> u64 {
+        self.revision += 1;
+        self.revision
+    }
+
+    /// Records that the format of cluster version 0.2 can no longer represent the topics.
+    pub(crate) fn leave_first_revision(&mut self) {
+        self.revision = self.revision.max(FIRST_REVISION + 1);
+    }
+
+    /// Returns an unused number for a delivery or a timer.
+    pub(crate) fn new_delivery(&mut self) -> u64 {
+        self.last_delivery += 1;
+        self.last_delivery
     }
 }
 
 impl State {
-    /// Creates an empty state whose first topic will have the creation number `next`.
-    pub(crate) fn begin(next: u64, hash: StateHash) -> Self {
-        let names = BTreeMap::new();
-        let topics = BTreeMap::new();
-        Self {
-            names,
-            topics,
-            next,
-            hash,
-            status: Status::default(),
-            in_flight: BTreeMap::new(),
-            in_flight_bytes: 0,
-            consumed_bytes: 0,
-            last_delivery: 0,
-            is_discarded: false,
-        }
+    /// Creates a state without topics.
+    pub(crate) fn new(counters: Counters) -> Self {
+        Self { counters, ..Self::default() }
     }
 
     /// Returns a copy without the messages.
     pub(crate) fn discarded(&self) -> Self {
-        let mut state = Self { is_discarded: true, ..Self::begin(self.next, self.hash) };
+        let mut state = Self::new(self.counters);
         for topic in self.topics() {
-            state.insert(Topic {
-                messages: Messages::totals(topic.length(), topic.bytes()),
-                in_flight: topic.in_flight,
-                ..Topic::new(topic.created, &topic.name)
-            });
+            let data = TopicData { messages: Messages::default(), ..topic.data.clone() };
+            state.add_topic(data).totals = topic.totals;
         }
-        state
+
+        Self { all: self.all, waiting: self.waiting, is_discarded: true, ..state }
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.status
+        let Amount { messages, bytes } = self.waiting;
+        Status { topics: number(self.topics.len()), messages, bytes }
+    }
+
+    /// Returns the estimated memory of the topics and their messages. It is equal on all members.
+    pub(crate) fn usage(&self) -> u64 {
+        number(self.topics.len()) * TOPIC_BYTES + self.all.usage()
     }
 
     /// Returns the topics in creation order.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = &Topic> {
+    pub(crate) fn topics(&self) -> btree_map::Values<'_, u64, Topic> {
         self.topics.values()
     }
 
-    /// Returns the number of topics.
-    pub(crate) fn count(&self) -> usize {
-        self.topics.len()
+    /// Returns the creation number of a topic.
+    pub(crate) fn find(&self, name: &str) -> Result<u64, Error> {
+        self.names.get(name).copied().ok_or(Error::NotFound)
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.names.contains_key(name)
+    pub(crate) fn topic_named(&self, name: &str) -> Result<&Topic, Error> {
+        self.find(name).map(|created| self.topic(created))
     }
 
-    pub(crate) fn topic(&self, name: &str) -> Result<&Topic, Error> {
-        let created = self.names.get(name).ok_or(Error::NotFound)?;
-        Ok(self.topics.get(created).expect(BOTH))
-    }
-
-    /// Returns the estimated memory of the topics and their messages.
-    pub(crate) fn usage(&self) -> u64 {
-        let messages = self.status.messages + number(self.in_flight.len());
-        let bodies = self.status.bytes + self.in_flight_bytes + self.consumed_bytes;
-        self.status.topics * TOPIC_BYTES + messages * MESSAGE_BYTES + bodies
-    }
-
-    /// Returns the topic with a creation number.
-    pub(crate) fn topic_at(&self, created: u64) -> Option<&Topic> {
+    /// Returns the topic with a creation number, unless it was deleted.
+    pub(crate) fn get_topic(&self, created: u64) -> Option<&Topic> {
         self.topics.get(&created)
     }
 
-    /// Adds a topic. Its name and creation number must be unused.
-    pub(crate) fn insert(&mut self, topic: Topic) {
-        self.status.topics += 1;
-        self.status.messages += topic.length();
-        self.status.bytes += topic.bytes();
-        self.consumed_bytes += topic.messages.consumed_bytes();
-
-        self.names.insert(topic.name.clone(), topic.created);
-        self.topics.insert(topic.created, topic);
+    /// Returns an existing topic.
+    pub(crate) fn topic(&self, created: u64) -> &Topic {
+        self.get_topic(created).expect(EXISTS)
     }
 
-    pub(crate) fn remove(&mut self, name: &str) -> Result<Topic, Error> {
-        let created = self.names.remove(name).ok_or(Error::NotFound)?;
-        let topic = self.topics.remove(&created).expect(BOTH);
+    /// Returns the data of an existing topic. The caller must not change its messages.
+    pub(crate) fn data_mut(&mut self, created: u64) -> &mut TopicData {
+        &mut self.topics.get_mut(&created).expect(EXISTS).data
+    }
 
-        self.status.topics -= 1;
-        self.status.messages -= topic.length();
-        self.status.bytes -= topic.bytes();
-        self.consumed_bytes -= topic.messages.consumed_bytes();
+    /// Adds a topic without messages. Its name and creation number must be unused.
+    pub(crate) fn add_topic(&mut self, data: TopicData) -> &mut Topic {
+        if data.settings.max_age_ms > 0 {
+            self.aging_topics.insert(data.created);
+        }
 
-        if topic.in_flight > 0 {
-            for (_, held) in self.in_flight.extract_if(.., |_, held| held.created == created) {
-                self.in_flight_bytes -= number(held.message.body.len());
+        self.names.insert(data.name.clone(), data.created);
+        self.topics.entry(data.created).or_insert(Topic::new(data))
+    }
+
+    /// Removes an existing topic with its messages, and returns their number.
+    pub(crate) fn remove_topic(&mut self, created: u64) -> u64 {
+        let messages = std::mem::take(&mut self.data_mut(created).messages);
+        let count = self.topic(created).totals.all.messages;
+        for message in messages.iter() {
+            self.unindex(Indexed::of(created, message));
+        }
+
+        let topic = self.topics.remove(&created).expect(EXISTS);
+        self.names.remove(&topic.data.name);
+        self.aging_topics.remove(&created);
+        count
+    }
+
+    /// Returns a message that an index names.
+    pub(crate) fn message(&self, key: Key) -> &Message {
+        self.topic(key.topic).data.messages.get(key.id).expect(INDEXED)
+    }
+
+    /// Adds a message whose ID is higher than all others in its topic.
+    pub(crate) fn insert(&mut self, topic: u64, message: Message) {
+        self.index(Indexed::of(topic, &message));
+        self.data_mut(topic).messages.push(message);
+    }
+
+    /// Removes a message that an index names.
+    pub(crate) fn remove(&mut self, key: Key) -> Message {
+        let message = self.data_mut(key.topic).messages.remove(key.id).expect(INDEXED);
+        self.unindex(Indexed::of(key.topic, &message));
+        message
+    }
+
+    /// Replaces the progress of a message that an index names.
+    pub(crate) fn set_progress(&mut self, key: Key, progress: Progress) {
+        let message = self.data_mut(key.topic).messages.get_mut(key.id).expect(INDEXED);
+        let before = Indexed::of(key.topic, message);
+        message.progress = progress;
+
+        self.unindex(before);
+        self.index(Indexed { progress, ..before });
+    }
+
+    /// Like [`Self::set_progress`], for a change that only cluster version 0.3 has. Also hashes it.
+    pub(crate) fn advance(&mut self, key: Key, progress: Progress) {
+        self.counters.leave_first_revision();
+        self.hash_progress(key, progress);
+        self.set_progress(key, progress);
+    }
+
+    pub(crate) fn hash_progress(&mut self, key: Key, progress: Progress) {
+        self.counters.hash.change(Change::Stage, &[key.topic, key.id]);
+        self.counters.hash.change(Change::Stage, &progress.to_numbers());
+    }
+
+    /// Converts a message for a reply. The reply shares its body.
+    pub(crate) fn to_proto(&self, message: &Message) -> v1::Message {
+        let dead_letter = message.content.origin.as_ref().map(|origin| DeadLetter {
+            topic: self.name_of(origin.key.topic),
+            id: origin.key.id,
+            delivery_count: origin.delivery_count,
+            reason: origin.reason.into(),
+        });
+
+        v1::Message {
+            id: message.id,
+            body: Bytes::from_owner(message.content.body.clone()),
+            sent_at: message.content.sent_at,
+            dead_letter,
+            ..v1::Message::default()
+        }
+    }
+
+    /// Returns the name of a topic, which is empty if the topic does not exist.
+    pub(crate) fn name_of(&self, created: u64) -> String {
+        self.get_topic(created).map_or_else(String::new, |topic| topic.data.name.to_string())
+    }
+
+    fn index(&mut self, Indexed { key, bytes, origin, progress }: Indexed) {
+        let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
+        let totals = &mut topic.totals;
+        totals.largest = if totals.all.messages == 0 { bytes } else { totals.largest.max(bytes) };
+        totals.all.add(bytes);
+        self.all.add(bytes);
+
+        if progress.delivery != 0 {
+            self.deliveries.insert(progress.delivery, key);
+        }
+
+        match progress.stage {
+            Stage::Unstarted { revision, .. } => {
+                self.unstarted.insert(Scheduled { at: revision, key });
+                self.notices.has_new_schedule = true;
+            }
+            Stage::Delayed { due } => {
+                self.delayed.insert(Scheduled { at: due, key });
+            }
+            Stage::InFlight { timer, .. } => {
+                totals.in_flight += 1;
+                self.timers.insert(timer, key);
+                self.notices.has_new_timers = true;
+            }
+            Stage::Waiting => {
+                totals.waiting.add(bytes);
+                self.waiting.add(bytes);
+                topic.waiting.insert(Place { place: progress.place, id: key.id });
+
+                *self.notices.available.entry(key.topic).or_default() += 1;
+                self.notices.has_new_schedule |= topic.data.settings.max_age_ms > 0;
+
+                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
+                    source.dead_letters.insert(key);
+                }
             }
         }
-
-        Ok(topic)
     }
 
-    /// Runs `change` on a topic and updates the totals. `change` must update the hash.
-    pub(crate) fn change<T>(
-        &mut self,
-        name: &str,
-        change: impl FnOnce(&mut Topic, &mut StateHash) -> T,
-    ) -> Result<T, Error> {
-        let created = *self.names.get(name).ok_or(Error::NotFound)?;
-        Ok(self.change_at(created, change))
-    }
+    fn unindex(&mut self, Indexed { key, bytes, origin, progress }: Indexed) {
+        let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
+        topic.totals.all.subtract(bytes);
+        self.all.subtract(bytes);
 
-    /// Runs `change` like [`Self::change`], on the existing topic with a creation number.
-    pub(crate) fn change_at<T>(
-        &mut self,
-        created: u64,
-        change: impl FnOnce(&mut Topic, &mut StateHash) -> T,
-    ) -> T {
-        let topic = self.topics.get_mut(&created).expect("the topic exists");
-        self.status.messages -= topic.length();
-        self.status.bytes -= topic.bytes();
-        self.consumed_bytes -= topic.messages.consumed_bytes();
+        if progress.delivery != 0 {
+            self.deliveries.remove(&progress.delivery);
+        }
 
-        let outcome = change(topic, &mut self.hash);
+        match progress.stage {
+            Stage::Unstarted { revision, .. } => {
+                self.unstarted.remove(&Scheduled { at: revision, key });
+            }
+            Stage::Delayed { due } => {
+                self.delayed.remove(&Scheduled { at: due, key });
+            }
+            Stage::InFlight { timer, .. } => {
+                topic.totals.in_flight -= 1;
+                self.timers.remove(&timer);
+            }
+            Stage::Waiting => {
+                topic.totals.waiting.subtract(bytes);
+                self.waiting.subtract(bytes);
+                topic.waiting.remove(&Place { place: progress.place, id: key.id });
 
-        self.status.messages += topic.length();
-        self.status.bytes += topic.bytes();
-        self.consumed_bytes += topic.messages.consumed_bytes();
-        outcome
+                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
+                    source.dead_letters.remove(&key);
+                }
+            }
+        }
     }
 }
 
-impl Topic {
-    pub(crate) fn new(created: u64, name: &str) -> Self {
+impl Indexed {
+    fn of(topic: u64, message: &Message) -> Self {
         Self {
-            name: name.into(),
-            created,
-            first: 1,
-            messages: Messages::default(),
-            returned: BTreeMap::new(),
-            returned_bytes: 0,
-            in_flight: 0,
+            key: Key { topic, id: message.id },
+            bytes: number(message.content.body.len()),
+            origin: message.content.origin.as_ref().map(|origin| origin.key.topic),
+            progress: message.progress,
         }
-    }
-
-    /// Returns the number of messages that consumers can take.
-    pub(crate) fn length(&self) -> u64 {
-        number(self.returned.len()) + self.messages.count()
-    }
-
-    /// Returns the total size of the messages that consumers can take.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.returned_bytes + self.messages.bytes()
-    }
-
-    /// Returns the IDs and bodies of the messages, in the order of delivery.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let returned = self.returned.values().map(|message| (message.id, &message.body[..]));
-        returned.chain((self.first..).zip(self.messages.iter()))
-    }
-
-    /// Returns the ID and body of the next message.
-    pub(crate) fn front(&self) -> Option<(u64, &[u8])> {
-        match self.returned.first_key_value() {
-            Some((id, message)) => Some((*id, &message.body)),
-            None => self.messages.front().map(|body| (self.first, body)),
-        }
-    }
-
-    /// Removes the next message, which must exist. Returns the number of its earlier deliveries.
-    pub(crate) fn drop_front(&mut self) -> u32 {
-        if let Some((_, message)) = self.returned.pop_first() {
-            self.returned_bytes -= number(message.body.len());
-            return message.count;
-        }
-
-        self.messages.drop_front();
-        self.first += 1;
-        0
-    }
-
-    /// Makes a delivered message available again.
-    pub(crate) fn put_back(&mut self, message: Delivered) {
-        self.returned_bytes += number(message.body.len());
-        self.returned.insert(message.id, message);
     }
 }
-
-/// The estimated memory of an empty topic with the longest name.
-const TOPIC_BYTES: u64 = 1024;
-
-/// The estimated memory of a delivered message without its body. Every message is charged this
-/// amount, because a full member still accepts takes.
-const MESSAGE_BYTES: u64 = 160;
 
 /// The message for a poisoned lock. It can appear only in tests, because in production a panic ends
 /// the process.
 const NO_PANIC: &str = "no thread panicked while it held the lock";
-const BOTH: &str = "every name maps to a topic";
+const EXISTS: &str = "the topic exists";

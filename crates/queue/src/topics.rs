@@ -1,29 +1,29 @@
-//! The state machine and its read handle.
+//! The state machine.
 
-use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_proto::v1::{
-    self, AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
-    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, Message, TakeRequest,
-    TakeResponse,
+    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
+    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
+    NackRequest, NackResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse, Tick,
+    TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
 };
 
-use crate::check::{self, ReplyBudget, TOPICS_MAX, to_proto};
-use crate::messages::number;
 use crate::snapshot::Loaded;
-use crate::state::{Shared, Status, Topic};
-use crate::{Error, ReplyMode, Snapshot};
+use crate::state::{Notices, Shared, State, Status};
+use crate::{Error, Proposal, Reader, ReplyMode, Rules, Snapshot};
 
-/// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
-/// not block.
+/// Callbacks for waking waiting consumers and tasks. They run on the thread that applies commands,
+/// and must not block.
 pub trait Observer: std::fmt::Debug + Send + Sync {
-    /// Reports the number of messages that were appended or returned to a topic.
+    /// Reports the number of messages that have begun to wait in a topic.
     fn appended(&self, topic: &str, messages: usize);
 
-    /// Reports that messages were put in flight.
+    /// Reports that deliveries have new timers.
     fn delivered(&self);
+
+    /// Reports that [`Reader::schedule`] may have a new clock, or an earlier time.
+    fn scheduled(&self);
 
     /// Reports that a topic was deleted.
     fn deleted(&self, topic: &str);
@@ -38,6 +38,7 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
 pub struct Topics {
     shared: Arc<Shared>,
     observer: Option<Arc<dyn Observer>>,
+    rules: Rules,
 }
 
 impl Topics {
@@ -53,65 +54,53 @@ impl Topics {
         Self { observer: Some(observer), ..self }
     }
 
-    /// Creates a topic.
+    /// Sets the rules for the following commands. A snapshot does not contain them.
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
+    }
+
+    /// Creates a topic, and its dead-letter topic if that is missing.
     ///
     /// # Errors
-    /// Fails if the name is invalid or in use, or if there are too many topics.
+    /// Fails if the name is invalid or in use, if the settings are invalid, or if there are too
+    /// many topics.
     pub fn create(&mut self, request: &CreateTopicRequest) -> Result<CreateTopicResponse, Error> {
-        check::name(&request.topic)?;
+        self.change(|state| state.create(request))
+    }
 
-        let mut state = self.shared.write();
-        if state.has(&request.topic) {
-            return Err(Error::Exists);
-        }
-        if state.count() >= TOPICS_MAX {
-            return Err(Error::TooManyTopics);
-        }
-
-        let created = state.next;
-        state.next += 1;
-        state.hash.create(created, &request.topic);
-        state.insert(Topic::new(created, &request.topic));
-        Ok(CreateTopicResponse { created })
+    /// Changes the settings of a topic, and creates its dead-letter topic if that is missing.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, if the settings are invalid, or if there are too many
+    /// topics.
+    pub fn update(&mut self, request: &UpdateTopicRequest) -> Result<UpdateTopicResponse, Error> {
+        self.change(|state| state.update(request))
     }
 
     /// Deletes a topic with its messages.
     ///
     /// # Errors
-    /// Fails if the topic does not exist.
+    /// Fails if the topic does not exist, or if it is the dead-letter topic of another one.
     pub fn delete(&mut self, request: &DeleteTopicRequest) -> Result<DeleteTopicResponse, Error> {
-        let mut state = self.shared.write();
-        let topic = state.remove(&request.topic)?;
-        let deleted = topic.length() + topic.in_flight;
-        state.hash.delete(topic.created, deleted);
-        drop(state);
+        let response = self.change(|state| state.delete(request))?;
 
         if let Some(observer) = &self.observer {
             observer.deleted(&request.topic);
         }
-        Ok(DeleteTopicResponse { deleted })
+        Ok(response)
     }
 
     /// Appends messages to a topic.
     ///
     /// # Errors
-    /// Fails if the topic does not exist, or if the request exceeds a limit.
-    pub fn append(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
-        check::append(request)?;
-
-        let first_id = self.shared.write().change(&request.topic, |topic, hash| {
-            let first_id = topic.first + topic.messages.count();
-            for (id, message) in (first_id..).zip(&request.messages) {
-                hash.append(topic.created, id, message);
-                topic.messages.push(message);
-            }
-            first_id
-        })?;
-
-        if let Some(observer) = &self.observer {
-            observer.appended(&request.topic, request.messages.len());
-        }
-        Ok(AppendResponse { first_id })
+    /// Fails if the topic does not exist or is full, or if the request exceeds a limit.
+    pub fn append(
+        &mut self,
+        request: &AppendRequest,
+        proposal: Proposal,
+    ) -> Result<AppendResponse, Error> {
+        let rules = self.rules;
+        self.change(|state| state.append(request, proposal, rules))
     }
 
     /// Removes and returns the oldest messages. Without a reply, the response may lack them.
@@ -124,56 +113,96 @@ impl Topics {
         reply_mode: ReplyMode,
     ) -> Result<TakeResponse, Error> {
         if request.ack_within_ms > 0 {
-            return self.deliver(request);
+            self.change(|state| state.deliver(request))
+        } else {
+            self.change(|state| state.take(request, reply_mode))
         }
-
-        let mut messages = Vec::new();
-        let mut budget = ReplyBudget::new(request.max);
-        self.shared.write().change(&request.topic, |topic, hash| {
-            while let Some((id, message)) = topic.front()
-                && budget.try_reserve(message)
-            {
-                hash.take(topic.created, id, message);
-                if reply_mode == ReplyMode::Reply {
-                    messages.push(to_proto(id, message));
-                }
-                topic.drop_front();
-            }
-        })?;
-
-        Ok(TakeResponse { messages })
     }
 
-    /// Removes messages that are in flight.
+    /// Removes the messages of valid deliveries.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the number of deliveries is out of range.
     pub fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
-        self.shared.write().ack(request)
+        self.change(|state| state.ack(request))
     }
 
-    /// Returns the number of the latest delivery, or 0.
+    /// Gives valid deliveries a new time for their acknowledgement.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the request exceeds a limit.
+    pub fn extend(&mut self, request: &ExtendRequest) -> Result<ExtendResponse, Error> {
+        self.change(|state| state.extend(request))
+    }
+
+    /// Ends valid deliveries, and returns their messages to the topic.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the request exceeds a limit.
+    pub fn nack(&mut self, request: &NackRequest) -> Result<NackResponse, Error> {
+        self.change(|state| state.nack(request))
+    }
+
+    /// Returns dead letters to the topic that they came from.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist.
+    pub fn redrive(&mut self, request: &RedriveRequest) -> Result<RedriveResponse, Error> {
+        self.change(|state| state.redrive(request))
+    }
+
+    /// Applies a transaction. Once its operations on topics are known to succeed, `change_keys`
+    /// runs the others, and returns whether the comparisons held. Only then do the topics change.
+    /// Returns the result of each append.
+    ///
+    /// # Errors
+    /// Fails like [`Self::append`], if a delivery is not valid, or if `change_keys` fails.
+    pub fn transact<E: From<Error>>(
+        &mut self,
+        request: &TransactRequest,
+        proposal: Proposal,
+        change_keys: impl FnOnce() -> Result<bool, E>,
+    ) -> Result<Vec<AppendResponse>, E> {
+        // Only `self` changes the topics, so the check holds although the lock is released.
+        let acknowledged = self.shared.read().check_transaction(request, proposal)?;
+
+        let has_succeeded = change_keys()?;
+        if !has_succeeded {
+            return Ok(Vec::new());
+        }
+
+        let rules = self.rules;
+        Ok(self.change(|state| {
+            acknowledged.into_iter().for_each(|key| state.acknowledge(key));
+
+            let appends = request.appends.iter();
+            appends.map(|append| state.append_checked(append, proposal, rules)).collect()
+        }))
+    }
+
+    /// Returns the messages of expired timers to their topics. Unknown timers are ignored.
+    pub fn redeliver(&mut self, timers: &[u64]) {
+        let rules = self.rules;
+        self.change(|state| state.redeliver(timers, rules));
+    }
+
+    /// Advances the clock of delays and ages. A tick that has missed an earlier one is ignored.
+    pub fn tick(&mut self, tick: Tick) {
+        self.change(|state| state.tick(tick));
+    }
+
+    /// Returns the number of the latest delivery or timer, or 0.
     #[must_use]
     pub fn last_delivery(&self) -> u64 {
-        self.shared.read().last_delivery
+        self.shared.read().counters.last_delivery
     }
 
     /// Leaves out `count` delivery numbers. Use this after a restore, because a consumer may still
     /// acknowledge a delivery that the backup lacks.
     pub fn skip_deliveries(&mut self, count: u64) {
-        let mut state = self.shared.write();
-        state.last_delivery += count;
-        state.hash.skip_deliveries(count);
-    }
-
-    /// Returns messages that are in flight to their topics.
-    pub fn redeliver(&mut self, deliveries: &[u64]) {
-        let moved = self.shared.write().redeliver(deliveries);
-        if let Some(observer) = &self.observer {
-            for (topic, messages) in moved {
-                observer.appended(&topic, messages);
-            }
-        }
+        let counters = &mut self.shared.write().counters;
+        counters.last_delivery += count;
+        counters.hash.skip_deliveries(count);
     }
 
     /// Returns a read handle for use on other threads.
@@ -186,7 +215,7 @@ impl Topics {
     /// the same commands have the same hash.
     #[must_use]
     pub fn state_hash(&self) -> u64 {
-        self.shared.read().hash.value()
+        self.shared.read().counters.hash.value()
     }
 
     /// Returns the totals over all topics.
@@ -195,7 +224,7 @@ impl Topics {
         self.shared.read().status()
     }
 
-    /// Returns the estimated memory of the topics and their messages, including those in flight.
+    /// Returns the estimated memory of the topics and their messages, in all stages.
     #[must_use]
     pub fn usage(&self) -> u64 {
         self.shared.read().usage()
@@ -227,105 +256,28 @@ impl Topics {
         drop(old);
     }
 
-    fn deliver(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
-        let response = self.shared.write().deliver(request)?;
-        if let Some(observer) = &self.observer
-            && !response.messages.is_empty()
-        {
+    /// Runs a command, and reports its changes to the observer once the lock is released.
+    fn change<T>(&mut self, command: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.shared.write();
+        let outcome = command(&mut state);
+
+        let Notices { available, has_new_timers, has_new_schedule } =
+            std::mem::take(&mut state.notices);
+        let Some(observer) = &self.observer else { return outcome };
+
+        let with_name = |(topic, count)| (state.topic(topic).data.name.clone(), count);
+        let available: Vec<_> = available.into_iter().map(with_name).collect();
+        drop(state);
+
+        for (name, count) in available {
+            observer.appended(&name, count);
+        }
+        if has_new_timers {
             observer.delivered();
         }
-
-        Ok(response)
-    }
-}
-
-/// A handle that reads topics from any thread while commands are applied. Each call sees a
-/// consistent state.
-#[derive(Clone, Debug)]
-pub struct Reader {
-    shared: Arc<Shared>,
-}
-
-impl Reader {
-    fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
-    }
-
-    /// Returns all topics in creation order.
-    #[must_use]
-    pub fn topics(&self) -> Vec<v1::Topic> {
-        let state = self.shared.read();
-        let topics = state.topics().map(|topic| v1::Topic {
-            name: topic.name.as_ref().to_owned(),
-            created: topic.created,
-            length: topic.length(),
-            bytes: topic.bytes(),
-            in_flight: topic.in_flight,
-        });
-        topics.collect()
-    }
-
-    /// Returns the number of messages in a topic.
-    ///
-    /// # Errors
-    /// Fails if the topic does not exist.
-    pub fn length(&self, topic: &str) -> Result<u64, Error> {
-        self.shared.read().topic(topic).map(Topic::length)
-    }
-
-    /// Returns the messages that a take request with the same `max` would return, without removing
-    /// them.
-    ///
-    /// # Errors
-    /// Fails if the topic does not exist, or if the messages were discarded.
-    pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<Message>, Error> {
-        let state = self.shared.read();
-        if state.is_discarded {
-            return Err(Error::Discarded);
+        if has_new_schedule {
+            observer.scheduled();
         }
-
-        let topic = state.topic(topic)?;
-        let mut budget = ReplyBudget::new(max);
-        let shown = topic.iter().take_while(|(_, message)| budget.try_reserve(message));
-        Ok(shown.map(|(id, message)| to_proto(id, message)).collect())
-    }
-
-    /// Returns upper bounds on the number and the total size of the messages that a take with this
-    /// `max` returns. They also hold if other takes precede it.
-    #[must_use]
-    pub fn take_size_max(&self, topic: &str, max: u32) -> (u64, u64) {
-        let state = self.shared.read();
-        let Ok(topic) = state.topic(topic) else { return (0, 0) };
-
-        let count = u64::from(max).clamp(1, number(check::MESSAGES_MAX)).min(topic.length());
-        let bytes = topic.returned_bytes + topic.messages.bytes_max(count);
-        (count, bytes.min(number(check::REPLY_BYTES_MAX)))
-    }
-
-    /// Returns the deliveries in flight whose number is above `after`, in ascending order. Each has
-    /// its time for the acknowledgement.
-    #[must_use]
-    pub fn deliveries_after(&self, after: u64) -> Vec<(u64, Duration)> {
-        let state = self.shared.read();
-        let later = state.in_flight.range((Bound::Excluded(after), Bound::Unbounded));
-        later.map(|(number, held)| (*number, Duration::from_millis(held.ack_within_ms))).collect()
-    }
-
-    /// Returns whether a delivery still awaits its acknowledgement.
-    #[must_use]
-    pub fn is_in_flight(&self, delivery: u64) -> bool {
-        self.shared.read().in_flight.contains_key(&delivery)
-    }
-
-    /// Returns a snapshot of the current state, without copying messages.
-    #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot::new(self.shared.read().clone())
-    }
-
-    /// Returns the totals over all topics.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        self.shared.read().status()
+        outcome
     }
 }

@@ -1,7 +1,15 @@
-//! Snapshots of all topics and their messages.
+//! Snapshots of all topics and their messages (`docs/internals/snapshots.md`).
 //!
-//! `docs/internals/snapshots.md` describes the format. The bytes depend only on the applied
-//! commands. A snapshot includes its own length, so other data may follow it.
+//! A snapshot has the oldest format that can represent the topics:
+//!
+//! - **Format 3** is that of cluster version 0.2. It serves until the topics leave their first
+//!   revision.
+//! - **Format 4** separates the *head*, which has the topics and the progress of their messages,
+//!   from the contents of the messages. Those follow the head, or lie in *deltas*. A delta has the
+//!   contents that arrived after a revision, and that still existed when it was written.
+//!
+//! The bytes depend only on the applied commands. A snapshot includes its own length, so other data
+//! may follow it.
 //!
 //! # Invariants
 //!
@@ -14,13 +22,17 @@
 //!
 //! The enclosing file stores the cluster identity, the log position and checksums.
 
-mod read;
-mod write;
+mod format3;
+mod format4;
+mod stream;
 
-use std::io;
+use std::io::{self, Read, Write};
 
-pub use read::{Loaded, load};
-pub use write::Snapshot;
+use self::stream::{Input, Output, array};
+use crate::hash::StateHash;
+use crate::messages::number;
+use crate::state::{Counters, FIRST_REVISION, Notices, State, Status};
+use crate::topic::{Amount, TopicData};
 
 /// The reason for rejecting a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +47,7 @@ pub enum RestoreError {
         what: &'static str,
     },
     /// Another version of quorate wrote the snapshot.
-    #[error("topic snapshot format {found} is not format {VERSION}; use the version that wrote it")]
+    #[error("topic snapshot format {found} is unknown; use the version that wrote it")]
     Incompatible {
         /// The format version of the snapshot.
         found: u32,
@@ -63,27 +75,181 @@ pub const MAGIC: [u8; 8] = *b"quorqu\r\n";
 /// The end marker.
 const END: [u8; 8] = *b"\nquoend\n";
 
-/// The format version.
-const VERSION: u32 = 3;
-
-/// The size of the fields before the unacknowledged messages: the latest delivery number and the
-/// number of messages.
-const ACKS_HEAD_BYTES: u64 = 2 * 8;
-
-/// The size of an unacknowledged message's fixed fields: creation number, delivery number, time for
-/// the acknowledgement, ID and number of deliveries.
-const UNACKNOWLEDGED_BYTES: u64 = 4 * 8 + 4;
-
-/// The size of the header fields: the hash, the next creation number and the number of topics.
-const HEAD_BYTES: u64 = 3 * 8;
-
-/// The size of a topic's fixed fields: creation number, first message ID, number of messages, total
-/// size and name length.
-const TOPIC_BYTES: u64 = 4 * 8 + 2;
-
-/// The size of a message's length prefix.
-const LENGTH_BYTES: u64 = 4;
+/// The estimated size of a topic's fields, and of a message's fields without its body.
+const TOPIC_FIELDS_BYTES: u64 = 64;
+const MESSAGE_FIELDS_BYTES: u64 = 16;
 
 /// The largest counter value accepted from a snapshot. No real counter reaches it, and the sum of
 /// two such values cannot overflow.
-const NUMBER_MAX: u64 = 1 << 60;
+pub(crate) const NUMBER_MAX: u64 = 1 << 60;
+
+/// A point-in-time copy of all topics. It shares message memory with the live state.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    counters: Counters,
+    /// The topics in creation order.
+    topics: Vec<TopicData>,
+    status: Status,
+    /// The messages in all stages.
+    all: Amount,
+}
+
+impl Snapshot {
+    pub(crate) fn new(state: &State) -> Self {
+        let topics = state.topics().map(|topic| topic.data.clone()).collect();
+        Self { counters: state.counters, topics, status: state.status(), all: state.all }
+    }
+
+    /// Returns whether no topic was ever created. Such a snapshot need not be written.
+    #[must_use]
+    pub fn is_untouched(&self) -> bool {
+        self.counters.hash == StateHash::UNTOUCHED
+    }
+
+    /// Returns the state hash of the snapshot.
+    #[must_use]
+    pub fn state_hash(&self) -> u64 {
+        self.counters.hash.value()
+    }
+
+    /// Returns the totals over all topics.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.status
+    }
+
+    /// Returns the revision at which a delta of this snapshot ends. It is equal on all members, and
+    /// rises with each new message. It is `None` while the topics have the format of cluster
+    /// version 0.2, which has no deltas.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        (FIRST_REVISION < self.counters.revision).then_some(self.counters.revision)
+    }
+
+    /// Returns the approximate size of the whole snapshot, or of a delta with all messages.
+    #[must_use]
+    pub fn bytes_estimate(&self) -> u64 {
+        let topic_bytes = number(self.topics.len()) * TOPIC_FIELDS_BYTES;
+        topic_bytes + self.all.messages * MESSAGE_FIELDS_BYTES + self.all.bytes
+    }
+
+    /// Writes the whole snapshot without holding a lock. Members that applied the same commands
+    /// write identical bytes, on every call. `out` is not flushed.
+    ///
+    /// # Errors
+    /// Fails if `out` fails. The partial output is not a valid snapshot.
+    pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+        match self.revision() {
+            None => write_framed(out, format3::VERSION, |out| format3::write(self, out)),
+            Some(_) => write_framed(out, format4::VERSION, |out| format4::write_whole(self, out)),
+        }
+    }
+
+    /// Like [`Self::write_to`], but omits the contents of the messages if there is a
+    /// [revision](Self::revision). [`load`] then needs deltas that cover all revisions up to it.
+    ///
+    /// # Errors
+    /// Fails if `out` fails.
+    pub fn write_head(&self, out: &mut dyn Write) -> io::Result<()> {
+        match self.revision() {
+            None => self.write_to(out),
+            Some(_) => write_framed(out, format4::VERSION, |out| format4::write_head(self, out)),
+        }
+    }
+
+    /// Writes the contents of the messages that arrived after a revision; 0 selects all of them.
+    /// The delta serves this snapshot and every later one, but no earlier one.
+    ///
+    /// # Errors
+    /// Fails if `out` fails.
+    pub fn write_delta(&self, after: u64, out: &mut dyn Write) -> io::Result<()> {
+        let mut out = Output::to(out);
+        format4::write_contents(self, after, &mut out)?;
+        out.finish()
+    }
+}
+
+/// Writes the magic, the version, the length, the output of `write`, and the end marker.
+fn write_framed(
+    out: &mut dyn Write,
+    version: u32,
+    write: impl Fn(&mut Output<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    // This pass copies no body.
+    let mut counter = Output::counting();
+    write(&mut counter)?;
+    let length = counter.length() + number(END.len());
+
+    let mut out = Output::to(out);
+    out.bytes(&MAGIC)?;
+    out.bytes(&version.to_le_bytes())?;
+    out.fixed(length)?;
+    write(&mut out)?;
+    out.bytes(&END)?;
+    out.finish()
+}
+
+/// Topics loaded from a snapshot, ready to replace the current state.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    state: State,
+}
+
+impl Loaded {
+    /// Returns the state hash of the snapshot.
+    #[must_use]
+    pub fn state_hash(&self) -> u64 {
+        self.state.counters.hash.value()
+    }
+
+    /// Returns the totals over all topics.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.state.status()
+    }
+
+    pub(crate) fn into_state(self) -> State {
+        self.state
+    }
+}
+
+/// Loads the output of [`Snapshot::write_to`], or that of [`Snapshot::write_head`] with its
+/// `deltas`. Those are ordered oldest first, may overlap, and may come from different members.
+///
+/// The caller must already have consumed the [magic bytes](MAGIC). Data after the snapshot is left
+/// unread. The new state is separate from the current one, so an invalid snapshot changes nothing.
+///
+/// # Errors
+/// Fails if a source fails, or if the snapshot is truncated, damaged or in an unknown format.
+pub fn load(
+    source: &mut dyn Read,
+    deltas: Vec<Box<dyn Read + Send>>,
+) -> Result<Loaded, RestoreError> {
+    let version = u32::from_le_bytes(array(source)?);
+    if ![format3::VERSION, format4::VERSION].contains(&version) {
+        return Err(RestoreError::Incompatible { found: version });
+    }
+
+    let length = u64::from_le_bytes(array(source)?);
+    let mut input = Input::new(source, length);
+    let mut state = match version {
+        format3::VERSION => format3::read(&mut input)?,
+        _ => format4::read(&mut input, deltas)?,
+    };
+
+    if input.array()? != END {
+        return Err(damaged("there is no end marker after the last topic"));
+    }
+    input.expect_end()?;
+    if !input.has_reached_limit() {
+        return Err(damaged("the length is wrong"));
+    }
+
+    // The observer hears only that all topics were replaced.
+    state.notices = Notices::default();
+    Ok(Loaded { state })
+}
+
+fn damaged(what: &'static str) -> RestoreError {
+    RestoreError::Damaged { what }
+}

@@ -1,0 +1,170 @@
+//! Appending messages, and the limits on the space that topics use.
+//!
+//! A topic may have its own limit. All topics together also share the space that the proposer
+//! names. One without its own limit may grow only while it leaves a part of that space free, so a
+//! backlog does not stop the producers of other topics (Choudhury and Hahne, "Dynamic queue length
+//! thresholds for shared-memory packet switches").
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
+
+use quorate_proto::v1::{AppendRequest, AppendResponse, TransactRequest};
+
+use crate::hash::Change;
+use crate::messages::{Content, Key, Message, Progress, Stage, number};
+use crate::state::{FIRST_REVISION, Rules, State};
+use crate::topic::Amount;
+use crate::{Error, check};
+
+/// The factor by which a topic without its own limit may exceed the free space. A sole topic can
+/// therefore use seven eighths of the shared space.
+const FREE_SPACE_FACTOR: u64 = 7;
+
+/// The facts that the proposer has added to the entry of an append. Both need cluster version 0.3.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Proposal {
+    /// The cluster's time, in seconds since 1970. It is stored, but decides nothing.
+    pub time: Option<u64>,
+    /// The usage that all topics together may reach.
+    pub usage_max: Option<u64>,
+}
+
+/// The messages that one command adds to a topic, and those that it removes.
+#[derive(Clone, Copy, Default)]
+struct Turnover {
+    added: Amount,
+    removed: Amount,
+}
+
+impl State {
+    pub(crate) fn append(
+        &mut self,
+        request: &AppendRequest,
+        proposal: Proposal,
+        rules: Rules,
+    ) -> Result<AppendResponse, Error> {
+        check::append(request)?;
+        self.check_space(slice::from_ref(request), &BTreeSet::new(), proposal)?;
+        Ok(self.append_checked(request, proposal, rules))
+    }
+
+    /// Checks the operations of a transaction on topics. Returns the messages that it acknowledges.
+    pub(crate) fn check_transaction(
+        &self,
+        request: &TransactRequest,
+        proposal: Proposal,
+    ) -> Result<BTreeSet<Key>, Error> {
+        check::transact(request)?;
+
+        let mut acknowledged = BTreeSet::new();
+        for ack in &request.acks {
+            let topic = self.find(&ack.topic)?;
+            for delivery in &ack.deliveries {
+                let key = self.find_delivery(topic, *delivery).ok_or(Error::DeliveryLost)?;
+                acknowledged.insert(key);
+            }
+        }
+
+        self.check_space(&request.appends, &acknowledged, proposal)?;
+        Ok(acknowledged)
+    }
+
+    /// Appends the messages of a checked request.
+    pub(crate) fn append_checked(
+        &mut self,
+        request: &AppendRequest,
+        proposal: Proposal,
+        rules: Rules,
+    ) -> AppendResponse {
+        let topic = self.find(&request.topic).expect("the request was checked");
+        let first_id = self.topic(topic).data.next_id;
+        let sent_at = proposal.time.unwrap_or(0);
+        let delay_ms = request.delay_ms;
+
+        // At the first revision, the topics keep the hash and the format of cluster version 0.2.
+        let is_plain = rules == Rules::Version0_2 && delay_ms == 0 && sent_at == 0;
+        if !is_plain || FIRST_REVISION < self.counters.revision {
+            let revision = self.counters.new_revision();
+            self.counters.hash.change(Change::Arrival, &[revision, sent_at, delay_ms]);
+        }
+        let revision = self.counters.revision;
+
+        for body in &request.messages {
+            let data = self.data_mut(topic);
+            let id = data.new_id();
+            let progress = if delay_ms == 0 {
+                Progress::waiting_at(data.new_place())
+            } else {
+                let stage = Stage::Unstarted { revision, delay_ms };
+                Progress { stage, place: 0, delivery_count: 0, delivery: 0 }
+            };
+
+            // The copy lets the memory of the log entry go.
+            let content = Content { revision, sent_at, origin: None, body: body[..].into() };
+            self.counters.hash.append(topic, id, body);
+            self.insert(topic, Message { id, content, progress });
+        }
+
+        AppendResponse { first_id }
+    }
+
+    /// Fails unless all topics of `appends` exist, and have space once `acknowledged` is gone.
+    fn check_space(
+        &self,
+        appends: &[AppendRequest],
+        acknowledged: &BTreeSet<Key>,
+        proposal: Proposal,
+    ) -> Result<(), Error> {
+        let mut turnovers = BTreeMap::<u64, Turnover>::new();
+        for append in appends {
+            let turnover = turnovers.entry(self.find(&append.topic)?).or_default();
+            append.messages.iter().for_each(|body| turnover.added.add(number(body.len())));
+        }
+        for key in acknowledged {
+            let bytes = number(self.message(*key).content.body.len());
+            turnovers.entry(key.topic).or_default().removed.add(bytes);
+        }
+
+        for (created, Turnover { added, removed }) in &turnovers {
+            let topic = self.topic(*created);
+            let max_bytes = topic.data.settings.max_bytes;
+            let bytes = topic.totals.all.bytes - removed.bytes + added.bytes;
+            if removed.bytes < added.bytes && (1..bytes).contains(&max_bytes) {
+                return Err(Error::TopicFull);
+            }
+        }
+
+        match proposal.usage_max {
+            Some(usage_max) => self.check_shared_space(&turnovers, usage_max),
+            None => Ok(()),
+        }
+    }
+
+    fn check_shared_space(
+        &self,
+        turnovers: &BTreeMap<u64, Turnover>,
+        usage_max: u64,
+    ) -> Result<(), Error> {
+        let added: u64 = turnovers.values().map(|turnover| turnover.added.usage()).sum();
+        let removed: u64 = turnovers.values().map(|turnover| turnover.removed.usage()).sum();
+
+        // A worker that only passes a job on must be able to drain a full topic.
+        if added <= removed {
+            return Ok(());
+        }
+        let usage = self.usage() - removed + added;
+        let free = usage_max.checked_sub(usage).ok_or(Error::TopicsFull)?;
+
+        for (created, Turnover { added, removed }) in turnovers {
+            let topic = self.topic(*created);
+            let topic_usage = topic.usage() - removed.usage() + added.usage();
+
+            let has_own_limit = topic.data.settings.max_bytes > 0;
+            let grows = topic.usage() < topic_usage;
+            if grows && !has_own_limit && free.saturating_mul(FREE_SPACE_FACTOR) < topic_usage {
+                return Err(Error::TopicsFull);
+            }
+        }
+        Ok(())
+    }
+}
