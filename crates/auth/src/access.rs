@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quorate_proto::v1::{TopicSettings, TransactRequest};
 
 use crate::ranges::{End, Ranges};
 use crate::{Error, User, View};
@@ -56,6 +57,16 @@ pub enum Access<'a> {
     /// Read and write permission for the [key of a topic](TOPIC_PREFIX). A take returns messages,
     /// and removes them.
     TakeFromTopic(&'a str),
+    /// The rights to take from one topic, and to write to another. Naming a dead-letter topic needs
+    /// them, or a producer could read messages by moving them to its own topic.
+    MoveMessages {
+        /// The topic that loses the messages.
+        source: &'a str,
+        /// The topic that receives them.
+        target: &'a str,
+    },
+    /// The rights for the operations on keys, and write permission for each topic.
+    Transact(&'a TransactRequest),
     /// The identity of this user.
     UserGet(&'a str),
     /// The role with this name.
@@ -199,6 +210,14 @@ impl Rights<'_> {
             Access::TakeFromTopic(topic) => {
                 self.has_topic(Mode::Read, topic) && self.has_topic(Mode::Write, topic)
             }
+            Access::MoveMessages { source, target } => {
+                self.has(Access::TakeFromTopic(source)) && self.has_topic(Mode::Write, target)
+            }
+            Access::Transact(TransactRequest { txn, acks, appends }) => {
+                acks.iter().all(|ack| self.has_topic(Mode::Write, &ack.topic))
+                    && appends.iter().all(|append| self.has_topic(Mode::Write, &append.topic))
+                    && txn.as_ref().is_none_or(|txn| self.has(Access::Txn(txn)))
+            }
             Access::UserGet(name) => name == self.name,
             Access::RoleGet(role) => self.user.roles.contains(role),
         }
@@ -287,6 +306,16 @@ impl<'a> Access<'a> {
             Some(Request::RequestDeleteRange(delete)) => Access::DeleteRange(delete),
             Some(Request::RequestTxn(txn)) => Access::Txn(txn),
             None => Access::AnyUser,
+        }
+    }
+
+    /// Returns the rights to create or change a topic with these settings.
+    #[must_use]
+    pub fn of_settings(topic: &'a str, settings: Option<&'a TopicSettings>) -> Self {
+        // An empty name only removes the dead-letter topic.
+        match settings.and_then(|settings| settings.dead_letter_topic.as_deref()) {
+            None | Some("") => Access::WriteTopic(topic),
+            Some(target) => Access::MoveMessages { source: topic, target },
         }
     }
 }

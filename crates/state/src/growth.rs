@@ -6,6 +6,7 @@
 use quorate_proto::entry::LeasedTxn;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use quorate_proto::v1::AppendRequest;
 use quorate_replica::Release;
 use quorate_store::{Cost, Reader, WorkLimit, is_short_txn};
 
@@ -32,6 +33,9 @@ const RANGE_STEPS: u64 = 1024;
 /// the transaction is applied. The waiters of a lock arrive like that.
 const RANGE_COUNTED_STEPS: u64 = 4096;
 
+/// The steps that equal the extension of one delivery.
+const EXTENSION_STEPS: u64 = 16;
+
 /// The number of comparisons and operations whose estimate takes about a millisecond.
 const SHORT_ESTIMATE_OPS_MAX: usize = 512;
 
@@ -53,9 +57,19 @@ impl Entry {
                 CONTAINER_BYTES
             }
             Operation::LeasedTxn(leased) => CONTAINER_BYTES + txn_growth(&leased.txn),
-            Operation::Append(append) => {
-                append.messages.iter().map(|body| ITEM_BYTES + body.len()).sum()
+            Operation::Append(append) => append_growth(append),
+            Operation::Transact(request) => {
+                let of_keys = request.txn.as_ref().map_or(0, txn_growth);
+                of_keys.saturating_add(request.appends.iter().map(append_growth).sum())
             }
+
+            // Consumers must be able to drain the topics during an alarm. An update may create a
+            // dead-letter topic, but the number of topics is limited.
+            Operation::UpdateTopic(_)
+            | Operation::Extend(_)
+            | Operation::Nack(_)
+            | Operation::Redrive(_)
+            | Operation::Tick(_) => 0,
 
             // Operators must be able to log in and revoke rights during an alarm.
             Operation::Auth(_)
@@ -82,30 +96,37 @@ impl Entry {
         }
     }
 
-    /// Returns the estimated cost of the entry. It is 0 if the entry accesses only a few keys.
+    /// Returns the estimated cost of the entry. It is small if the entry accesses only a few keys.
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the size of a request limits the others")]
     pub fn cost(&self, store: &Reader) -> Cost {
+        if let Some(txn) = self.txn()
+            && !is_short_txn(txn)
+        {
+            return cost_of_txn(txn, store);
+        }
+
         match &self.operation {
-            Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. })
-                if !is_short_txn(txn) =>
-            {
-                cost_of_txn(txn, store)
-            }
             Operation::DeleteRange(delete) if !delete.range_end.is_empty() => {
                 store.cost_of_delete_range(delete)
             }
             Operation::LeaseRevoke(revoke) => store.cost_of_revoke(revoke.id),
+            // Unlike an acknowledgement, an extension has the same work each time it is repeated.
+            Operation::Extend(extend) => {
+                let steps = EXTENSION_STEPS * extend.deliveries.len() as u64;
+                Cost { steps, ..Cost::default() }
+            }
             _ => Cost::default(),
         }
     }
 
     /// Returns the entry's transaction, if its operations are too numerous for a quick estimate.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation has a transaction")]
     pub fn large_txn_mut(&mut self) -> Option<&mut TxnRequest> {
-        let (Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. })) =
-            &mut self.operation
-        else {
-            return None;
+        let txn = match &mut self.operation {
+            Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => txn,
+            Operation::Transact(request) => request.txn.as_mut()?,
+            _ => return None,
         };
         (SHORT_ESTIMATE_OPS_MAX < count_ops(txn)).then_some(txn)
     }
@@ -121,8 +142,13 @@ impl Entry {
     /// Returns whether the entry may copy several values, and so add far more than one request.
     #[must_use]
     pub fn copies_values(&self) -> bool {
-        let Operation::Txn(txn) = &self.operation else { return false };
-        1 < count_kept_values(txn)
+        self.client_txn().is_some_and(|txn| 1 < count_kept_values(txn))
+    }
+
+    /// Returns the entry's transaction if a client has composed it, so that it may have any shape.
+    #[must_use]
+    pub fn client_txn(&self) -> Option<&TxnRequest> {
+        if matches!(self.operation, Operation::LeasedTxn(_)) { None } else { self.txn() }
     }
 }
 
@@ -171,6 +197,10 @@ pub fn can_grant(usage: Usage, empty_bytes: u64) -> bool {
     let free_after_compaction =
         usage.limit.saturating_add(usage.history).saturating_sub(usage.used());
     empty_bytes <= free_after_compaction
+}
+
+fn append_growth(append: &AppendRequest) -> usize {
+    append.messages.iter().map(|body| ITEM_BYTES + body.len()).sum()
 }
 
 fn put_growth(put: &PutRequest) -> usize {

@@ -24,6 +24,7 @@ mod alarms;
 mod authorize;
 mod entry;
 mod growth;
+mod jobs;
 pub mod locks;
 mod machine;
 #[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]
@@ -40,6 +41,7 @@ pub use entry::{Entry, Principal};
 pub use growth::{
     RELEASE_WITH_WORK_LIMIT, REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn, is_too_slow,
 };
+pub use jobs::RELEASE_WITH_JOBS;
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
@@ -47,6 +49,7 @@ pub use recovery::{
     Backups, Lineage, RELEASE_WITH_BUMP, RELEASE_WITH_LINEAGE, REVISION_BUMP, REVISION_FLOOR_MAX,
     Span, bump_at,
 };
+pub use tasks::Ticker;
 pub use time::{RELEASE_WITH_TIMES, Times};
 
 /// The newest release whose entries and checkpoints the server supports.

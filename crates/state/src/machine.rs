@@ -7,7 +7,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use quorate_auth::Auth;
 use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish, RaiseAlarm};
-use quorate_queue::Topics;
+use quorate_proto::etcdserverpb::TxnResponse;
+use quorate_proto::v1::{TransactRequest, TransactResponse};
+use quorate_queue::{Proposal, Rules, Topics};
 use quorate_raft::{EntryId, Term};
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
@@ -18,6 +20,7 @@ use quorate_store::{Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
+use crate::jobs::rules_of;
 use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
 use crate::snapshot::{self, Head, LoadStore};
@@ -88,6 +91,9 @@ struct Execution {
     /// The number of pairs after which the reply may omit the others.
     pairs_max: usize,
     work_limit: WorkLimit,
+    /// The rules of the topics at the entry's index.
+    rules: Rules,
+    proposal: Proposal,
 }
 
 impl ServerState {
@@ -254,7 +260,7 @@ impl ServerState {
     /// Checks the access, the session and the alarms, and executes the operation. Returns the reply
     /// if this member wants it.
     fn run_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
-        let work_limit = entry.work_limit(self.version.release);
+        let release = self.version.release;
         let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
 
@@ -265,13 +271,15 @@ impl ServerState {
 
         // `pairs_max` limits the key-value pairs in the reply. An unwanted reply needs none.
         let is_reply_wanted = command.reply_mode == ReplyMode::Reply;
+        let execution = Execution {
+            term: command.term,
+            reply_mode: command.reply_mode,
+            pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
+            work_limit: entry.work_limit(release),
+            rules: rules_of(release),
+            proposal: Proposal { time: entry.time, usage_max: entry.topics_usage_max },
+        };
         let Some(header) = session else {
-            let execution = Execution {
-                term: command.term,
-                reply_mode: command.reply_mode,
-                pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
-                work_limit,
-            };
             let reply = data.check_and_execute(entry, denial, execution);
             return is_reply_wanted.then_some(reply);
         };
@@ -279,10 +287,9 @@ impl ServerState {
         // Every member builds the reply, because a retry may reach any of them. If it is only
         // saved, it ends at a size that the session would not save anyway.
         let execution = Execution {
-            term: command.term,
             reply_mode: ReplyMode::Reply,
             pairs_max: if is_reply_wanted { usize::MAX } else { UNSAVED_PAIRS },
-            work_limit,
+            ..execution
         };
 
         // The checks can reject only the first attempt. A retry receives its saved reply even after
@@ -346,7 +353,9 @@ impl Data {
 
         let grows_during_alarm = !self.alarms.is_empty() && 0 < entry.growth();
         if grows_during_alarm || entry.is_over_quota {
-            return Err(Error::NoSpace);
+            let exists = execution.rules != Rules::Version0_2
+                && entry.creates_existing_topic(&self.topics.reader());
+            return Err(if exists { quorate_queue::Error::Exists.into() } else { Error::NoSpace });
         }
 
         let reply = self.execute(entry.operation, execution);
@@ -362,7 +371,7 @@ impl Data {
 
     /// Passes an operation to the part of the state that it changes.
     fn execute(&mut self, operation: Operation, execution: Execution) -> Reply {
-        let Execution { term, reply_mode, pairs_max, work_limit } = execution;
+        let Execution { term, reply_mode, pairs_max, work_limit, proposal, .. } = execution;
         let Self { store, topics, .. } = self;
 
         let response = match operation {
@@ -385,15 +394,18 @@ impl Data {
             }
 
             Operation::CreateTopic(create) => Response::CreateTopic(topics.create(&create)?),
+            Operation::UpdateTopic(update) => Response::UpdateTopic(topics.update(&update)?),
             Operation::DeleteTopic(delete) => Response::DeleteTopic(topics.delete(&delete)?),
-            Operation::Append(append) => Response::Append(topics.append(&append)?),
+            Operation::Append(append) => Response::Append(topics.append(&append, proposal)?),
             Operation::Take(take) => Response::Take(topics.take(&take, reply_mode)?),
             Operation::TakeWait(take) => Response::TakeWait(topics.take(&take, reply_mode)?),
             Operation::Ack(ack) => Response::Ack(topics.ack(&ack)?),
-            Operation::Redeliver(due) => {
-                topics.redeliver(&due.deliveries);
-                DONE
-            }
+            Operation::Extend(extend) => Response::Extend(topics.extend(&extend)?),
+            Operation::Nack(nack) => Response::Nack(topics.nack(&nack)?),
+            Operation::Redrive(redrive) => Response::Redrive(topics.redrive(&redrive)?),
+            Operation::Transact(request) => Response::Transact(self.transact(request, execution)?),
+            Operation::Redeliver(due) => done(|| topics.redeliver(&due.deliveries)),
+            Operation::Tick(tick) => done(|| topics.tick(tick)),
 
             Operation::Auth(command) => {
                 self.change_users(&command).map_err(Error::Auth)?;
@@ -425,6 +437,27 @@ impl Data {
             Operation::TrimSessions(_) | Operation::ClockJump(_) => DONE,
         };
         Ok(response)
+    }
+
+    /// Applies a transaction over keys and topics. If either part fails, neither has an effect.
+    fn transact(
+        &mut self,
+        mut request: TransactRequest,
+        execution: Execution,
+    ) -> Result<TransactResponse, Error> {
+        let Execution { pairs_max, work_limit, proposal, .. } = execution;
+        let Self { store, topics, .. } = self;
+
+        // Without operations on keys, the empty transaction succeeds and reports the revision.
+        let txn = request.txn.take().unwrap_or_default();
+        let mut response = TxnResponse::default();
+        let change_keys = || -> Result<bool, Error> {
+            response = store.txn_within(&txn, pairs_max, work_limit)?;
+            Ok(response.succeeded)
+        };
+
+        let appends = topics.transact(&request, proposal, change_keys)?;
+        Ok(TransactResponse { txn: Some(response), appends })
     }
 
     /// Replaces the published attributes of a member.
@@ -474,6 +507,12 @@ impl Data {
     }
 }
 
+/// Runs an operation that cannot fail and returns no data.
+fn done(operation: impl FnOnce()) -> Response {
+    operation();
+    DONE
+}
+
 impl RawStateMachine for ServerState {
     type Reply = Reply;
 
@@ -498,10 +537,11 @@ impl RawStateMachine for ServerState {
 
     fn set_version(&mut self, version: Version) {
         self.version = version;
+        self.data.topics.set_rules(rules_of(version.release));
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
-        entry::is_short(command)
+        entry::is_short(command, self.topics())
     }
 
     fn maintain(&mut self) -> bool {

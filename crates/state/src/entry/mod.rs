@@ -14,15 +14,21 @@ use prost::Message;
 use quorate_auth::{Access, Identity, View};
 use quorate_proto::entry::entry::Caller;
 use quorate_proto::entry::{self as proto, Empty, Session};
+use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_queue::Topics;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_store::is_short_txn;
 
+use crate::jobs::{SHORT_MESSAGES_MAX, is_short_take, is_short_transact};
 use crate::{Error, Operation, Request};
 
 /// The first byte of an encoded put: field 4, which has a length. The fields of the caller and the
 /// session have lower bytes, and the other operations have higher ones.
 const PUT_KEY: u8 = 4 << 3 | 2;
+
+/// The first byte of the topics' maximum usage: field 13, which is a varint.
+const TOPICS_USAGE_MAX_KEY: u8 = 13 << 3;
 
 /// The first byte of the reserved steps: field 14, which is a varint.
 const STEPS_RESERVED_KEY: u8 = 14 << 3;
@@ -30,7 +36,8 @@ const STEPS_RESERVED_KEY: u8 = 14 << 3;
 /// The first byte of an encoded time: field 15, which is a varint.
 const TIME_KEY: u8 = 15 << 3;
 
-/// One change to the state. The estimates of its memory are in `growth.rs`.
+/// One change to the state. The estimates of its memory are in `growth.rs`, and its rules for
+/// topics in `jobs.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     /// The caller, whose rights apply checks.
@@ -40,6 +47,9 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
+    /// The usage that all topics together may reach by the entry's appends. Apply must not depend
+    /// on a local quota, so the proposer derives this from its own. It needs version 0.3.
+    pub topics_usage_max: Option<u64>,
     /// The steps that the proposer's admission has reserved for a transaction. Apply rejects it if
     /// it needs more, so that no client can cheat the estimate. It needs version 0.3.
     pub steps_reserved: Option<u64>,
@@ -102,6 +112,7 @@ impl From<Operation> for Entry {
             principal,
             session: None,
             is_over_quota: false,
+            topics_usage_max: None,
             steps_reserved: None,
             time: None,
             operation,
@@ -121,6 +132,7 @@ impl Entry {
         let header = proto::Entry {
             caller: self.principal.to_caller(),
             session: self.session.map(|header| to_session(header, self.is_over_quota)),
+            topics_usage_max: self.topics_usage_max,
             steps_reserved: self.steps_reserved,
             time: self.time,
             operation: None,
@@ -155,15 +167,32 @@ impl Entry {
             return Err(Error::Malformed);
         }
 
-        let operation = entry.operation.ok_or(Error::Malformed)?;
-        let steps_reserved = entry.steps_reserved;
-        Ok(Self { principal, session, is_over_quota, steps_reserved, time: entry.time, operation })
+        Ok(Self {
+            principal,
+            session,
+            is_over_quota,
+            topics_usage_max: entry.topics_usage_max,
+            steps_reserved: entry.steps_reserved,
+            time: entry.time,
+            operation: entry.operation.ok_or(Error::Malformed)?,
+        })
     }
 
     /// Returns the time of an encoded entry, without decoding its operation.
     #[must_use]
     pub fn time_of(bytes: &[u8]) -> Option<u64> {
         split(bytes).time
+    }
+
+    /// Returns the entry's transaction over keys, if it has one.
+    #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation has a transaction")]
+    pub fn txn(&self) -> Option<&TxnRequest> {
+        match &self.operation {
+            Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => Some(txn),
+            Operation::Transact(request) => request.txn.as_ref(),
+            _ => None,
+        }
     }
 
     /// Returns the rights that the caller needs. An operation that no client can request is public.
@@ -178,11 +207,20 @@ impl Entry {
             Operation::LeaseGrant(_) | Operation::NewLease(_) => Access::AnyUser,
             Operation::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
 
-            Operation::CreateTopic(create) => Access::WriteTopic(&create.topic),
+            Operation::CreateTopic(create) => {
+                Access::of_settings(&create.topic, create.settings.as_ref())
+            }
+            Operation::UpdateTopic(update) => {
+                Access::of_settings(&update.topic, update.settings.as_ref())
+            }
             Operation::DeleteTopic(delete) => Access::WriteTopic(&delete.topic),
             Operation::Append(append) => Access::WriteTopic(&append.topic),
             Operation::Take(take) | Operation::TakeWait(take) => Access::TakeFromTopic(&take.topic),
             Operation::Ack(ack) => Access::WriteTopic(&ack.topic),
+            Operation::Extend(extend) => Access::WriteTopic(&extend.topic),
+            Operation::Nack(nack) => Access::WriteTopic(&nack.topic),
+            Operation::Redrive(redrive) => Access::TakeFromTopic(&redrive.topic),
+            Operation::Transact(request) => Access::Transact(request),
 
             Operation::Auth(command) => match quorate_auth::Command::try_from(command) {
                 Ok(command) => command.access(),
@@ -194,6 +232,7 @@ impl Entry {
 
             Operation::Expire(_)
             | Operation::Redeliver(_)
+            | Operation::Tick(_)
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
@@ -220,9 +259,10 @@ impl Entry {
     }
 }
 
-/// Returns whether an encoded entry is certain to access only a few keys. A put is not decoded.
+/// Returns whether an encoded entry is certain to access only a few keys and messages. A put is not
+/// decoded.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the apply thread is right for any operation")]
-pub(crate) fn is_short(bytes: &Bytes) -> bool {
+pub(crate) fn is_short(bytes: &Bytes, topics: &Topics) -> bool {
     let encoded_operation = split(bytes).operation;
     if encoded_operation.first() == Some(&PUT_KEY) {
         return true;
@@ -237,6 +277,11 @@ pub(crate) fn is_short(bytes: &Bytes) -> bool {
         Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
             is_short_txn(&txn)
         }
+        Operation::Append(append) => append.messages.len() <= SHORT_MESSAGES_MAX,
+        Operation::Take(take) | Operation::TakeWait(take) => is_short_take(&take, topics),
+        Operation::Ack(ack) => ack.deliveries.len() <= SHORT_MESSAGES_MAX,
+        Operation::Extend(extend) => extend.deliveries.len() <= SHORT_MESSAGES_MAX,
+        Operation::Transact(request) => is_short_transact(&request),
         _ => false,
     }
 }
@@ -261,6 +306,7 @@ fn split(mut bytes: &[u8]) -> SplitEntry<'_> {
         bytes = rest;
     }
 
+    take_number(&mut bytes, TOPICS_USAGE_MAX_KEY);
     take_number(&mut bytes, STEPS_RESERVED_KEY);
     let time = take_number(&mut bytes, TIME_KEY);
     SplitEntry { time, operation: bytes }

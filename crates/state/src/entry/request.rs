@@ -84,6 +84,12 @@ requests! {
     Take(v1::TakeRequest) -> Take(v1::TakeResponse);
     Ack(v1::AckRequest) -> Ack(v1::AckResponse);
     Redeliver(v1::Redelivery);
+    UpdateTopic(v1::UpdateTopicRequest) -> UpdateTopic(v1::UpdateTopicResponse);
+    Extend(v1::ExtendRequest) -> Extend(v1::ExtendResponse);
+    Nack(v1::NackRequest) -> Nack(v1::NackResponse);
+    Redrive(v1::RedriveRequest) -> Redrive(v1::RedriveResponse);
+    Transact(v1::TransactRequest) -> Transact(v1::TransactResponse);
+    Tick(v1::Tick);
 
     Publish(entry::Publish);
     RaiseAlarm(entry::RaiseAlarm);

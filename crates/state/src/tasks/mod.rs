@@ -9,6 +9,7 @@ mod expiry;
 mod memory;
 mod quota;
 mod redelivery;
+mod ticker;
 
 use std::fmt;
 use std::time::Duration;
@@ -20,6 +21,7 @@ pub use self::expiry::{LeaseExpiry, TimerRound};
 pub use self::memory::{MemoryCheck, MemorySample};
 pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Usage};
 pub use self::redelivery::Redelivery;
+pub use self::ticker::Ticker;
 use crate::{Alarms, Operation};
 
 /// A background task of one member.

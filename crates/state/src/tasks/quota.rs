@@ -59,6 +59,9 @@ const OVERSHOOT_DIVISOR: u64 = 8;
 /// The divisor of the quota that yields the memory of tombstones above which checkpoints start.
 const TOMBSTONES_DIVISOR: u64 = 4;
 
+/// The divisor of the space that other data leaves, which yields the share of the topics.
+const TOPICS_DIVISOR: u64 = 2;
+
 /// A member's quota, and the estimated memory of its state. All sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -101,6 +104,17 @@ impl Usage {
     /// Returns the part of [`Self::used`] that no compaction frees.
     pub(super) fn live(self) -> u64 {
         self.used().saturating_sub(self.history)
+    }
+
+    /// Returns the usage that all topics together may reach by appends, if they use `topics_usage`
+    /// now. They get half of the space that other data leaves in the smallest quota.
+    ///
+    /// The history does not count, because it gives way.
+    #[must_use]
+    pub fn topics_usage_max(self, topics_usage: u64, voter_quotas: &[u64]) -> u64 {
+        let limit = voter_quotas.iter().copied().fold(self.limit, u64::min);
+        let other_usage = self.live().saturating_sub(topics_usage);
+        limit.saturating_sub(other_usage) / TOPICS_DIVISOR
     }
 
     /// Returns whether the state exceeds the quota.

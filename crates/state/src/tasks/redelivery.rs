@@ -3,8 +3,11 @@
 //! Every member starts a timer when it sees a new delivery, so a change of leaders restarts no
 //! timer. Only the leader proposes redeliveries.
 //!
-//! **Invariant:** no redelivery is early. A timer starts after its take was committed, and nothing
-//! can extend a delivery. A late proposal by a former leader is therefore correct or has no effect.
+//! A timer has the number of its delivery. An extension replaces it with a timer of a new number,
+//! which this task treats like another delivery.
+//!
+//! **Invariant:** no redelivery is early. A timer starts after its command was committed, and never
+//! changes. A late proposal by a former leader is therefore correct or has no effect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -76,7 +79,7 @@ impl Task for Redelivery {
 impl Redelivery {
     /// Starts a timer for each new delivery.
     fn start_timers(&mut self, topics: &Reader, clock: impl FnOnce() -> Duration) {
-        let deliveries = topics.deliveries_after(self.last_delivery);
+        let deliveries = topics.timers_after(self.last_delivery);
 
         // Read the clock afterwards, so that no timer starts before its delivery.
         let now = clock();
@@ -93,7 +96,7 @@ impl Redelivery {
             return;
         }
 
-        self.timers.retain(|timer| topics.is_in_flight(timer.delivery));
+        self.timers.retain(|timer| topics.has_timer(timer.delivery));
         self.timers_kept = self.timers.len();
     }
 
@@ -105,7 +108,7 @@ impl Redelivery {
 
         let mut deliveries = Vec::new();
         for timer in batch {
-            if topics.is_in_flight(timer.delivery) {
+            if topics.has_timer(timer.delivery) {
                 deliveries.push(timer.delivery);
             } else {
                 self.timers.remove(&timer);
@@ -117,16 +120,18 @@ impl Redelivery {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
+    use quorate_proto::v1::{
+        AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, TakeRequest,
+    };
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;
 
     fn deliver(member: &mut Member, ack_within_ms: u64) {
         let topic = || "t".to_owned();
-        member.apply(Operation::CreateTopic(CreateTopicRequest { topic: topic() }));
+        member.apply(Operation::CreateTopic(CreateTopicRequest { topic: topic(), settings: None }));
         let messages = vec!["m".into()];
-        member.apply(Operation::Append(AppendRequest { topic: topic(), messages }));
+        member.apply(Operation::Append(AppendRequest { topic: topic(), messages, delay_ms: 0 }));
         member.apply(Operation::Take(TakeRequest { topic: topic(), max: 1, ack_within_ms }));
     }
 
@@ -177,6 +182,23 @@ mod tests {
 
         member.leader_term = Some(2);
         assert_eq!(member.step(&mut task, Event::Woken), redeliver(&[1]));
+    }
+
+    #[test]
+    fn an_extension_replaces_the_timer_and_defeats_a_late_redelivery() {
+        let mut member = Member::leader();
+        let mut task = Redelivery::default();
+        deliver(&mut member, 100);
+        assert_eq!(step_at(&mut member, &mut task, 0, Event::Woken), sleep_until(100));
+        assert_eq!(step_at(&mut member, &mut task, 100, Event::Woken), redeliver(&[1]));
+
+        // The extension reaches the log before the redelivery.
+        let extend = ExtendRequest { topic: "t".into(), deliveries: vec![1], ack_within_ms: 50 };
+        member.apply(Operation::Extend(extend));
+        member.apply(Operation::Redeliver(v1::Redelivery { deliveries: vec![1] }));
+
+        assert_eq!(step_at(&mut member, &mut task, 110, Event::Applied), sleep_until(160));
+        assert_eq!(step_at(&mut member, &mut task, 160, Event::Woken), redeliver(&[2]));
     }
 
     #[test]

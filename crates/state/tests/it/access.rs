@@ -4,9 +4,12 @@ use bytes::Bytes;
 use quorate_auth::{Command as Users, Error, PasswordHash};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{ActivateAlarm, Publish, RaiseAlarm};
-use quorate_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
+};
 use quorate_proto::lessor::Expiry;
-use quorate_proto::v1::{CreateTopicRequest, Redelivery};
+use quorate_proto::v1::{AckRequest, CreateTopicRequest, Redelivery, TransactRequest};
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{RawStateMachine, ReplyMode};
@@ -103,7 +106,7 @@ fn headers() -> [RequestHeader; 2] {
 #[test]
 fn after_enabling_only_the_commands_of_members_need_no_user() {
     let compact = CompactionRequest::default();
-    let topic = CreateTopicRequest { topic: "t".into() };
+    let topic = CreateTopicRequest { topic: "t".into(), settings: None };
     let state = assert_outcomes([
         (plain(put("k", 0)), Ok(2)),
         (entry(Principal::Anonymous, Some(headers()[0]), Users::Enable), Ok(0)),
@@ -141,6 +144,24 @@ fn an_entry_is_checked_at_its_position_in_the_log() {
         (by("bob", put("k", 0)), Ok(4)),
         change_password("root"),
         (by("root", Users::Disable), Err(Error::OldRevision)),
+    ]);
+}
+
+#[test]
+fn a_transaction_with_topics_needs_the_rights_for_all_its_parts() {
+    let writing = |key| {
+        let success = vec![RequestOp { request: Some(RequestPut(put(key, 0))) }];
+        let txn = Some(TxnRequest { success, ..TxnRequest::default() });
+        TransactRequest { txn, ..TransactRequest::default() }
+    };
+    let acks = vec![AckRequest { topic: "t".into(), deliveries: vec![1] }];
+
+    assert_outcomes([
+        system(Users::Enable),
+        (by("ann", writing("k")), Ok(0)),
+        (by("ann", writing("z")), DENIED),
+        (by("ann", TransactRequest { acks, ..writing("k") }), DENIED),
+        (plain(TransactRequest::default()), ANONYMOUS),
     ]);
 }
 

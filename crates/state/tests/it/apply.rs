@@ -9,7 +9,9 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, DeleteTopicRequest, TakeRequest};
+use quorate_proto::v1::{
+    AppendRequest, CreateTopicRequest, DeleteTopicRequest, TakeRequest, TransactRequest,
+};
 use quorate_queue::check::{MESSAGE_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
 use quorate_replica::{RawStateMachine, ReplyMode};
@@ -109,7 +111,9 @@ fn the_deepest_valid_transaction_can_be_decoded_and_repeated() {
     });
     let valid = nested.take_while(|txn| check::txn(txn, check::Limits::default()).is_ok());
     let txn = valid.last().unwrap();
-    for body in [keyed(1, txn.clone()), keyed(1, LeasedTxn { ttl: 5, txn, random: 1 })] {
+    let with_topics = TransactRequest { txn: Some(txn.clone()), ..TransactRequest::default() };
+    let leased = LeasedTxn { ttl: 5, txn: txn.clone(), random: 1 };
+    for body in [keyed(1, txn), keyed(1, leased), keyed(1, with_topics)] {
         let replies = apply(&mut ServerState::default(), &[body.clone(), body]);
         assert!(replies[0].is_ok() && replies[0] == replies[1]);
     }
@@ -174,7 +178,8 @@ fn only_an_empty_reply_to_a_waiting_consumer_is_not_saved() {
     let waiting = keyed(1, TakeWait(take(1, 0)));
     let taking = keyed(2, take(1, 0));
     apply(&mut state, &[waiting.clone(), taking.clone()]);
-    let append = plain(AppendRequest { topic: "t".into(), messages: vec!["m".into(); 3] });
+    let append =
+        plain(AppendRequest { topic: "t".into(), messages: vec!["m".into(); 3], delay_ms: 0 });
     let replies = apply(&mut state, &[append, waiting.clone(), waiting, taking]);
     assert_eq!(TakeWait::response(replies[1].clone().unwrap()).unwrap().messages.len(), 1);
     assert_eq!(replies[2..], [replies[1].clone(), Ok(Response::Take(Default::default()))]);
@@ -255,8 +260,8 @@ fn the_usage_survives_a_restore_and_returns_to_zero() {
         plain(put("k", 7)),
         plain(put("k", 0)),
         plain(put("k", 7)),
-        plain(CreateTopicRequest { topic: topic() }),
-        plain(AppendRequest { topic: topic(), messages }),
+        plain(CreateTopicRequest { topic: topic(), settings: None }),
+        plain(AppendRequest { topic: topic(), messages, delay_ms: 0 }),
     ] {
         let before = state.usage();
         apply(&mut state, &[body]);

@@ -59,8 +59,9 @@ pub(crate) fn apply(state: &mut ServerState, bodies: &[Bytes]) -> Vec<Reply> {
 /// Returns a state whose topic `t` has these messages.
 pub(crate) fn with_messages(messages: Vec<Bytes>) -> ServerState {
     let mut state = ServerState::default();
-    let create = CreateTopicRequest { topic: "t".into() };
-    apply(&mut state, &[plain(create), plain(AppendRequest { topic: "t".into(), messages })]);
+    let create = CreateTopicRequest { topic: "t".into(), settings: None };
+    let append = AppendRequest { topic: "t".into(), messages, delay_ms: 0 };
+    apply(&mut state, &[plain(create), plain(append)]);
     state
 }
 

@@ -30,12 +30,18 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Returns an entry of each kind, with its encoding.
 pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
+    [first_entries(), job_entries()].concat()
+}
+
+/// Returns the entries that are not a part of jobs.
+pub(crate) fn first_entries() -> Vec<(Entry, &'static str)> {
     let topic = || "t".to_owned();
     let write = || Entry::new(put("k", 0));
     let take = || v1::TakeRequest { topic: topic(), max: 7, ack_within_ms: 0 };
     let key = RequestHeader::of_key(ClientId::new(1 << 64 | 2));
     let session = RequestHeader { sequence: 5, acknowledged: 3, since: Some(Index::ZERO), ..key };
-    let append = v1::AppendRequest { topic: topic(), messages: vec!["m".into()] };
+    let append = v1::AppendRequest { topic: topic(), messages: vec!["m".into()], delay_ms: 0 };
+    let ack = v1::AckRequest { topic: topic(), deliveries: vec![7] };
     let leased = LeasedTxn { ttl: 5, txn: Default::default(), random: 1 };
     let permission = Some(Permission { perm_type: 1, key: "k".into(), range_end: "".into() });
     vec![
@@ -66,14 +72,11 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
         (Entry::new(leased), "520d 0805 1200 790100000000000000"),
         (Entry::new(etcd::LeaseRevokeRequest { id: 7 }), "5a02 0807"),
         (Entry::new(Expiry { term: 1, ..Expiry::default() }), "6202 0801"),
-        (Entry::new(v1::CreateTopicRequest { topic: topic() }), "a20103 0a0174"),
+        (Entry::new(v1::CreateTopicRequest { topic: topic(), settings: None }), "a20103 0a0174"),
         (Entry::new(append), "b20106 0a0174 12016d"),
         (Entry::new(take()), "ba0105 0a0174 1007"),
         (Entry::new(TakeWait(take())), "c20105 0a0174 1007"),
-        (
-            Entry::new(v1::AckRequest { topic: topic(), deliveries: vec![7] }),
-            "ca0106 0a0174 120107",
-        ),
+        (Entry::new(ack), "ca0106 0a0174 120107"),
         (Entry::new(v1::Redelivery { deliveries: vec![7] }), "d20103 0a0107"),
         (Entry::new(v1::DeleteTopicRequest { topic: topic() }), "aa0103 0a0174"),
         (
@@ -104,6 +107,45 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
     ]
 }
 
+/// Returns the entries for jobs, which need cluster version 0.3.
+pub(crate) fn job_entries() -> Vec<(Entry, &'static str)> {
+    let topic = || "t".to_owned();
+    let settings = Some(v1::TopicSettings {
+        max_deliveries: Some(3),
+        dead_letter_topic: Some("d".into()),
+        max_bytes: Some(5),
+        max_age_ms: Some(7),
+    });
+    let cleared = Some(v1::TopicSettings { max_bytes: Some(0), ..Default::default() });
+    let create = v1::CreateTopicRequest { topic: topic(), settings: cleared };
+    let update = v1::UpdateTopicRequest { topic: topic(), settings };
+
+    let append =
+        |delay_ms| v1::AppendRequest { topic: topic(), messages: vec!["m".into()], delay_ms };
+    let delayed = Entry { topics_usage_max: Some(9), time: Some(7), ..Entry::new(append(5)) };
+
+    let extend = v1::ExtendRequest { topic: topic(), deliveries: vec![7], ack_within_ms: 9 };
+    let nack =
+        v1::NackRequest { topic: topic(), deliveries: vec![7], delay_ms: 5, is_unprocessed: true };
+    let transact = v1::TransactRequest {
+        txn: Some(etcd::TxnRequest::default()),
+        acks: vec![v1::AckRequest { topic: topic(), deliveries: vec![7] }],
+        appends: vec![append(0)],
+    };
+    let tick = v1::Tick { previous: 1, clock: 2, revision: 3, term: 4 };
+
+    vec![
+        (Entry::new(create), "a20107 0a0174 1202 1800"),
+        (delayed, "6809 7807 b20108 0a0174 12016d 1805"),
+        (Entry::new(update), "9a030e 0a0174 1209 0803 120164 1805 2007"),
+        (Entry::new(extend), "a20308 0a0174 120107 1809"),
+        (Entry::new(nack), "aa030a 0a0174 120107 1805 2001"),
+        (Entry::new(v1::RedriveRequest { topic: topic(), max: 7 }), "b20305 0a0174 1007"),
+        (Entry::new(transact), "ba0312 0a00 1206 0a0174 120107 1a06 0a0174 12016d"),
+        (Entry::new(tick), "c20308 0801 1002 1803 2004"),
+    ]
+}
+
 #[test]
 fn the_encoding_of_entries_is_frozen() {
     for (entry, expected) in entries() {
@@ -125,6 +167,9 @@ fn saved(reply: Result<Response, Error>) -> String {
 fn the_encoding_of_saved_responses_is_frozen() {
     let header = Some(ResponseHeader { revision: 7, ..Default::default() });
     let leased = LeasedTxnResponse { lease: 1, txn: Default::default() };
+    let source = v1::DeadLetter { topic: "t".into(), id: 2, delivery_count: 3, reason: 1 };
+    let letter = v1::Message { id: 1, sent_at: 5, dead_letter: Some(source), ..Default::default() };
+    let taken = v1::TakeResponse { messages: vec![letter] };
     for (response, expected) in [
         (Response::Put(etcd::PutResponse { header, prev_kv: None }), "0a04 0a021807"),
         (Response::DeleteRange(Default::default()), "1200"),
@@ -140,6 +185,12 @@ fn the_encoding_of_saved_responses_is_frozen() {
         (Response::TakeWait(Default::default()), "6200"),
         (Response::Ack(Default::default()), "6a00"),
         (Response::Done(Empty {}), "7200"),
+        (Response::Take(taken), "5a11 0a0f 0801 2805 3209 0a0174 1002 1803 2001"),
+        (Response::UpdateTopic(Default::default()), "7a00"),
+        (Response::Extend(Default::default()), "820100"),
+        (Response::Nack(Default::default()), "8a0100"),
+        (Response::Redrive(Default::default()), "920100"),
+        (Response::Transact(Default::default()), "9a0100"),
     ] {
         assert_eq!(saved(Ok(response)), expected.replace(' ', ""));
     }
@@ -151,7 +202,8 @@ fn the_encoding_of_saved_errors_is_frozen() {
         LeaseNotFound LeaseProvided Malformed TooManyOps ValueProvided WritesInRead ReplyTooLarge \
         TooDeep LeaseExists LeaseTtlTooLarge TooCostly";
     let queue = "Exists NotFound EmptyName LongName NoMessages TooManyMessages MessageTooLarge \
-        TooManyTopics AckTime AckCount TooManyInFlight";
+        TooManyTopics AckTime AckCount TooManyInFlight Delay MaxAge NoDeadLetterTopic \
+        OwnDeadLetterTopic DeadLetterTopicInUse TopicFull TopicsFull DeliveryLost TooManyTopicOps";
     let auth = "RootUserNotFound RootRoleNotGranted UserExists UserEmpty UserNotFound RoleExists \
         RoleNotFound RoleEmpty AuthFailed NoPasswordUser PermissionNotGiven PermissionDenied \
         RoleNotGranted PermissionNotGranted NotEnabled InvalidToken InvalidManagement OldRevision \
@@ -174,7 +226,7 @@ fn the_encoding_of_saved_errors_is_frozen() {
 #[test]
 fn an_invalid_saved_reply_is_rejected() {
     for bytes in
-        [&b""[..], b"\x0a", b"\x7a\0", b"\xa0\x01\x7f", b"\x72\0\xa0\x01\0", b"\x0a\x01\xff"]
+        [&b""[..], b"\x0a", b"\xfa\x7f\0", b"\xa0\x01\x7f", b"\x72\0\xa0\x01\0", b"\x0a\x01\xff"]
     {
         assert_eq!(Saved::load(bytes), None, "{bytes:?}");
     }

@@ -6,6 +6,7 @@ mod access;
 mod apply;
 mod fixture;
 mod format;
+mod jobs;
 mod schema;
 mod snapshot;
 mod work;

@@ -1,0 +1,196 @@
+//! Tests of the entries for jobs: their cluster version, transactions, space and short batches.
+
+use bytes::Bytes;
+use quorate_proto::entry::RaiseAlarm;
+use quorate_proto::etcdserverpb::compare::TargetUnion;
+use quorate_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut};
+use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, request_op};
+use quorate_proto::v1::{
+    AckRequest, AckResponse, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest,
+    Redelivery, RedriveRequest, TakeRequest, Tick, TransactRequest, UpdateTopicRequest,
+};
+use quorate_queue::Error::{DeliveryLost, Exists, TopicsFull};
+use quorate_replica::sessions::{ClientId, RequestHeader};
+use quorate_replica::{RawStateMachine, ReplyMode, Version};
+use quorate_state::tasks::Usage;
+use quorate_state::{Entry, Error, RELEASE_WITH_JOBS, Request, Response, ServerState};
+use quorate_store::Error::{LeaseNotFound, Underestimated};
+
+use crate::fixture::{apply, commands, keyed, plain, put, with_messages};
+use crate::format::{first_entries, job_entries};
+
+const WITH_JOBS: Version = Version { release: RELEASE_WITH_JOBS, machine: 0 };
+
+/// Returns a state whose topic `t` has one message, which is in flight as delivery 1.
+fn running(version: Version) -> ServerState {
+    let mut state = with_messages(vec!["job".into()]);
+    state.set_version(version);
+    apply(&mut state, &[plain(take(1))]);
+    state
+}
+
+fn take(max: u32) -> TakeRequest {
+    TakeRequest { topic: "t".into(), max, ack_within_ms: 1000 }
+}
+
+fn ack(deliveries: Vec<u64>) -> AckRequest {
+    AckRequest { topic: "t".into(), deliveries }
+}
+
+fn append(count: usize) -> AppendRequest {
+    AppendRequest { topic: "t".into(), messages: vec!["m".into(); count], delay_ms: 0 }
+}
+
+fn txn(request: request_op::Request) -> TxnRequest {
+    TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }
+}
+
+/// Returns a transaction that also acknowledges a delivery, and appends two messages.
+fn finish(txn: TxnRequest, delivery: u64) -> TransactRequest {
+    TransactRequest { txn: Some(txn), acks: vec![ack(vec![delivery])], appends: vec![append(2)] }
+}
+
+fn delete_all() -> request_op::Request {
+    RequestDeleteRange(DeleteRangeRequest {
+        key: "a".into(),
+        range_end: "z".into(),
+        prev_kv: false,
+    })
+}
+
+#[test]
+fn exactly_the_new_entries_need_the_new_release() {
+    assert!(first_entries().iter().all(|(entry, _)| !entry.needs_jobs()));
+    assert!(job_entries().iter().all(|(entry, _)| entry.needs_jobs()));
+}
+
+#[test]
+fn a_late_acknowledgement_counts_only_from_the_new_release() {
+    for (version, unknown) in [(Version::FIRST, vec![1]), (WITH_JOBS, vec![])] {
+        let bodies = [plain(Redelivery { deliveries: vec![1] }), plain(ack(vec![1]))];
+        let replies = apply(&mut running(version), &bodies);
+        assert_eq!(replies[1], Ok(Response::Ack(AckResponse { unknown })));
+    }
+}
+
+#[test]
+fn a_transaction_that_fails_in_any_part_changes_nothing() {
+    let write = |lease| txn(RequestPut(put("k", lease)));
+    let target_union = Some(TargetUnion::Version(7));
+    let compare = vec![Compare { key: "k".into(), target_union, ..Compare::default() }];
+
+    let without_space = Entry { topics_usage_max: Some(0), ..Entry::new(finish(write(0), 1)) };
+    let mut deletions = txn(delete_all());
+    deletions.success.push(RequestOp { request: Some(delete_all()) });
+    let without_steps = Entry { steps_reserved: Some(1), ..Entry::new(finish(deletions, 1)) };
+
+    let mut state = running(WITH_JOBS);
+    let hashes = |state: &ServerState| [state.store().state_hash(), state.topics().state_hash()];
+    let before = hashes(&state);
+    for (body, expected) in [
+        (plain(finish(write(0), 2)), Error::Queue(DeliveryLost)),
+        (plain(finish(write(9), 1)), Error::Store(LeaseNotFound)),
+        (without_space.encode(), Error::Queue(TopicsFull)),
+        (without_steps.encode(), Error::Store(Underestimated)),
+    ] {
+        assert_eq!(apply(&mut state, &[body]), [Err(expected)]);
+    }
+
+    let mut replies = apply(&mut state, &[plain(finish(TxnRequest { compare, ..write(0) }, 1))]);
+    let response = TransactRequest::response(replies.remove(0).unwrap()).unwrap();
+    assert!(!response.txn.unwrap().succeeded && response.appends.is_empty());
+    assert_eq!(hashes(&state), before);
+}
+
+#[test]
+fn a_transaction_is_applied_once_and_alike_on_all_members() {
+    let body = keyed(1, finish(txn(RequestPut(put("k", 0))), 1));
+    let bodies = [body.clone(), body, plain(TransactRequest::default())];
+
+    let mut proposer = running(WITH_JOBS);
+    let replies = apply(&mut proposer, &bodies);
+    assert!(replies.iter().all(Result::is_ok) && replies[0] == replies[1]);
+
+    let topic = proposer.topics().reader().topic("t").unwrap();
+    assert_eq!((topic.length, topic.in_flight), (2, 0));
+    assert_eq!(proposer.store().status().revision, 2);
+
+    let mut follower = running(WITH_JOBS);
+    follower.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
+    assert_eq!(follower.digest(), proposer.digest());
+}
+
+#[test]
+fn the_space_for_topics_is_no_part_of_a_request() {
+    let session = Some(RequestHeader::of_key(ClientId::new(1)));
+    let attempts = [Some(1 << 20), Some(0), None].map(|topics_usage_max| {
+        Entry { session, topics_usage_max, time: Some(7), ..Entry::new(append(1)) }.encode()
+    });
+
+    let replies = apply(&mut running(WITH_JOBS), &attempts);
+    assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]));
+    assert!(attempts.iter().all(|attempt| Entry::time_of(attempt) == Some(7)));
+}
+
+#[test]
+fn topics_get_half_of_the_space_that_live_data_leaves_in_the_smallest_quota() {
+    let empty = Usage::default().used();
+    let usage = Usage { limit: empty + 1000, data: 900, history: 300, ..Usage::default() };
+
+    assert_eq!(usage.topics_usage_max(400, &[]), 400);
+    assert_eq!(usage.topics_usage_max(400, &[empty + 600, u64::MAX]), 200);
+    assert_eq!(usage.topics_usage_max(400, &[1]), 0);
+}
+
+#[test]
+fn an_alarm_stops_only_producers() {
+    let topic = || "t".to_owned();
+    let mut state = running(WITH_JOBS);
+    apply(&mut state, &[plain(RaiseAlarm { member: 1, quota: 1 })]);
+
+    let storing = TransactRequest { appends: vec![], ..finish(txn(RequestPut(put("k", 0))), 1) };
+    let rejected = [plain(append(1)), plain(finish(TxnRequest::default(), 1)), plain(storing)];
+    assert_eq!(apply(&mut state, &rejected), vec![Err(Error::NoSpace); 3]);
+
+    let accepted = [
+        plain(UpdateTopicRequest { topic: topic(), settings: None }),
+        plain(ExtendRequest { topic: topic(), deliveries: vec![1], ack_within_ms: 1 }),
+        plain(NackRequest { topic: topic(), deliveries: vec![9], ..NackRequest::default() }),
+        plain(RedriveRequest { topic: topic(), max: 0 }),
+        plain(Tick::default()),
+        plain(TransactRequest { appends: vec![], ..finish(txn(delete_all()), 1) }),
+    ];
+    assert!(apply(&mut state, &accepted).iter().all(Result::is_ok));
+}
+
+#[test]
+fn an_alarm_hides_an_existing_topic_only_before_the_new_release() {
+    let create = |topic: &str| plain(CreateTopicRequest { topic: topic.into(), settings: None });
+    let bodies = [plain(RaiseAlarm { member: 1, quota: 1 }), create("t"), create("new")];
+
+    for (version, error) in [(Version::FIRST, Error::NoSpace), (WITH_JOBS, Error::Queue(Exists))] {
+        assert_eq!(apply(&mut running(version), &bodies)[1..], [Err(error), Err(Error::NoSpace)]);
+    }
+}
+
+#[test]
+fn a_short_entry_accesses_only_a_few_small_messages() {
+    let small = with_messages(vec!["m".into(); 100]);
+    for (body, expected) in [
+        (plain(append(8)), true),
+        (plain(append(9)), false),
+        (plain(take(8)), true),
+        (plain(take(9)), false),
+        (plain(ack(vec![1; 8])), true),
+        (plain(ack(vec![1; 9])), false),
+        (plain(finish(txn(RequestPut(put("k", 0))), 1)), true),
+        (plain(finish(txn(delete_all()), 1)), false),
+        (plain(NackRequest::default()), false),
+        (plain(Tick::default()), false),
+    ] {
+        assert_eq!(small.is_short(&body), expected, "{:?}", Entry::decode(&body));
+    }
+
+    let large = with_messages(vec![Bytes::from(vec![7; 100_000])]);
+    assert!(!large.is_short(&plain(take(1))));
+}
