@@ -2,16 +2,19 @@
 //!
 //! # Blocking takes
 //!
-//! A *take* removes and returns the oldest messages of a topic. A blocking take is proposed
-//! immediately, as the command `TakeWait`. If the topic is empty, the client's session does not
-//! save the empty reply ([`TakeWait`]). Once a message arrives, the server
-//! can therefore propose the take again with the same sequence number. If an earlier attempt
-//! already consumed messages, a retry at any member returns them without waiting.
+//! A *take* removes and returns the oldest messages of a topic. A blocking take is proposed as the
+//! command `TakeWait`. If the topic is empty, the client's session does not save the empty reply
+//! ([`TakeWait`]). Once a message arrives, the server can therefore propose the take again with the
+//! same sequence number.
 //!
-//! At the deadline, the server *closes* the request by proposing a plain `Take` with the same
-//! sequence number. The session saves this reply even if it is empty. Without this step, an attempt
-//! still waiting at another member could consume a message after the client received an empty
-//! response.
+//! A request that may be a retry is proposed immediately. If an earlier attempt already consumed
+//! messages, it returns them without waiting. Any other request is proposed only once the topic has
+//! a message, so an idle consumer writes nothing to the log.
+//!
+//! At the deadline, the server *closes* a request that it has proposed. It proposes a plain `Take`
+//! with the same sequence number, whose reply the session saves even if it is empty. Without this
+//! step, an attempt still waiting at another member could consume a message after the client
+//! received an empty response.
 //!
 //! For each sequence number, the session saves the reply of either `TakeWait` or `Take`. If one of
 //! these commands fails with `Reused`, the server proposes the other command to fetch the saved
@@ -23,9 +26,11 @@ use std::time::Duration;
 use quorate_auth::Access;
 use quorate_proto::v1::{
     AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
-    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, LenRequest, LenResponse,
-    ListTopicsRequest, ListTopicsResponse, PeekRequest, PeekResponse, TakeRequest, TakeResponse,
-    TakeWaitRequest,
+    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
+    LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse, NackRequest, NackResponse,
+    PeekRequest, PeekResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse,
+    TakeWaitRequest, Topic, TopicSettings, TransactRequest, TransactResponse, UpdateTopicRequest,
+    UpdateTopicResponse,
 };
 use quorate_queue::check;
 use quorate_replica::sessions::{RequestHeader, SessionError};
@@ -42,13 +47,38 @@ use crate::member::waiters::{WAITER_BYTES, Waiter};
 /// The maximum wait of a blocking take, after which it returns no messages.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 
+/// The error for a peek that would ignore its `after_id`.
+const AFTER_ID_NEEDS_ALL_STATES: &str =
+    "quorate: after_id applies only to a list of all states; set all_states, or omit after_id";
+
+/// One topic, and the time from which the ages of its messages follow.
+#[derive(Debug)]
+pub(crate) struct ShownTopic {
+    pub(crate) topic: Topic,
+    /// The cluster's time in seconds since 1970, or 0 if it is unknown.
+    pub(crate) now: u64,
+}
+
 /// Creates a topic.
 pub(crate) async fn create_topic(
     call: &Call,
     session: Option<RequestHeader>,
-    request: CreateTopicRequest,
+    mut request: CreateTopicRequest,
 ) -> Result<CreateTopicResponse, Error> {
-    check::name(&request.topic)?;
+    check::settings(&request.topic, request.settings.as_ref())?;
+
+    // Empty settings have no effect, so they must not need a later cluster version.
+    request.settings = request.settings.filter(|settings| *settings != TopicSettings::default());
+    call.propose(session, request).await
+}
+
+/// Changes the settings of a topic.
+pub(crate) async fn update_topic(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: UpdateTopicRequest,
+) -> Result<UpdateTopicResponse, Error> {
+    check::settings(&request.topic, request.settings.as_ref())?;
     call.propose(session, request).await
 }
 
@@ -86,7 +116,7 @@ pub(crate) async fn take(
 pub(crate) async fn take_wait(
     call: &Call,
     session: Option<RequestHeader>,
-    TakeWaitRequest { topic, max, wait_ms, ack_within_ms }: TakeWaitRequest,
+    TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt }: TakeWaitRequest,
 ) -> Result<TakeResponse, Error> {
     let request = TakeRequest { topic, max, ack_within_ms };
     check::take(&request)?;
@@ -96,25 +126,34 @@ pub(crate) async fn take_wait(
     call.authorize(access).await?;
     let _charge = call.charge_waiter(WAITER_BYTES)?;
 
-    // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
+    // Only the session knows whether an earlier attempt has consumed messages.
+    let may_be_retry = session.is_some() && !is_first_attempt;
+
+    // Keep a woken waiter until the next check completes. If this request ends earlier, dropping
     // the waiter passes the wake-up to another request.
     let mut woken_by: Option<Waiter> = None;
+    let mut has_proposed = false;
 
     loop {
-        // Register before the take, so that a message that arrives right after it is not missed.
+        // Register before the check, so that a message that arrives right after it is not missed.
         let mut waiter = call.member.data.waiters.register(&request.topic);
 
-        let taken = match call.propose(session, TakeWait(request.clone())).await {
-            Ok(taken) => taken,
-            // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
-            // saved reply of that command.
-            Err(Error::Session(SessionError::Reused { .. })) => {
-                return call.propose(session, request).await;
-            }
-            Err(error) => return Err(error),
-        };
+        let mut taken = TakeResponse::default();
+        let is_first_check = woken_by.is_none();
+        if may_be_retry || !is_empty(call, &request.topic, is_first_check).await? {
+            has_proposed = true;
+            taken = match call.propose(session, TakeWait(request.clone())).await {
+                Ok(taken) => taken,
+                // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
+                // saved reply of that command.
+                Err(Error::Session(SessionError::Reused { .. })) => {
+                    return call.propose(session, request.clone()).await;
+                }
+                Err(error) => return Err(error),
+            };
+        }
 
-        // This take has used the wake-up, so it must not pass to another request.
+        // This check has used the wake-up, so it must not pass to another request.
         if let Some(previous) = woken_by.take() {
             previous.finish();
         }
@@ -122,16 +161,41 @@ pub(crate) async fn take_wait(
             return Ok(taken);
         }
 
-        // The topic is empty. A wake-up leads to another take, and all other events end the call.
+        // The topic is empty. A wake-up leads to another check, and all other events end the call.
         tokio::select! {
             woken = timeout_at(deadline, waiter.woken()) => match woken {
                 Ok(()) => woken_by = Some(waiter),
-                Err(_) => return close(call, session, request.clone()).await,
+                Err(_) if has_proposed => return close(call, session, request.clone()).await,
+                Err(_) => return Ok(taken),
             },
             error = call.revocation(access) => return Err(error),
             error = call.member.drained() => return Err(error),
         }
     }
+}
+
+/// Returns whether a consumer may wait without a take. A missing topic is not empty, so that the
+/// take reports it.
+///
+/// An empty response needs one moment at which the topic was really empty, so the first check is
+/// linearizable. The local state is never older afterwards.
+async fn is_empty(call: &Call, topic: &str, is_first_check: bool) -> Result<bool, Error> {
+    let seems_empty = || call.member.data.topics.length(topic) == Ok(0);
+
+    // A take is correct in any state, so a busy consumer needs no read barrier.
+    if !seems_empty() {
+        return Ok(false);
+    }
+    if !is_first_check {
+        return Ok(true);
+    }
+
+    let is_serializable = false;
+    call.await_read(None, is_serializable).await?;
+    let is_empty = seems_empty();
+
+    call.authorize_read(Access::TakeFromTopic(topic)).await?;
+    Ok(is_empty)
 }
 
 /// Closes a blocking take whose deadline has passed.
@@ -164,6 +228,73 @@ pub(crate) async fn ack(
     call.propose(session, request).await
 }
 
+/// Gives deliveries a new time for their acknowledgement.
+pub(crate) async fn extend(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: ExtendRequest,
+) -> Result<ExtendResponse, Error> {
+    check::extend(&request)?;
+    call.propose(session, request).await
+}
+
+/// Ends deliveries, and returns their messages to the topic.
+pub(crate) async fn nack(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: NackRequest,
+) -> Result<NackResponse, Error> {
+    check::nack(&request)?;
+    call.propose(session, request).await
+}
+
+/// Returns the dead letters of a topic to it.
+pub(crate) async fn redrive(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: RedriveRequest,
+) -> Result<RedriveResponse, Error> {
+    check::name(&request.topic)?;
+    call.propose(session, request).await
+}
+
+/// Changes keys, acknowledges deliveries and appends messages atomically. It always needs a log
+/// entry, even if it only reads.
+pub(crate) async fn transact(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: TransactRequest,
+) -> Result<TransactResponse, Error> {
+    check::transact(&request)?;
+    if let Some(txn) = &request.txn {
+        quorate_store::check::txn(txn, call.member.settings.limits)?;
+    }
+
+    let mut response = call.propose(session, request).await?;
+    if let Some(txn) = &mut response.txn {
+        call.member.complete(&mut txn.header);
+    }
+    Ok(response)
+}
+
+/// Returns one topic, by a linearizable read.
+pub(crate) async fn show_topic(call: &Call, name: &str) -> Result<ShownTopic, Error> {
+    check::name(name)?;
+    let is_serializable = false;
+    call.await_read(None, is_serializable).await?;
+
+    let topic = call.member.data.topics.topic(name);
+
+    // A denial precedes the error of the read, which would reveal whether the topic exists.
+    call.authorize_read(Access::ReadTopic(name)).await?;
+    Ok(ShownTopic { topic: topic?, now: now(call) })
+}
+
+/// Returns the cluster's time in seconds since 1970, or 0 if it is unknown.
+fn now(call: &Call) -> u64 {
+    call.member.clock.now().map_or(0, |time| time.as_secs())
+}
+
 /// Returns the topics that the caller may read, in creation order.
 pub(crate) async fn list_topics(
     call: &Call,
@@ -173,7 +304,8 @@ pub(crate) async fn list_topics(
 
     let read = || {
         let topics = call.member.data.topics.clone();
-        let copy = move |_: &Reader| ListTopicsResponse { topics: topics.topics() };
+        let copy =
+            move |_: &Reader| ListTopicsResponse { topics: topics.topics(), ..Default::default() };
         call.read_long(&call.member.data.reader, copy)
     };
     let bytes = |list: &ListTopicsResponse| bytes_of_copies(list, list.topics.len());
@@ -188,16 +320,27 @@ pub(crate) async fn list_topics(
 
     let mut are_readable = are_readable.into_iter();
     list.topics.retain(|_| are_readable.next() == Some(true));
+
+    list.now = now(call);
+    list.usage_max = call.member.topics_usage_max().unwrap_or(0);
     Ok(list)
 }
 
-/// Returns the oldest messages of a topic without removing them.
+/// Returns the next messages of a topic, or those in all states, without removing them.
 pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekResponse, Error> {
     check::name(&request.topic)?;
+    if request.after_id > 0 && !request.all_states {
+        return Err(Error::Invalid(AFTER_ID_NEEDS_ALL_STATES.into()));
+    }
     call.await_read(None, request.serializable).await?;
 
     let read = || {
-        let messages = call.member.data.topics.peek(&request.topic, request.max);
+        let topics = &call.member.data.topics;
+        let messages = if request.all_states {
+            topics.list(&request.topic, request.after_id, request.max)
+        } else {
+            topics.peek(&request.topic, request.max)
+        };
         ready(messages.map(|messages| PeekResponse { messages }))
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());

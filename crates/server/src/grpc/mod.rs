@@ -47,12 +47,20 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/etcdserverpb.Lease/LeaseTimeToLive", |raw| raw.unary(leases::time_to_live)),
     ("/etcdserverpb.Lease/LeaseLeases", |raw| raw.unary(leases::list)),
     ("/quorate.v1.Queue/CreateTopic", |raw| raw.write(queue::create_topic)),
+    ("/quorate.v1.Queue/UpdateTopic", |raw| raw.write(queue::update_topic)),
     ("/quorate.v1.Queue/DeleteTopic", |raw| raw.write(queue::delete_topic)),
     ("/quorate.v1.Queue/ListTopics", |raw| raw.unary(queue::list_topics)),
     ("/quorate.v1.Queue/Append", |raw| raw.counting(Lists::Append).write(queue::append)),
     ("/quorate.v1.Queue/Take", |raw| raw.write(queue::take)),
     ("/quorate.v1.Queue/TakeWait", |raw| raw.write(queue::take_wait)),
     ("/quorate.v1.Queue/Ack", |raw| raw.counting(Lists::Ack).write(queue::ack)),
+    ("/quorate.v1.Queue/Extend", |raw| raw.counting(Lists::Ack).write(queue::extend)),
+    ("/quorate.v1.Queue/Nack", |raw| raw.counting(Lists::Ack).write(queue::nack)),
+    ("/quorate.v1.Queue/Redrive", |raw| raw.write(queue::redrive)),
+    (TRANSACT, |raw| {
+        let lists = Lists::Transact(raw.call.member.settings.limits);
+        raw.counting(lists).write(queue::transact)
+    }),
     ("/quorate.v1.Queue/Peek", |raw| raw.unary(queue::peek)),
     ("/quorate.v1.Queue/Len", |raw| raw.unary(queue::length)),
     ("/v3lockpb.Lock/Lock", |raw| raw.without_code().with_metadata(metadata::lock)),
@@ -102,6 +110,7 @@ const ADAPTERS: &[(&str, Adapter)] = &[
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";
+const TRANSACT: &str = "/quorate.v1.Queue/Transact";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
@@ -126,7 +135,7 @@ async fn serve_large(
     request: Request<Bytes>,
 ) -> Result<Response<Body>, Status> {
     // A transaction is the most costly request. A small one keeps etcd's order of errors.
-    if request.uri().path() == TXN {
+    if matches!(request.uri().path(), TXN | TRANSACT) {
         call.require_role().await?;
     }
 

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use quorate_proto::etcdserverpb::RequestOp;
-use quorate_queue::check::MESSAGES_MAX;
+use quorate_proto::v1::{AckRequest, AppendRequest};
+use quorate_queue::check::{MESSAGES_MAX, TOPIC_OPS_MAX};
 use quorate_store::check::{Limits, TXN_DEPTH_MAX};
 use tonic::Status;
 
@@ -34,8 +35,13 @@ const REQUEST_TXN: u32 = 4;
 /// The number of the list in `AppendRequest`.
 const MESSAGES: u32 = 2;
 
-/// The number of the list in `AckRequest`.
+/// The number of the list in `AckRequest`, `ExtendRequest` and `NackRequest`.
 const DELIVERIES: u32 = 2;
+
+// The numbers of the fields in `TransactRequest`.
+const TXN: u32 = 1;
+const ACKS: u32 = 2;
+const APPENDS: u32 = 3;
 
 /// The bit that is set in all bytes of a varint but the last.
 const VARINT_CONTINUES: u8 = 0x80;
@@ -45,7 +51,9 @@ const VARINT_CONTINUES: u8 = 0x80;
 pub(crate) enum Lists {
     Txn(Limits),
     Append,
+    /// Any request with a list of deliveries.
     Ack,
+    Transact(Limits),
 }
 
 impl Lists {
@@ -53,9 +61,10 @@ impl Lists {
     /// has too many elements.
     pub(crate) fn decoded_bytes(self, message: &[u8]) -> Result<usize, Status> {
         match self {
-            Self::Txn(limits) => txn_bytes(message, limits),
-            Self::Append => append_bytes(message),
-            Self::Ack => ack_bytes(message),
+            Self::Txn(limits) => txn_bytes(count_txn(message, 1)?, limits),
+            Self::Append => append_bytes(count_messages(message)?),
+            Self::Ack => ack_bytes(count_deliveries(message)?),
+            Self::Transact(limits) => transact_bytes(message, limits),
         }
     }
 }
@@ -98,10 +107,24 @@ fn all_fields(message: &[u8], predicate: impl Fn(Field<'_>) -> bool) -> bool {
     failures.is_ok_and(|failures| failures == 0)
 }
 
-/// Returns the memory for the comparisons and operations of a `TxnRequest`.
-fn txn_bytes(message: &[u8], limits: Limits) -> Result<usize, Status> {
-    let count = count_txn(message, 1)?;
+/// Returns the memory for all lists of a `TransactRequest`.
+fn transact_bytes(message: &[u8], limits: Limits) -> Result<usize, Status> {
+    let acks = sum_in(message, ACKS, |_| Ok(1))?;
+    let appends = sum_in(message, APPENDS, |_| Ok(1))?;
+    if acks.max(appends) > TOPIC_OPS_MAX {
+        return Err(Error::Queue(quorate_queue::Error::TooManyTopicOps).into());
+    }
+    let of_requests = acks * size_of::<AckRequest>() + appends * size_of::<AppendRequest>();
 
+    // The transaction may occur several times, and prost then merges its lists.
+    let of_keys = txn_bytes(sum_in(message, TXN, |txn| count_txn(txn, 1))?, limits)?;
+    let of_deliveries = ack_bytes(sum_in(message, ACKS, count_deliveries)?)?;
+    let of_messages = append_bytes(sum_in(message, APPENDS, count_messages)?)?;
+    Ok(of_requests + of_keys + of_deliveries + of_messages)
+}
+
+/// Returns the memory for `count` comparisons and operations.
+fn txn_bytes(count: usize, limits: Limits) -> Result<usize, Status> {
     // The configured limit applies to the longest list, which has at least the average length.
     let exceeds_configured_limit = count.div_ceil(TXN_LISTS) > limits.txn_ops_max;
     if exceeds_configured_limit && count > NESTED_OPS_MAX {
@@ -110,28 +133,29 @@ fn txn_bytes(message: &[u8], limits: Limits) -> Result<usize, Status> {
     Ok(count * size_of::<RequestOp>())
 }
 
-/// Returns the memory for the list of messages in an `AppendRequest`.
-fn append_bytes(message: &[u8]) -> Result<usize, Status> {
-    let count = sum_fields(message, |field| Ok(usize::from(field.number == MESSAGES)))?;
-
+/// Returns the memory for a list of `count` messages.
+fn append_bytes(count: usize) -> Result<usize, Status> {
     if count > MESSAGES_MAX {
         return Err(Error::Queue(quorate_queue::Error::TooManyMessages).into());
     }
     Ok(count * size_of::<Bytes>())
 }
 
-/// Returns the memory for the delivery numbers of an `AckRequest`.
-fn ack_bytes(message: &[u8]) -> Result<usize, Status> {
-    // The list may be packed, so one field can hold many numbers.
-    let count = sum_fields(message, |field| match field.number {
-        DELIVERIES => Ok(count_varints(field.value)),
-        _ => Ok(0),
-    })?;
-
+/// Returns the memory for `count` delivery numbers.
+fn ack_bytes(count: usize) -> Result<usize, Status> {
     if count > MESSAGES_MAX {
         return Err(Error::Queue(quorate_queue::Error::AckCount).into());
     }
     Ok(count * size_of::<u64>())
+}
+
+fn count_messages(append: &[u8]) -> Result<usize, Status> {
+    sum_in(append, MESSAGES, |_| Ok(1))
+}
+
+fn count_deliveries(ack: &[u8]) -> Result<usize, Status> {
+    // The list may be packed, so one field can hold many numbers.
+    sum_in(ack, DELIVERIES, |numbers| Ok(count_varints(numbers)))
 }
 
 fn count_varints(bytes: &[u8]) -> usize {
@@ -154,10 +178,16 @@ fn count_txn(txn: &[u8], depth: usize) -> Result<usize, Status> {
 
 /// Counts the comparisons and operations within one operation of a transaction at `depth`.
 fn count_nested(operation: &[u8], depth: usize) -> Result<usize, Status> {
-    sum_fields(operation, |field| match field.number {
-        REQUEST_TXN => count_txn(field.value, depth + 1),
-        _ => Ok(0),
-    })
+    sum_in(operation, REQUEST_TXN, |txn| count_txn(txn, depth + 1))
+}
+
+/// Sums `count` over the values of the fields with one number.
+fn sum_in(
+    message: &[u8],
+    number: u32,
+    count: impl Fn(&[u8]) -> Result<usize, Status>,
+) -> Result<usize, Status> {
+    sum_fields(message, |field| if field.number == number { count(field.value) } else { Ok(0) })
 }
 
 /// Sums `count` over the fields of a message. A malformed message must fail here, because prost
@@ -203,7 +233,7 @@ mod tests {
     use prost::Message;
     use quorate_proto::etcdserverpb::request_op::Request::RequestTxn;
     use quorate_proto::etcdserverpb::{Compare, TxnRequest};
-    use quorate_proto::v1::{AckRequest, AppendRequest};
+    use quorate_proto::v1::TransactRequest;
 
     use super::*;
 
@@ -227,11 +257,45 @@ mod tests {
         }
 
         for (count, is_valid) in [(MESSAGES_MAX, true), (MESSAGES_MAX + 1, false)] {
-            let append = AppendRequest { topic: "t".into(), messages: vec!["m".into(); count] };
+            let append = AppendRequest { messages: vec!["m".into(); count], ..Default::default() };
             let ack = AckRequest { topic: "t".into(), deliveries: vec![u64::MAX; count] };
             assert_eq!(accepts(Lists::Append, &append), is_valid);
             assert_eq!(accepts(Lists::Ack, &ack), is_valid);
         }
+    }
+
+    #[test]
+    fn the_lists_of_a_transaction_with_topics_count_together() {
+        let of_acks = |count, length| {
+            let ack = AckRequest { deliveries: vec![7; length], ..Default::default() };
+            TransactRequest { acks: vec![ack; count], ..Default::default() }
+        };
+        let of_appends = |count, length| {
+            let append = AppendRequest { messages: vec!["m".into(); length], ..Default::default() };
+            TransactRequest { appends: vec![append; count], ..Default::default() }
+        };
+
+        let lists = Lists::Transact(Limits::default());
+        for (count, length, is_valid) in [
+            (TOPIC_OPS_MAX, 0, true),
+            (TOPIC_OPS_MAX + 1, 0, false),
+            (2, MESSAGES_MAX / 2, true),
+            (2, MESSAGES_MAX / 2 + 1, false),
+        ] {
+            assert_eq!(accepts(lists, &of_acks(count, length)), is_valid);
+            assert_eq!(accepts(lists, &of_appends(count, length)), is_valid);
+        }
+    }
+
+    #[test]
+    fn a_repeated_transaction_counts_each_time() {
+        let compare = vec![Compare::default(); NESTED_OPS_MAX / 2];
+        let txn = Some(TxnRequest { compare, ..Default::default() });
+        let half = TransactRequest { txn, ..Default::default() }.encode_to_vec();
+
+        let lists = Lists::Transact(Limits::default());
+        let bytes = [2, 3].map(|count| lists.decoded_bytes(&half.repeat(count)).ok());
+        assert_eq!(bytes, [Some(NESTED_OPS_MAX * size_of::<RequestOp>()), None]);
     }
 
     #[test]

@@ -222,8 +222,7 @@ async fn estimate_large(call: &Call, txn: &mut TxnRequest, stage: Stage) -> Resu
 
 /// Returns the counted steps to charge for an entry, or 0 if apply counts none.
 fn steps_to_reserve(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
-    let is_txn = matches!(entry.operation, Operation::Txn(_) | Operation::LeasedTxn(_));
-    if !is_txn || cost.counted_steps == 0 || !member.has_work_limit() {
+    if entry.txn().is_none() || cost.counted_steps == 0 || !member.has_work_limit() {
         return 0;
     }
 
@@ -272,7 +271,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
     let mut demand = Demand::of(call, entry, Stage::Waiting).await?;
 
     // The boxes in this function keep the future of every other write small.
-    let is_huge_txn = demand.share > CAPACITY && matches!(entry.operation, Operation::Txn(_));
+    let is_huge_txn = demand.share > CAPACITY && entry.client_txn().is_some();
     if is_huge_txn {
         // Hundreds of ranges can stall all members. One that lags would measure them in old data.
         Box::pin(call.linearize()).await?;
@@ -300,11 +299,18 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
     };
     let fits = !is_full && !is_over_quota;
     if !fits && entry.session.is_none() {
-        return Err(Error::QuotaExceeded);
+        // As in apply. The check of the quota has made the local state current.
+        let exists = member.has_jobs() && entry.creates_existing_topic(&member.data.topics);
+        return Err(if exists {
+            quorate_queue::Error::Exists.into()
+        } else {
+            Error::QuotaExceeded
+        });
     }
 
     // Apply must not depend on a local quota, so the entry carries this member's verdict.
     entry.is_over_quota = is_over_quota;
+    entry.topics_usage_max = if entry.has_appends() { member.topics_usage_max() } else { None };
     entry.steps_reserved = charges.steps_reserved;
     Ok(charges)
 }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
 use quorate_node::Stages;
 use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_proto::v1::TransactRequest;
 use tokio::time::Instant;
 
 use crate::metrics::keys::Keys;
@@ -83,6 +84,11 @@ impl Measurements {
     /// Records the keys of a transaction, like [`Self::record_key`].
     pub(crate) fn record_txn(&self, txn: &TxnRequest) {
         self.record_keys(|keys| keys.add_txn(txn));
+    }
+
+    /// Records the keys and the topics of a transaction, like [`Self::record_key`].
+    pub(crate) fn record_transact(&self, request: &TransactRequest) {
+        self.record_keys(|keys| keys.add_transact(request));
     }
 
     /// Passes the start of the first key to `read`, if the call has recorded one.

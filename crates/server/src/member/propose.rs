@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::entry::LeasedTxn;
+use quorate_replica::Version;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
 use tokio::sync::SetOnce;
@@ -59,6 +60,11 @@ impl Call {
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
+
+            if entry.needs_jobs() && !self.member.has_jobs() {
+                // The box keeps the future of every other write small.
+                Box::pin(self.member.require_jobs()).await?;
+            }
 
             let reply = self.propose_entry(&mut entry, cancellation).await?;
             self.await_vote().await?;
@@ -159,6 +165,18 @@ impl LocalMember {
         self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_TIMES
     }
 
+    /// Returns whether the cluster's version has delays, limits and transactions for topics.
+    pub(super) fn has_jobs(&self) -> bool {
+        self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_JOBS
+    }
+
+    /// Fails unless [`Self::has_jobs`] holds once this member has caught up.
+    async fn require_jobs(&self) -> Result<(), Error> {
+        let needed = Version { release: quorate_state::RELEASE_WITH_JOBS, ..Version::FIRST };
+        let checked = Self::until_accepted(|| self.node.require_version(needed));
+        Ok(self.in_time(checked).await??)
+    }
+
     /// Returns whether apply bounds the work of a transaction in the cluster's version.
     pub(super) fn has_work_limit(&self) -> bool {
         self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_WORK_LIMIT
@@ -193,6 +211,11 @@ fn record_keys(measurements: &Measurements, operation: &Operation) {
         Operation::Append(append) => measurements.record_topic(&append.topic),
         Operation::Take(take) | Operation::TakeWait(take) => measurements.record_topic(&take.topic),
         Operation::Ack(ack) => measurements.record_topic(&ack.topic),
+        Operation::UpdateTopic(update) => measurements.record_topic(&update.topic),
+        Operation::Extend(extend) => measurements.record_topic(&extend.topic),
+        Operation::Nack(nack) => measurements.record_topic(&nack.topic),
+        Operation::Redrive(redrive) => measurements.record_topic(&redrive.topic),
+        Operation::Transact(request) => measurements.record_transact(request),
         _ => {}
     }
 }

@@ -32,6 +32,9 @@ pub(crate) struct Quota {
     data_bytes: AtomicU64,
     session_bytes: AtomicU64,
     history_bytes: AtomicU64,
+    /// The topics' part of `data_bytes`. It is written later and read earlier, so the deletion of a
+    /// topic never makes its messages look like other data.
+    topics_bytes: AtomicU64,
     /// [`Usage::freed`]. It is written last and read first, so the sizes are never older.
     freed: AtomicI64,
     /// The end of the last pause of the writes, in milliseconds since `started`.
@@ -58,6 +61,7 @@ impl Quota {
             data_bytes: AtomicU64::new(0),
             session_bytes: AtomicU64::new(0),
             history_bytes: AtomicU64::new(0),
+            topics_bytes: AtomicU64::new(0),
             freed: AtomicI64::new(-1),
             paused_until: AtomicU64::new(0),
             started: Instant::now(),
@@ -117,6 +121,7 @@ impl Quota {
         self.data_bytes.store(usage.data, Ordering::Relaxed);
         self.session_bytes.store(usage.sessions, Ordering::Relaxed);
         self.history_bytes.store(usage.history, Ordering::Relaxed);
+        self.topics_bytes.store(state.topics().usage(), Ordering::Release);
         self.freed.store(usage.freed, Ordering::Release);
 
         // Each check during a pause applies an entry, which must not start the next check.
@@ -139,6 +144,21 @@ impl Quota {
 
     fn is_paused(&self) -> bool {
         Instant::now() < self.paused_until()
+    }
+}
+
+impl LocalMember {
+    /// Returns the usage that all topics together may reach, unless the cluster version has no such
+    /// limit.
+    pub(crate) fn topics_usage_max(&self) -> Option<u64> {
+        if !self.has_jobs() {
+            return None;
+        }
+
+        let quota = &self.data.quota;
+        let topics_usage = quota.topics_bytes.load(Ordering::Acquire);
+        let voter_quotas = quota.published.borrow().clone();
+        Some(quota.usage().topics_usage_max(topics_usage, &voter_quotas))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Clients that are blocked on an empty topic.
 //!
-//! Each blocked request holds a [`Waiter`]. Each appended message wakes the oldest waiter of its
-//! topic. The woken request then proposes a *take*, the command that consumes messages. If another
-//! consumer on any member gets the message first, the request waits again.
+//! Each blocked request holds a [`Waiter`]. Each message that becomes available wakes the oldest
+//! waiter of its topic. The woken request then proposes a *take*, the command that consumes
+//! messages. If another consumer on any member gets the message first, the request waits again.
 //!
 //! **Invariant:** no request sleeps while a message is available for it. A request registers its
-//! waiter *before* it proposes a take, so that it cannot miss a message that arrives in between. If
-//! a woken waiter is dropped before its take completes, it wakes the next waiter.
+//! waiter *before* it looks at the topic, so that it cannot miss a message that arrives in between.
+//! If a woken waiter is dropped before it has looked again, it wakes the next waiter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +24,8 @@ pub(crate) struct Waiters {
     registry: Mutex<Registry>,
     /// The signal to the redelivery task that new messages may be in flight.
     pub(crate) deliveries: Notify,
+    /// The signal to the ticker that the clock of the topics has changed, or that a tick is due.
+    pub(crate) schedule: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +104,10 @@ impl Observer for Waiters {
         self.deliveries.notify_one();
     }
 
+    fn scheduled(&self) {
+        self.schedule.notify_one();
+    }
+
     fn deleted(&self, topic: &str) {
         let mut registry = self.registry.lock();
         while registry.wake(topic) {}
@@ -109,6 +115,7 @@ impl Observer for Waiters {
 
     fn replaced(&self) {
         self.delivered();
+        self.scheduled();
 
         // The new state may have messages in any topic.
         let mut registry = self.registry.lock();
@@ -149,7 +156,7 @@ impl Waiter {
         }
     }
 
-    /// Records that a take completed after the wake-up, so that no other waiter is woken.
+    /// Records that the request has used its wake-up, so that no other waiter is woken.
     pub(crate) fn finish(mut self) {
         self.state = State::Finished;
     }

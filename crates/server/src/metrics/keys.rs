@@ -7,6 +7,7 @@ use std::fmt;
 
 use quorate_auth::TOPIC_PREFIX;
 use quorate_proto::etcdserverpb::{TxnRequest, request_op};
+use quorate_proto::v1::TransactRequest;
 
 /// The maximum number of recorded bytes of a path or a key.
 const PREFIX_BYTES: usize = 96;
@@ -60,6 +61,15 @@ impl Keys {
 
         let key = Prefix::of(topic.as_bytes());
         self.first.get_or_insert(FirstKey { key, range_end: None, is_topic: true });
+    }
+
+    /// Adds the keys of a transaction, and then its topics.
+    pub(crate) fn add_transact(&mut self, request: &TransactRequest) {
+        if let Some(txn) = &request.txn {
+            self.add_txn(txn);
+        }
+        request.acks.iter().for_each(|ack| self.add_topic(&ack.topic));
+        request.appends.iter().for_each(|append| self.add_topic(&append.topic));
     }
 
     /// Adds the keys of a transaction's operations, and then those of its comparisons.

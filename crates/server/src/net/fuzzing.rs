@@ -30,6 +30,11 @@ pub fn charged_bytes(message: &[u8]) -> [Option<usize>; 3] {
         .map(|lists| lists.decoded_bytes(message).ok())
 }
 
+/// Returns the memory that is charged for `message` as a Transact.
+pub fn charged_transact_bytes(message: &[u8]) -> Option<usize> {
+    Lists::Transact(Limits::default()).decoded_bytes(message).ok()
+}
+
 /// Converts JSON to protobuf, as the gateway does.
 pub fn from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Vec<u8>> {
     from_json::message(descriptor, json).ok()

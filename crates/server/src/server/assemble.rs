@@ -56,7 +56,7 @@ pub(super) async fn start_member(
     let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
     let applied = machine.applied.clone();
 
-    let node_config = node_config(config, data.names.clone(), memory).await?;
+    let node_config = node_config(config, data.names.clone(), memory, host.release).await?;
     let id = node_config.member.value();
     let node = host.start_node(node_config, machine).await?;
 

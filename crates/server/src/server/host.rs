@@ -6,6 +6,7 @@ use quorate_http::connections::ConnectionTables;
 #[cfg(feature = "testing")]
 use quorate_node::testing::Network;
 use quorate_node::{NodeConfig, RawNode, StartError};
+use quorate_replica::Release;
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
@@ -21,6 +22,8 @@ pub struct Host {
     /// The memory limit of each member.
     pub(super) memory: Memory,
     pub(super) connections: ConnectionTables,
+    /// The newest release that its members support. Only tests lower it.
+    pub(super) release: Release,
     platform: Platform,
 }
 
@@ -48,6 +51,7 @@ impl Host {
             memory: memory.divided_by(members),
             // All members share these tables, so they are sized for the whole process.
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
+            release: quorate_state::RELEASE,
             platform: Platform::Process { members },
         })
     }
@@ -60,8 +64,16 @@ impl Host {
         Self {
             memory,
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
+            release: quorate_state::RELEASE,
             platform: Platform::InMemory(network),
         }
+    }
+
+    /// Limits the members to the first release, so that they found a cluster of that version.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn at_first_release(self) -> Self {
+        Self { release: Release::FIRST, ..self }
     }
 
     /// Returns one member's share of the resident memory in bytes, if it is known.

@@ -7,7 +7,7 @@ use quorate_node::{
     JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
     abandon_rejoin,
 };
-use quorate_replica::SUPERSEDED;
+use quorate_replica::{Release, SUPERSEDED};
 use tokio::task::spawn_blocking;
 
 use super::sole_founder::wait_until_uncalled;
@@ -54,6 +54,7 @@ pub(super) async fn node_config(
     config: &mut ServerConfig,
     names: Names,
     memory: Memory,
+    release: Release,
 ) -> Result<NodeConfig, ServerError> {
     let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
     let peers = initial_peers(config, id);
@@ -80,7 +81,7 @@ pub(super) async fn node_config(
         data_dir,
         timing: config.timing,
         snapshots: config.snapshots,
-        upgrades: UpgradePolicy { delay: config.upgrade_delay, release: quorate_state::RELEASE },
+        upgrades: UpgradePolicy { delay: config.upgrade_delay, release },
         lease: config.lease,
         names,
         buffer_bytes_max: memory.node_buffers(),

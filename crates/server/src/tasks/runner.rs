@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
-    Step, Task,
+    Step, Task, Ticker,
 };
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -21,8 +21,8 @@ use crate::member::LocalMember;
 /// The time between two updates of the voters' quotas.
 const QUOTAS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the expiry of leases, the redelivery, the quota's check and the automatic compaction. Also
-/// keeps the list of the voters' quotas current, and compares the clocks.
+/// Runs the expiry of leases, the redelivery, the ticks, the quota's check and the automatic
+/// compaction. Also keeps the list of the voters' quotas current, and compares the clocks.
 pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<AutoCompaction>) {
     let member = &*member;
 
@@ -36,6 +36,7 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<Au
 
     // Each delivery wakes this task, because it may bring an earlier deadline.
     let redelivery = run(member, Redelivery::default(), &member.data.waiters.deliveries);
+    let ticker = run(member, Ticker::default(), &member.data.waiters.schedule);
 
     let quota_check = async {
         // A replay of the log passes old states, whose size must not change an alarm.
@@ -49,6 +50,7 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<Au
     tokio::join!(
         expiry,
         redelivery,
+        ticker,
         quota_check,
         compaction,
         follow_quotas(member),

@@ -105,15 +105,19 @@ encode_whole! {
     v1::AppendResponse,
     v1::CreateTopicResponse,
     v1::DeleteTopicResponse,
+    v1::ExtendResponse,
     v1::FinalizeResponse,
     v1::LenResponse,
     v1::ListResponse,
     v1::ListTopicsResponse,
     v1::LocksResponse,
+    v1::NackResponse,
     v1::PeekResponse,
+    v1::RedriveResponse,
     v1::TakeResponse,
     v1::TimesResponse,
     v1::TopResponse,
+    v1::UpdateTopicResponse,
     v1::UsageResponse,
     v3electionpb::CampaignResponse,
     v3electionpb::ProclaimResponse,
@@ -176,6 +180,13 @@ impl Split for ResponseOp {
             Some(Response::ResponseTxn(txn)) => field(4, Some(txn)),
             None => Box::new(empty()),
         }
+    }
+}
+
+impl Split for v1::TransactResponse {
+    fn split(mut self) -> Parts {
+        let txn = field(1, self.txn.take());
+        Box::new(txn.chain(whole(&self)))
     }
 }
 

@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::{
     RangeStreamResponse, ResponseHeader, ResponseOp, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v1::{AppendResponse, TransactResponse};
 use quorate_proto::v3electionpb::LeaderResponse;
 
 use super::*;
@@ -163,4 +164,12 @@ async fn once_many_calls_wait_a_stream_reserves_before_it_takes_a_list() {
 
     encoder.on_idle();
     assert_eq!(encoder.delivery.held(), 0);
+}
+
+#[tokio::test]
+async fn the_pieces_of_a_transaction_with_topics_equal_its_whole_encoding() {
+    let range = RangeResponse { header: HEADER, kvs: pairs(), more: false, count: 9 };
+    let responses = vec![ResponseOp { response: Some(Op::ResponseRange(range)) }];
+    let txn = Some(TxnResponse { header: HEADER, succeeded: true, responses });
+    pieces(TransactResponse { txn, appends: vec![AppendResponse { first_id: 7 }; 2] }).await;
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use parking_lot::Mutex;
-use quorate_auth::{Access, Error};
+use quorate_auth::{Access, Error, TOPIC_PREFIX};
 use quorate_http::budget::Owner;
 use quorate_net::RemoteAddress;
 use serde::Serialize;
@@ -103,6 +103,21 @@ impl Record {
             }
             Access::ReadTopic(topic) | Access::WriteTopic(topic) | Access::TakeFromTopic(topic) => {
                 self.add_name("topic", topic)
+            }
+            Access::MoveMessages { source, target } => {
+                self.add_name("topic", source);
+                self.add_name("dead_letter_topic", target);
+            }
+            Access::Transact(request) => {
+                // A line names only one topic, so these appear as the keys of their permissions.
+                let acknowledged = request.acks.iter().map(|ack| ack.topic.as_str());
+                let appended = request.appends.iter().map(|append| append.topic.as_str());
+                for topic in acknowledged.chain(appended) {
+                    self.add_key([TOPIC_PREFIX, topic].concat().as_bytes(), &[]);
+                }
+                if let Some(txn) = &request.txn {
+                    self.add_access(Access::Txn(txn));
+                }
             }
             Access::UserGet(user) => self.add_name("target_user", user),
             Access::RoleGet(role) => self.add_name("target_role", role),
