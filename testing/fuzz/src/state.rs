@@ -13,7 +13,10 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
-use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_proto::v1::{
+    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, Redelivery,
+    RedriveRequest, TakeRequest, Tick, TopicSettings, TransactRequest,
+};
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{
@@ -96,8 +99,8 @@ pub(crate) fn commands() -> Vec<Bytes> {
     let client = ClientId::new(1);
     let session = Some(RequestHeader { client, sequence: 1, acknowledged: 0, since: None });
     let others = [
-        Entry::new(CreateTopicRequest { topic: topic() }),
-        Entry::new(AppendRequest { topic: topic(), messages: vec!["m".into(); 3] }),
+        Entry::new(CreateTopicRequest { topic: topic(), settings: None }),
+        Entry::new(AppendRequest { topic: topic(), messages: vec!["m".into(); 3], delay_ms: 0 }),
         Entry {
             session,
             ..Entry::new(TakeRequest { topic: topic(), max: 2, ack_within_ms: 1000 })
@@ -112,6 +115,35 @@ pub(crate) fn commands() -> Vec<Bytes> {
         Entry::new(ClearAlarm { member: 1 }),
     ];
     [key_commands(), others.iter().map(Entry::encode).collect(), user_commands()].concat()
+}
+
+/// Returns commands that leave delayed, running and dead messages.
+pub(crate) fn job_commands() -> Vec<Bytes> {
+    let topic = || "t".to_owned();
+    let settings = Some(TopicSettings {
+        max_deliveries: Some(1),
+        dead_letter_topic: Some("d".into()),
+        max_bytes: Some(99),
+        max_age_ms: Some(1000),
+    });
+    let append =
+        |delay_ms| AppendRequest { topic: topic(), messages: vec!["m".into(); 4], delay_ms };
+    let acks = vec![AckRequest { topic: topic(), deliveries: vec![1] }];
+
+    let entries = [
+        Entry::new(LeaseGrantRequest { id: LEASE, ttl: 60 }),
+        Entry::new(CreateTopicRequest { topic: topic(), settings }),
+        Entry { topics_usage_max: Some(1 << 20), time: Some(7), ..Entry::new(append(0)) },
+        Entry::new(TakeRequest { topic: topic(), max: 4, ack_within_ms: 1000 }),
+        Entry::new(TransactRequest { txn: Some(txn()), acks, appends: vec![append(5)] }),
+        Entry::new(Tick { previous: 0, clock: 1, revision: 9, term: 1 }),
+        Entry::new(ExtendRequest { topic: topic(), deliveries: vec![2], ack_within_ms: 9 }),
+        Entry::new(NackRequest { topic: topic(), deliveries: vec![3], ..NackRequest::default() }),
+        Entry::new(Redelivery { deliveries: vec![4] }),
+        Entry::new(RedriveRequest { topic: topic(), max: 1 }),
+        Entry::new(Tick { previous: 1, clock: 2000, revision: 9, term: 1 }),
+    ];
+    entries.iter().map(Entry::encode).collect()
 }
 
 /// Returns commands that enable users, and commands of a user with one role.

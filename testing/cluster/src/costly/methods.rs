@@ -12,8 +12,10 @@ use quorate_proto::etcdserverpb::{
     WatchRequest,
 };
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, LenRequest, ListRequest,
-    LocksRequest, PeekRequest, TakeRequest, TakeWaitRequest, TimesRequest, UsageRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
+    ListRequest, LocksRequest, NackRequest, PeekRequest, RedriveRequest, TakeRequest,
+    TakeWaitRequest, TimesRequest, TopicSettings, TransactRequest, UpdateTopicRequest,
+    UsageRequest,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
@@ -95,12 +97,17 @@ const TABLE: &[Row] = &[
     ("Locks",                "inspect/locks",                   ANY_SIZE,  locks),
     ("Times",                "inspect/times",                   128 * KIB, times),
     ("CreateTopic",          NO_PATH,                           ANY_SIZE,  create_topic),
+    ("UpdateTopic",          NO_PATH,                           ANY_SIZE,  update_topic),
     ("ListTopics",           NO_PATH,                           ANY_SIZE,  only_padding),
     ("DeleteTopic",          NO_PATH,                           ANY_SIZE,  delete_topic),
     ("Append",               NO_PATH,                           ANY_SIZE,  append),
     ("Take",                 NO_PATH,                           ANY_SIZE,  take),
     ("TakeWait",             NO_PATH,                           ANY_SIZE,  take_wait),
     ("Ack",                  NO_PATH,                           ANY_SIZE,  ack),
+    ("Extend",               NO_PATH,                           ANY_SIZE,  extend),
+    ("Nack",                 NO_PATH,                           ANY_SIZE,  nack),
+    ("Redrive",              NO_PATH,                           ANY_SIZE,  redrive),
+    ("Transact",             NO_PATH,                           ANY_SIZE,  transact),
     ("Peek",                 NO_PATH,                           ANY_SIZE,  peek),
     ("Len",                  NO_PATH,                           ANY_SIZE,  len),
 ];
@@ -116,6 +123,8 @@ const UNKNOWN_FIELD: [u8; 2] = [15 << 3, 0];
 const STREAMED_BYTES: usize = 64;
 /// The limit on the elements in the lists of the queue and of `Times`.
 const LIST_LEN_MAX: u32 = 10_000;
+/// The limit on the appends in a transaction.
+const TOPIC_OPS_MAX: usize = 128;
 /// The limit on the rows in a response of the service `Inspect`.
 const ROWS_MAX: u32 = 1000;
 
@@ -441,7 +450,13 @@ fn list_len(generator: Generator<'_>) -> usize {
 
 fn create_topic(generator: Generator<'_>) -> Vec<Shape> {
     let topic = format!("{TENANT}{}", "t".repeat(generator.bytes));
-    vec![Shape::new("largest name", &CreateTopicRequest { topic })]
+    vec![Shape::new("largest name", &CreateTopicRequest { topic, settings: None })]
+}
+
+fn update_topic(generator: Generator<'_>) -> Vec<Shape> {
+    let dead_letter_topic = Some(format!("{TENANT}{}", "t".repeat(generator.bytes)));
+    let settings = Some(TopicSettings { dead_letter_topic, ..TopicSettings::default() });
+    vec![Shape::new("largest name", &UpdateTopicRequest { topic: TOPIC.into(), settings })]
 }
 
 fn delete_topic(_: Generator<'_>) -> Vec<Shape> {
@@ -450,7 +465,11 @@ fn delete_topic(_: Generator<'_>) -> Vec<Shape> {
 
 fn append(generator: Generator<'_>) -> Vec<Shape> {
     let messages = vec![Bytes::from("1"); list_len(generator)];
-    vec![Shape::new("many messages", &AppendRequest { topic: TOPIC.into(), messages })]
+    let request = AppendRequest { topic: TOPIC.into(), messages, delay_ms: 0 };
+
+    // The delay also costs the member two ticks.
+    let delayed = AppendRequest { delay_ms: 1, ..request.clone() };
+    vec![Shape::new("many messages", &request), Shape::new("many delayed messages", &delayed)]
 }
 
 fn take(_: Generator<'_>) -> Vec<Shape> {
@@ -460,8 +479,13 @@ fn take(_: Generator<'_>) -> Vec<Shape> {
 }
 
 fn take_wait(_: Generator<'_>) -> Vec<Shape> {
-    let request =
-        TakeWaitRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, wait_ms: 10, ack_within_ms: 1 };
+    let request = TakeWaitRequest {
+        topic: TOPIC.into(),
+        max: LIST_LEN_MAX,
+        wait_ms: 10,
+        ack_within_ms: 1,
+        is_first_attempt: false,
+    };
     vec![Shape::new("many messages", &request)]
 }
 
@@ -470,9 +494,50 @@ fn ack(generator: Generator<'_>) -> Vec<Shape> {
     vec![Shape::new("many deliveries", &AckRequest { topic: TOPIC.into(), deliveries })]
 }
 
+fn extend(generator: Generator<'_>) -> Vec<Shape> {
+    let deliveries = (1..).take(list_len(generator)).collect();
+    let request = ExtendRequest { topic: TOPIC.into(), deliveries, ack_within_ms: 1 };
+    vec![Shape::new("many deliveries", &request)]
+}
+
+fn nack(generator: Generator<'_>) -> Vec<Shape> {
+    let deliveries = (1..).take(list_len(generator)).collect();
+    let request =
+        NackRequest { topic: TOPIC.into(), deliveries, delay_ms: 1, is_unprocessed: false };
+    vec![Shape::new("many deliveries", &request)]
+}
+
+fn redrive(_: Generator<'_>) -> Vec<Shape> {
+    vec![Shape::new("many messages", &RedriveRequest { topic: TOPIC.into(), max: LIST_LEN_MAX })]
+}
+
+fn transact(generator: Generator<'_>) -> Vec<Shape> {
+    // Empty requests need the most memory for their size.
+    let appends = vec![AppendRequest::default(); generator.bytes / 2];
+    let empty = TransactRequest { appends, ..TransactRequest::default() };
+
+    let messages = vec![Bytes::from("1"); list_len(generator) / TOPIC_OPS_MAX];
+    let append = AppendRequest { topic: TOPIC.into(), messages, delay_ms: 0 };
+    let full = TransactRequest { appends: vec![append; TOPIC_OPS_MAX], ..Default::default() };
+
+    let txn = Some(txns::many_comparisons(generator));
+    let comparing = TransactRequest { txn, ..TransactRequest::default() };
+    vec![
+        Shape::new("empty appends", &empty),
+        Shape::new("many appends", &full),
+        Shape::new("many comparisons", &comparing),
+    ]
+}
+
 fn peek(_: Generator<'_>) -> Vec<Shape> {
-    let request = PeekRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, serializable: true };
-    vec![Shape::new("many messages", &request)]
+    let peek = |all_states| PeekRequest {
+        topic: TOPIC.into(),
+        max: LIST_LEN_MAX,
+        serializable: true,
+        all_states,
+        after_id: 0,
+    };
+    vec![Shape::new("many messages", &peek(false)), Shape::new("all states", &peek(true))]
 }
 
 fn len(_: Generator<'_>) -> Vec<Shape> {

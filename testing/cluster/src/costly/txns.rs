@@ -103,6 +103,12 @@ pub(super) fn shapes(generator: Generator<'_>) -> Vec<Shape> {
     shapes
 }
 
+/// Returns one transaction whose comparisons fill the request.
+pub(super) fn many_comparisons(generator: Generator<'_>) -> TxnRequest {
+    let [(_, comparison), ..] = comparisons();
+    compare_often(generator, comparison)
+}
+
 /// Returns conditions that hold for every key, so that none of them ends the evaluation early.
 fn comparisons() -> [(&'static str, Compare); 3] {
     let differs = |prefix: &'static str, target: CompareTarget, operand| Compare {

@@ -8,8 +8,8 @@ use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{MemberAddRequest, RangeRequest, RequestOp, TxnRequest};
-use quorate_proto::v1::AppendRequest;
 use quorate_proto::v1::queue_client::QueueClient;
+use quorate_proto::v1::{AppendRequest, TransactRequest};
 use tonic::Code;
 
 use crate::memory::checked_peak;
@@ -33,9 +33,14 @@ async fn long_lists_are_rejected_before_they_are_decoded() {
     let txn = TxnRequest { success: vec![RequestOp::default(); 500_000], ..Default::default() };
     let status = KvClient::new(member.channel()).txn(txn).await.unwrap_err();
     assert_eq!(status.message(), "etcdserver: too many operations in txn request");
-    let append = AppendRequest { topic: "t".into(), messages: vec![Bytes::new(); 1_000_000] };
+    let messages = vec![Bytes::new(); 1_000_000];
+    let append = AppendRequest { topic: "t".into(), messages, delay_ms: 0 };
     let status = QueueClient::new(member.channel()).append(append).await.unwrap_err();
     assert!(status.message().contains("too many messages"), "{status}");
+    let appends = vec![AppendRequest::default(); 1_000_000];
+    let transact = TransactRequest { appends, ..Default::default() };
+    let status = QueueClient::new(member.channel()).transact(transact).await.unwrap_err();
+    assert!(status.message().contains("too many operations on topics"), "{status}");
     let add = MemberAddRequest { peer_ur_ls: vec![String::new(); 100_000], is_learner: true };
     let status = ClusterClient::new(member.channel()).member_add(add).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);

@@ -13,6 +13,7 @@ use quorate_client::{Client, Error, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 use quorate_cluster::{Cluster, Member, Timing};
+use quorate_proto::ErrorKind;
 use tokio::time::{sleep, timeout};
 
 const LIMIT: u64 = 512_000_000;
@@ -45,7 +46,13 @@ impl Load {
             Self::Overwrites => {
                 client.put("k", &VALUE[..16_400], options().prev_kv()).await.map(drop)
             }
-            Self::Messages => client.append("t", [&VALUE[..1000]; 100]).await.map(drop),
+            // Topics may use only a part of the quota, so keys fill the rest.
+            Self::Messages => match client.append("t", [&VALUE[..1000]; 100]).await {
+                Err(error) if error.kind() == Some(ErrorKind::TopicsFull) => {
+                    client.put(format!("k{number}"), &VALUE[..100_000], options()).await.map(drop)
+                }
+                appended => appended.map(drop),
+            },
         }
     }
 

@@ -11,7 +11,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use quorate_command::json;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
-use quorate_proto::v1::{AckRequest, AppendRequest};
+use quorate_proto::v1::{AckRequest, AppendRequest, TransactRequest};
 use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_server::fuzzing;
 use quorate_state::{Entry, ServerState};
@@ -113,6 +113,15 @@ fn lists(message: &[u8]) -> bool {
         assert_eq!(charged, size_of_val(&request.deliveries[..]), "all deliveries are charged");
         is_valid |= quorate_queue::check::ack(&request).is_ok();
     }
+    let transact = fuzzing::charged_transact_bytes(message);
+    if let (Some(charged), Ok(request)) = (transact, TransactRequest::decode(message)) {
+        let of_ack = |ack: &AckRequest| size_of_val(ack) + size_of_val(&ack.deliveries[..]);
+        let of_append =
+            |append: &AppendRequest| size_of_val(append) + size_of_val(&append.messages[..]);
+        let of_acks = request.acks.iter().map(of_ack);
+        let bytes: usize = of_acks.chain(request.appends.iter().map(of_append)).sum();
+        assert!(bytes <= charged, "all operations on topics are charged");
+    }
     is_valid
 }
 
@@ -187,6 +196,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![
         tagged(WRITES, join(state::key_commands())),
         tagged(WRITES, join(state::commands())),
+        tagged(WRITES, join(state::job_commands())),
         tagged(RANGE, state::all_keys().encode_to_vec()),
         tagged(WATCH, watch.encode_to_vec()),
         tagged(LISTS, AckRequest { topic: "t".into(), deliveries: vec![1, 300] }.encode_to_vec()),

@@ -57,6 +57,14 @@ owner Len - {"topic":"$"}
 owner Take - {"topic":"$"}
 owner TakeWait - {"topic":"$"}
 owner Ack - {"topic":"$","deliveries":[1]}
+owner Extend - {"topic":"$","deliveries":[1],"ack_within_ms":1}
+owner Nack - {"topic":"$","deliveries":[1]}
+owner Redrive - {"topic":"$"}
+owner Transact - {"txn":{"compare":[{"key":"$/k"}]}}
+owner Transact - {"appends":[{"topic":"shop","messages":["m"]},{"topic":"$","messages":["m"]}]}
+owner! Transact - {"acks":[{"topic":"$","deliveries":[1]}]}
+owner UpdateTopic - {"topic":"$","settings":{"max_bytes":1000}}
+root UpdateTopic - {"topic":"shop","settings":{"dead_letter_topic":"$"}}
 owner DeleteTopic - {"topic":"$"}
 owner CreateTopic - {"topic":"$"}
 user MemberList cluster/member/list {}
@@ -301,6 +309,7 @@ async fn only_a_user_who_may_read_and_write_takes_messages() {
         permit(kind).await;
         alice.fails("Take", shop(), DENIED).await;
         alice.fails("TakeWait", shop(), DENIED).await;
+        alice.fails("Redrive", shop(), DENIED).await;
         for (line, body) in [
             ("GET /message/shop", ""),
             ("GET /message/shop?ack_within_ms=1000&wait_ms=1", ""),
@@ -314,6 +323,26 @@ async fn only_a_user_who_may_read_and_write_takes_messages() {
 
     permit(2).await;
     assert_eq!(alice.http("GET /message/shop", "").await.status, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_producer_cannot_read_messages_through_a_dead_letter_topic() {
+    let World { alice, root, cluster: _cluster, .. } = World::start().await;
+    let permit = async |kind: u8, topic: &str| {
+        let perm = json!({"permType": kind, "key": format!("/quorate/topics/{topic}")});
+        root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
+    };
+    let to_shop = |topic: &str| json!({"topic": topic, "settings": {"dead_letter_topic": "shop"}});
+
+    let write = 1;
+    let read_and_write = 2;
+    for (method, topic) in [("UpdateTopic", "bank"), ("CreateTopic", "new")] {
+        permit(write, topic).await;
+        alice.fails(method, to_shop(topic), DENIED).await;
+
+        permit(read_and_write, topic).await;
+        alice.ok(method, to_shop(topic)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

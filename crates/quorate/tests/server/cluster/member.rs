@@ -31,6 +31,8 @@ pub(crate) struct Member {
     pub(crate) memory_limit: u64,
     /// The limit on file descriptors, from which the limit on connections follows.
     pub(crate) descriptors: usize,
+    /// True if the member supports only the first cluster version.
+    pub(crate) is_first_release: bool,
     /// The path of the socket for clients.
     pub(crate) socket: PathBuf,
     network: Network,
@@ -62,6 +64,7 @@ impl Member {
             flags,
             memory_limit: 8 << 30,
             descriptors: 20_000,
+            is_first_release: false,
             socket,
             network: network.clone(),
             server: None,
@@ -79,7 +82,9 @@ impl Member {
     /// Starts the member from its disk, without waiting until it is ready.
     pub(crate) async fn start(&mut self) {
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
-        self.start_on(Host::in_memory(self.network.clone(), memory, self.descriptors)).await;
+        let host = Host::in_memory(self.network.clone(), memory, self.descriptors);
+        let host = if self.is_first_release { host.at_first_release() } else { host };
+        self.start_on(host).await;
     }
 
     /// Starts the member on a given host. A real one needs the real clock.

@@ -49,11 +49,7 @@ async fn each_kind_of_growth_raises_the_alarm_and_its_removal_clears_it() {
     }
     cleared().await;
 
-    fill(async |_| client.append("t0", ["m"; 10]).await).await;
-    let taken = client.take_with_ack("t0", 1000, WAIT_MAX, None).await.unwrap();
-    assert!(is_no_space(&put(&client).await));
-    client.ack("t0", taken.iter().map(|message| message.delivery)).await.unwrap();
-    cleared().await;
+    // Messages are missing here, because their own limit precedes the alarm.
     put(&client).await.unwrap();
 }
 

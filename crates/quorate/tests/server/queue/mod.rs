@@ -1,7 +1,12 @@
-//! Topics: waiting consumers, retries and acknowledgements.
+//! Topics: waiting consumers, retries, acknowledgements, jobs, space and transactions.
 
 mod acks;
+mod calls;
+mod jobs;
 mod retries;
+mod space;
+mod transactions;
+mod upgrades;
 mod waits;
 
 use quorate_client::message::Message;

@@ -3,16 +3,11 @@
 use quorate_cluster::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{Message, TakeRequest, TakeResponse, TakeWaitRequest};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::bodies;
+use super::calls::stamped;
 use crate::cluster::{Cluster, Member};
-
-fn stamped<T>(request: T, number: &'static str) -> Request<T> {
-    let mut request = Request::new(request);
-    request.metadata_mut().insert("quorate-request", number.parse().unwrap());
-    request
-}
 
 async fn take(member: &Member, number: &'static str) -> Vec<Message> {
     let request = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
@@ -25,7 +20,7 @@ async fn take_wait(
     wait_ms: u64,
     number: &'static str,
 ) -> Result<Vec<Message>, Status> {
-    let request = TakeWaitRequest { topic: "t".into(), max: 1, wait_ms, ack_within_ms: 0 };
+    let request = TakeWaitRequest { topic: "t".into(), max: 1, wait_ms, ..Default::default() };
     let taken =
         in_time(QueueClient::new(member.channel()).take_wait(stamped(request, number))).await;
     taken.map(Response::into_inner).map(|TakeResponse { messages }| messages)
@@ -93,7 +88,7 @@ async fn a_retry_of_an_expired_wait_consumes_nothing() {
     assert_eq!(take_wait(member, LONG, FIRST).await.unwrap(), []);
 
     // The sequence number cannot be reused for a different request.
-    let other = TakeWaitRequest { topic: "t".into(), max: 7, wait_ms: LONG, ack_within_ms: 0 };
+    let other = TakeWaitRequest { topic: "t".into(), max: 7, wait_ms: LONG, ..Default::default() };
     let reused =
         QueueClient::new(member.channel()).take_wait(stamped(other, FIRST)).await.unwrap_err();
     assert_eq!(reused.code(), Code::FailedPrecondition);

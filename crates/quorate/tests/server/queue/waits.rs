@@ -5,12 +5,13 @@ use std::time::Duration;
 use quorate_client::Error;
 use quorate_cluster::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
-use quorate_proto::v1::{AppendRequest, TakeWaitRequest};
+use quorate_proto::v1::{AppendRequest, TakeWaitRequest, TopicSettings};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::bodies;
+use super::calls::{Calls, NEVER_MS, stamped};
 use crate::cluster::Cluster;
 
 /// The time after which a new consumer waits at its member.
@@ -70,7 +71,7 @@ async fn waiters_leave_a_stream_for_the_append_on_their_connection() {
     for _ in 0..STREAMS {
         let mut queue = queue.clone();
         let topic = "t".into();
-        let request = TakeWaitRequest { topic, max: 1, wait_ms: 600_000, ack_within_ms: 0 };
+        let request = TakeWaitRequest { topic, max: 1, wait_ms: 600_000, ..Default::default() };
         waiters.spawn(async move { queue.take_wait(request).await });
     }
 
@@ -78,8 +79,8 @@ async fn waiters_leave_a_stream_for_the_append_on_their_connection() {
     let rejected = first.unwrap().unwrap().unwrap_err();
     assert_eq!(rejected.code(), Code::ResourceExhausted);
 
-    let append = queue.append(AppendRequest { topic: "t".into(), messages: vec!["m".into()] });
-    in_time(append).await.unwrap();
+    let append = AppendRequest { topic: "t".into(), messages: vec!["m".into()], delay_ms: 0 };
+    in_time(queue.append(append)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,4 +107,64 @@ async fn a_wait_handles_timeout_topic_deletion_and_member_loss() {
     cluster.members[2].stop().await;
     cluster.client(0).append("t", ["late"]).await.unwrap();
     assert_eq!(ended(waiter).await, Ok(vec!["late".to_owned()]));
+}
+
+/// Returns a wait that its client has never sent before.
+fn first_attempt(wait_ms: u64) -> TakeWaitRequest {
+    TakeWaitRequest { topic: "t".into(), wait_ms, is_first_attempt: true, ..Default::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_consumers_write_nothing_to_the_log() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    let mut queue = Calls::create(member, "t", TopicSettings::default()).await.client();
+    let last_index = async || member.status().await.unwrap().raft_index;
+
+    // The member's own entries at its start must not be counted.
+    sleep(Duration::from_secs(3)).await;
+    let before = last_index().await;
+
+    let without_session = TakeWaitRequest { is_first_attempt: false, ..first_attempt(100) };
+    queue.take_wait(without_session.clone()).await.unwrap();
+    queue.take_wait(stamped(first_attempt(100), "ab-1")).await.unwrap();
+    assert_eq!(last_index().await, before);
+
+    // A retry must ask its session, and close it.
+    queue.take_wait(stamped(without_session, "ab-2")).await.unwrap();
+    assert_eq!(last_index().await, before + 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_of_a_first_attempt_receives_its_message() {
+    let cluster = Cluster::start(3).await;
+    let jobs = Calls::create(&cluster.members[0], "t", TopicSettings::default()).await;
+    let mut queue = jobs.client();
+    let first = queue.take_wait(stamped(first_attempt(NEVER_MS), "ab-1"));
+    let send = async {
+        sleep(ARRIVAL).await;
+        jobs.send("job", 0).await.unwrap();
+    };
+    let (first, ()) = tokio::join!(in_time(first), send);
+    let first = first.unwrap().into_inner();
+    assert_eq!(first.messages.len(), 1);
+
+    let retry = TakeWaitRequest { is_first_attempt: false, ..first_attempt(NEVER_MS) };
+    let mut queue = Calls::new(&cluster.members[1], "t").client();
+    let second = in_time(queue.take_wait(stamped(retry, "ab-1"))).await;
+    assert_eq!(second.unwrap().into_inner(), first);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_isolated_member_does_not_report_an_empty_topic() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let isolated = (leader + 1) % 3;
+    let stale = Calls::create(&cluster.members[isolated], "t", TopicSettings::default()).await;
+
+    cluster.partition(&[isolated]);
+    Calls::new(&cluster.members[leader], "t").send("job", 0).await.unwrap();
+
+    let error = stale.client().take_wait(first_attempt(100)).await.unwrap_err();
+    assert_eq!(error.code(), Code::Unavailable);
 }

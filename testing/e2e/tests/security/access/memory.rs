@@ -68,6 +68,11 @@ Take {"topic":"large","ack_within_ms":1}
 TakeWait {"topic":"large","wait_ms":60000,"ack_within_ms":1}
 TakeWait {"topic":"shop","wait_ms":60000}
 Ack {"topic":"bank","deliveries":[1]}
+Extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
+Nack {"topic":"bank","deliveries":[1]}
+Redrive {"topic":"bank"}
+Transact {"txn":{"success":[{"request_range":{"key":"a","range_end":"z"}}]}}
+UpdateTopic {"topic":"bank"}
 Len {"topic":"large"}
 MemberList {}
 MemberAdd! {"peerURLs":["none"]}
