@@ -27,6 +27,18 @@ const LIST_END: u64 = 0;
 const CONTENTS_IN_DELTAS: u64 = 0;
 const CONTENTS_FOLLOW: u64 = 1;
 
+/// The size at which a part of the contents ends.
+const PART_BYTES: u64 = 1 << 16;
+
+/// The place at which the next part of the contents begins.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Position {
+    /// The number of complete topics.
+    topics: usize,
+    /// The next message, if a part has ended inside a topic.
+    id: Option<u64>,
+}
+
 /// Messages with consecutive IDs and the same progress. Their places are consecutive too, unless
 /// they are delayed.
 #[derive(Clone, Copy)]
@@ -106,26 +118,55 @@ pub(super) fn write_contents(
     after: u64,
     out: &mut Output<'_>,
 ) -> io::Result<()> {
-    for topic in &snapshot.topics {
-        let Some(first_id) = topic.messages.first_id_after(after) else { continue };
-        out.varints(&[topic.created])?;
+    let mut next = Some(Position::default());
+    while let Some(position) = next {
+        next = write_part(snapshot, after, position, out)?;
+    }
+    Ok(())
+}
 
-        for Message { id, content, .. } in topic.messages.iter_from(first_id) {
-            out.varints(&[*id, content.revision, content.sent_at])?;
-            match content.origin.as_deref() {
-                None => out.varints(&[0])?,
-                Some(&Origin { key, delivery_count, reason }) => {
-                    let is_too_old = reason == Reason::MaxAge;
-                    out.varints(&[key.topic, key.id, delivery_count.into(), is_too_old.into()])?;
-                }
+/// Writes one part of [`write_contents`]. Returns the position of the next part, if there is one.
+pub(super) fn write_part(
+    snapshot: &Snapshot,
+    after: u64,
+    mut from: Position,
+    out: &mut Output<'_>,
+) -> io::Result<Option<Position>> {
+    let end = out.length() + PART_BYTES;
+
+    for (topics, topic) in snapshot.topics.iter().enumerate().skip(from.topics) {
+        let resumed_id = from.id.take();
+        let first_id = resumed_id.or_else(|| topic.messages.first_id_after(after));
+        let Some(first_id) = first_id else { continue };
+        if resumed_id.is_none() {
+            out.varints(&[topic.created])?;
+        }
+
+        for message in topic.messages.iter_from(first_id) {
+            if end <= out.length() {
+                return Ok(Some(Position { topics, id: Some(message.id) }));
             }
-
-            out.varints(&[number(content.body.len())])?;
-            out.bytes(&content.body)?;
+            write_content(message, out)?;
         }
         out.varints(&[LIST_END])?;
     }
-    out.varints(&[LIST_END])
+
+    out.varints(&[LIST_END])?;
+    Ok(None)
+}
+
+fn write_content(Message { id, content, .. }: &Message, out: &mut Output<'_>) -> io::Result<()> {
+    out.varints(&[*id, content.revision, content.sent_at])?;
+    match content.origin.as_deref() {
+        None => out.varints(&[0])?,
+        Some(&Origin { key, delivery_count, reason }) => {
+            let is_too_old = reason == Reason::MaxAge;
+            out.varints(&[key.topic, key.id, delivery_count.into(), is_too_old.into()])?;
+        }
+    }
+
+    out.varints(&[number(content.body.len())])?;
+    out.bytes(&content.body)
 }
 
 /// A state whose messages are known by their progress, and wait for their contents.

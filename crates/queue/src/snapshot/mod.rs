@@ -22,6 +22,7 @@
 //!
 //! The enclosing file stores the cluster identity, the log position and checksums.
 
+mod delta;
 mod format3;
 mod format4;
 mod stream;
