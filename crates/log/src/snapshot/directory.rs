@@ -62,7 +62,7 @@ pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
 
-    remove_where(disk, |kind, FileId { last_included, after }| match kind {
+    remove_where(disk, |kind, FileId { last_included, after, .. }| match kind {
         NameKind::Complete => after.is_none() && sort_key(last_included) < sort_key(keep),
         NameKind::Part | NameKind::Temporary => sort_key(last_included) <= sort_key(keep),
     })?;
@@ -136,7 +136,7 @@ fn names<D: Disk>(disk: &D) -> Result<Vec<(FileId, NameKind, String)>, SnapshotE
     let names = disk.list().map_err(|error| in_directory(disk, error))?;
     let parse = |name: String| parse_name(&name).map(|(kind, id)| (id, kind, name));
     let mut names: Vec<_> = names.into_iter().filter_map(parse).collect();
-    names.sort_by_key(|(id, kind, _)| (sort_key(id.last_included), id.after, *kind));
+    names.sort_by_key(|(id, kind, _)| (sort_key(id.last_included), id.chain, id.after, *kind));
     Ok(names)
 }
 

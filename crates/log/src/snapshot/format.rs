@@ -53,11 +53,13 @@ pub struct FileId {
     pub last_included: EntryId,
     /// The revision after which a delta begins, or `None` for a snapshot.
     pub after: Option<u64>,
+    /// The number of a delta's chain, or 0 for a snapshot. Each chain has its own revisions.
+    pub chain: u8,
 }
 
 impl From<EntryId> for FileId {
     fn from(last_included: EntryId) -> Self {
-        Self { last_included, after: None }
+        Self { last_included, after: None, chain: 0 }
     }
 }
 
@@ -66,9 +68,12 @@ pub(crate) fn file_name(kind: NameKind, id: FileId) -> String {
     let term = id.last_included.term.value();
     let ending = kind.ending();
 
-    match id.after {
-        None => format!("snapshot-{index:016x}-{term:016x}{ending}"),
-        Some(after) => format!("delta-{index:016x}-{term:016x}-{after:016x}{ending}"),
+    match (id.after, id.chain) {
+        (None, _) => format!("snapshot-{index:016x}-{term:016x}{ending}"),
+        (Some(after), 0) => format!("delta-{index:016x}-{term:016x}-{after:016x}{ending}"),
+        (Some(after), chain) => {
+            format!("delta-{index:016x}-{term:016x}-{after:016x}-{chain:016x}{ending}")
+        }
     }
 }
 
@@ -80,8 +85,10 @@ pub(crate) fn parse_name(name: &str) -> Option<(NameKind, FileId)> {
     let index = number()?;
     let term = number()?;
     let after = number();
+    let chain = u8::try_from(number().unwrap_or(0)).ok()?;
 
-    let id = FileId { last_included: EntryId::new(Term::new(term), Index::new(index)), after };
+    let last_included = EntryId::new(Term::new(term), Index::new(index));
+    let id = FileId { last_included, after, chain };
     (file_name(kind, id) == name).then_some((kind, id))
 }
 
@@ -304,8 +311,9 @@ mod tests {
     #[test]
     fn file_names_round_trip_and_other_names_are_rejected() {
         let last_included = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
+        let delta = |chain| FileId { last_included, after: Some(7), chain };
         for kind in NameKind::ALL {
-            for id in [last_included.into(), FileId { last_included, after: Some(7) }] {
+            for id in [last_included.into(), delta(0), delta(1), delta(u8::MAX)] {
                 assert_eq!(parse_name(&file_name(kind, id)), Some((kind, id)));
             }
         }
@@ -320,6 +328,8 @@ mod tests {
             "snapshot-0000000000000010-0000000000000002.snap.old",
             "snapshot-000000000000001A-0000000000000002.snap",
             "snapshot-+000000000000010-0000000000000002.snap",
+            "delta-0000000000000010-0000000000000002-0000000000000007-0000000000000000.snap",
+            "delta-0000000000000010-0000000000000002-0000000000000007-0000000000000100.snap",
             "log-0000000000000001.seg",
             ".snap",
             "",

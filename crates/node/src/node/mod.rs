@@ -688,7 +688,7 @@ where
         spawn_blocking(|| job.run()).await.map_err(|_| ReadError::Stopped)?
     }
 
-    /// Returns the deltas of the newest checkpoint, for example to copy them into a backup.
+    /// Returns the deltas in chain 0 of the newest checkpoint, for example for a backup.
     ///
     /// # Errors
     /// Fails if the node stops.

@@ -37,8 +37,8 @@ pub(crate) enum Task<D: Disk> {
     Apply(Vec<Block>),
     /// Reads entries from disk and applies them.
     Replay(ReadJob<D>),
-    /// Captures the state for a checkpoint whose deltas end at this revision.
-    Capture(u64),
+    /// Captures the state for a checkpoint whose chains end at these revisions.
+    Capture(Vec<u64>),
     /// Replaces the state with a peer's checkpoint.
     Restore(StoredCheckpoint<D>, Version),
     /// Captures the whole state, which ends with this entry, for a backup.
@@ -113,7 +113,7 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
             Task::Replay(read) => {
                 Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
             }
-            Task::Capture(stored) => Outcome::Captured(machine.checkpoint(stored)),
+            Task::Capture(stored) => Outcome::Captured(machine.checkpoint(&stored)),
             Task::Backup(applied, version, BackupRequest(receive)) => {
                 receive(applied, version, machine.snapshot());
                 Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))

@@ -154,9 +154,9 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         self.table.followed_by(self.machine.snapshot())
     }
 
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let Checkpoint { head, history } = self.machine.checkpoint(stored);
-        Checkpoint { head: self.table.followed_by(head), history }
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
+        let Checkpoint { head, chains } = self.machine.checkpoint(stored);
+        Checkpoint { head: self.table.followed_by(head), chains }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -165,11 +165,11 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
         let table = SessionTable::read(from, self.table.limits())?;
-        self.machine.restore_checkpoint(deltas, from)?;
+        self.machine.restore_checkpoint(chains, from)?;
         self.table = table;
         Ok(())
     }

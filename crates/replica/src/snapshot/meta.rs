@@ -7,8 +7,9 @@
 //! 4. The index up to which incarnations were evicted (64 bits).
 //! 5. The number of incarnations (32 bits).
 //! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
-//! 7. The number of deltas (32 bits).
-//! 8. For each delta: the fields of [`DeltaInfo`] (64 bits each).
+//! 7. The number of deltas in chain 0 (32 bits).
+//! 8. For each of them: the index, the term, both revisions and the file's size (64 bits each).
+//! 9. For each delta of a later chain, up to the end: the chain (8 bits), then the same fields.
 //!
 //! No release moves the first three fields, so that every release can read the cluster version.
 
@@ -21,9 +22,13 @@ use crate::proposals::dedup::AppliedProposals;
 
 const VERSION: u8 = 3;
 
+/// The size of an encoded [`DeltaInfo`] without its chain.
+const DELTA_BYTES: usize = 40;
+
 /// A reference to a delta of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DeltaInfo {
+    pub(crate) chain: u8,
     /// The last entry of the checkpoint that wrote the delta.
     pub(crate) last_included: EntryId,
     /// The revision after which the delta begins.
@@ -35,19 +40,31 @@ pub(crate) struct DeltaInfo {
 
 impl DeltaInfo {
     pub(crate) fn id(&self) -> FileId {
-        FileId { last_included: self.last_included, after: Some(self.after) }
+        FileId { last_included: self.last_included, after: Some(self.after), chain: self.chain }
     }
 
-    /// Returns whether the delta contains the revision after `revision`.
-    pub(crate) fn continues(&self, revision: u64) -> bool {
-        (self.after..self.through).contains(&revision)
+    /// Returns whether the delta contains the revision of `chain` that follows `revision`.
+    pub(crate) fn continues(&self, chain: u8, revision: u64) -> bool {
+        self.chain == chain && (self.after..self.through).contains(&revision)
     }
 
-    fn decode(bytes: &[u8; 40]) -> Self {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Self { chain, last_included, after, through, file_bytes } = *self;
+        if chain != 0 {
+            out.push(chain);
+        }
+
+        let numbers =
+            [last_included.index.value(), last_included.term.value(), after, through, file_bytes];
+        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+    }
+
+    fn decode(chain: u8, bytes: &[u8; DELTA_BYTES]) -> Self {
         let (numbers, _) = bytes.as_chunks::<8>();
         let [index, term, after, through, file_bytes] =
             std::array::from_fn(|at| u64::from_le_bytes(numbers[at]));
         Self {
+            chain,
             last_included: EntryId::new(Term::new(term), Index::new(index)),
             after,
             through,
@@ -62,7 +79,7 @@ pub(crate) struct Meta {
     /// The membership and the index of its entry. The initial membership has index 0.
     pub(crate) membership: (Index, Members),
     pub(crate) applied_proposals: AppliedProposals,
-    /// The deltas of the checkpoint, oldest first.
+    /// The deltas of the checkpoint by chain, and oldest first within each chain.
     pub(crate) deltas: Vec<DeltaInfo>,
 }
 
@@ -96,16 +113,10 @@ impl Meta {
             }
         }
 
-        out.extend_from_slice(&number(self.deltas.len()));
-        for &DeltaInfo { last_included, after, through, file_bytes } in &self.deltas {
-            let numbers = [
-                last_included.index.value(),
-                last_included.term.value(),
-                after,
-                through,
-                file_bytes,
-            ];
-            out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        let first_chain = self.deltas.iter().filter(|delta| delta.chain == 0);
+        out.extend_from_slice(&number(first_chain.count()));
+        for delta in &self.deltas {
+            delta.encode(&mut out);
         }
 
         out
@@ -129,13 +140,7 @@ impl Meta {
 
         let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(24)?;
         let (incarnations, rest) = rest.split_at_checked(length)?;
-
-        let (count, rest) = rest.split_first_chunk::<4>()?;
-        let (deltas, rest) = rest.as_chunks();
-        if !rest.is_empty() || u32::try_from(deltas.len()) != Ok(u32::from_le_bytes(*count)) {
-            return None;
-        }
-        let deltas = deltas.iter().map(DeltaInfo::decode).collect();
+        let deltas = deltas(rest)?;
 
         for incarnation in incarnations.chunks(24) {
             let (incarnation, rest) = number(incarnation)?;
@@ -157,6 +162,30 @@ fn membership(bytes: &[u8]) -> Option<((Index, Members), &[u8])> {
     Some(((Index::new(index), members), rest))
 }
 
+/// Decodes the deltas of all chains, with which the metadata ends.
+fn deltas(bytes: &[u8]) -> Option<Vec<DeltaInfo>> {
+    let (count, mut unread) = bytes.split_first_chunk::<4>()?;
+    let mut deltas = Vec::new();
+    for _ in 0..u32::from_le_bytes(*count) {
+        let (fields, rest) = unread.split_first_chunk::<DELTA_BYTES>()?;
+        deltas.push(DeltaInfo::decode(0, fields));
+        unread = rest;
+    }
+
+    let mut chain_min = 1;
+    while let Some((&chain, rest)) = unread.split_first() {
+        if chain < chain_min {
+            return None;
+        }
+
+        let (fields, rest) = rest.split_first_chunk::<DELTA_BYTES>()?;
+        deltas.push(DeltaInfo::decode(chain, fields));
+        chain_min = chain;
+        unread = rest;
+    }
+    Some(deltas)
+}
+
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (number, rest) = bytes.split_first_chunk::<8>()?;
     Some((u64::from_le_bytes(*number), rest))
@@ -176,7 +205,8 @@ mod tests {
         applied_proposals.record(u64::MAX, 1, Index::new(8));
         let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
         let last_included = EntryId::new(Term::new(2), Index::new(6));
-        let deltas = vec![DeltaInfo { last_included, after: 0, through: 4, file_bytes: 300 }];
+        let deltas =
+            vec![DeltaInfo { chain: 0, last_included, after: 0, through: 4, file_bytes: 300 }];
         let meta =
             Meta { membership: (Index::new(5), membership.into()), applied_proposals, deltas };
 
@@ -184,6 +214,37 @@ mod tests {
         assert_eq!(Meta::decode(&bytes), Some(meta));
         for end in 0..bytes.len() {
             assert_eq!(Meta::decode(&bytes[..end]), None, "cut at {end}");
+        }
+    }
+
+    #[test]
+    fn later_chains_follow_the_first_one_in_ascending_order() {
+        let meta = |chains: &[u8]| {
+            let last_included = EntryId::new(Term::new(2), Index::new(6));
+            let delta = |&chain: &u8| DeltaInfo {
+                chain,
+                last_included,
+                after: 0,
+                through: 4,
+                file_bytes: 9,
+            };
+            Meta {
+                membership: (Index::new(5), Membership::of_voters([NodeId::new(1)]).into()),
+                applied_proposals: AppliedProposals::default(),
+                deltas: chains.iter().map(delta).collect(),
+            }
+        };
+
+        for chains in [&[0, 1][..], &[0, 0, 2, 2, 3], &[1]] {
+            assert_eq!(Meta::decode(&meta(chains).encode()), Some(meta(chains)));
+        }
+        assert_eq!(Meta::decode(&meta(&[0, 2, 1]).encode()), None);
+
+        let first = meta(&[0]).encode();
+        let both = meta(&[0, 1]).encode();
+        assert!(both.starts_with(&first));
+        for end in first.len() + 1..both.len() {
+            assert_eq!(Meta::decode(&both[..end]), None, "cut at {end}");
         }
     }
 

@@ -30,9 +30,9 @@ use crate::snapshot::fetch::Fetch;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
-use crate::snapshot::stored::{Deltas, StoredCheckpoint};
+use crate::snapshot::stored::{Chains, Deltas, StoredCheckpoint};
 use crate::snapshot::verify::Verification;
-use crate::snapshot::write::{CheckpointWrite, Stage, Written};
+use crate::snapshot::write::{CheckpointWrite, PendingChain, Stage, Written};
 use crate::state_machine::{Checkpoint, RawStateMachine};
 
 /// The number of election timeouts after which a peer that makes no progress no longer delays a
@@ -46,7 +46,7 @@ const HELD_INTERVALS: u64 = 6;
 /// The fraction of an interval's bytes or work above which a clean stop takes a snapshot.
 const STOP_DIVISOR: u32 = 32;
 
-/// The divisor of the deltas' size that yields the least bytes between two snapshots.
+/// The divisor of the first chain's size that yields the least bytes between two snapshots.
 const HISTORY_DIVISOR: u64 = 16;
 
 /// The policy for snapshots and log compaction.
@@ -55,7 +55,8 @@ pub struct SnapshotPolicy {
     /// The bytes of applied entries between two snapshots. The default is 64 MiB.
     ///
     /// The actual interval is at least half the size of the last snapshot without its deltas, and a
-    /// 16th of the deltas. The log holds up to two such intervals, or more while a peer catches up.
+    /// 16th of the deltas in chain 0. The log holds up to two such intervals, or more while a peer
+    /// catches up.
     pub log_bytes: u64,
     /// The time that the state machine's jobs may need between two snapshots, and thus again after
     /// a restart. The default is 5 seconds. It grows with the size of the snapshot file.
@@ -69,7 +70,7 @@ pub struct SnapshotPolicy {
     pub trailing_bytes: u64,
     /// The bytes of a snapshot file sent in one message. The default is 512 KiB.
     pub part_bytes: usize,
-    /// The number of deltas at which the next checkpoint merges some. The default is 64.
+    /// The length of a chain at which the next checkpoint merges deltas. The default is 64.
     pub deltas_max: usize,
     /// The pause between two verifications of the newest checkpoint. The default is one hour. A
     /// verification reads at most 8 MiB per election timeout.
@@ -223,7 +224,7 @@ impl<D: Disk> Snapshots<D> {
     /// Returns an interval that grows with the whole state, for work that reads all deltas.
     fn long_interval(&self) -> u64 {
         let bytes =
-            |it: &StoredCheckpoint<D>| it.deltas.bytes().saturating_add(it.file.file_bytes());
+            |it: &StoredCheckpoint<D>| it.chains.bytes().saturating_add(it.file.file_bytes());
         let last = self.newest.as_ref().map_or(0, |kept| bytes(&kept.checkpoint));
         self.policy.log_bytes.max(last / 2)
     }
@@ -237,8 +238,9 @@ impl<D: Disk> Snapshots<D> {
     /// Returns whether the bytes or the work since the latest snapshot reach this fraction of an
     /// interval.
     fn has_reached(&self, divisor: u32) -> bool {
-        // Larger deltas for a long history keep their number low, so they need no merges.
-        let deltas = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.deltas.bytes());
+        // Larger deltas for a long history keep their number low, so they need no merges. The
+        // other chains do not count, so that their size never lengthens the replay after a crash.
+        let deltas = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.chains.get(0).bytes());
         self.interval().max(deltas / HISTORY_DIVISOR) / u64::from(divisor)
             <= self.applied_bytes - self.taken_bytes
             || self.scaled(self.policy.apply_time) / divisor <= self.apply_time
@@ -339,11 +341,18 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.snapshots.is_requested || self.snapshots.writing.is_some()
     }
 
-    /// Returns the deltas of the newest checkpoint.
+    /// Returns the deltas in chain 0 of the newest checkpoint.
     #[must_use]
     pub fn deltas(&self) -> Deltas<D> {
         let newest = self.snapshots.newest.as_ref();
-        newest.map_or(Deltas(Vec::new()), |kept| kept.checkpoint.deltas.clone())
+        newest.map_or(Deltas(Vec::new()), |kept| kept.checkpoint.chains.get(0))
+    }
+
+    /// Returns the chains of the newest checkpoint by number, up to the last one that has deltas.
+    #[must_use]
+    pub fn chains(&self) -> Vec<Deltas<D>> {
+        let newest = self.snapshots.newest.as_ref();
+        newest.map(|kept| kept.checkpoint.chains.split()).unwrap_or_default()
     }
 
     /// Returns the task that captures the state for a requested snapshot.
@@ -365,13 +374,23 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         snapshots.writing = Some(snapshots.cut(applied.index));
         snapshots.on_taken();
-        Some(Task::Capture(self.deltas().revision()))
+        Some(Task::Capture(self.chains().iter().map(Deltas::revision).collect()))
     }
 
     /// Starts to write a captured state.
-    pub(crate) fn on_captured(&mut self, Checkpoint { head, history }: Checkpoint) {
-        let reuses = self.snapshots.reuses && !self.snapshots.needs_repair() && history.is_some();
-        let deltas = if reuses { self.deltas() } else { Deltas(Vec::new()) };
+    pub(crate) fn on_captured(&mut self, Checkpoint { head, chains }: Checkpoint) {
+        let reuses = self.snapshots.reuses && !self.snapshots.needs_repair();
+        let previous = self.snapshots.newest.as_ref().filter(|_| reuses);
+
+        // A chain without a history is not listed again, so its deltas are pruned.
+        let mut pending = VecDeque::new();
+        for (number, history) in chains.into_iter().enumerate() {
+            let Some(history) = history else { continue };
+            let chain = u8::try_from(number).expect("a checkpoint has at most 256 chains");
+            let deltas =
+                previous.map_or(Deltas(Vec::new()), |kept| kept.checkpoint.chains.get(chain));
+            pending.push_back(PendingChain { chain, deltas, history });
+        }
 
         let snapshots = &mut self.snapshots;
         // Deltas can stay for a long time, and only the state in memory can repair them.
@@ -393,10 +412,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             policy: snapshots.policy,
             last_included: self.applied,
             meta,
-            deltas,
+            pending,
+            chain: 0,
+            deltas: Deltas(Vec::new()),
+            finished: Chains(Vec::new()),
             verifies,
             damage: None,
-            stage: history.map_or(Stage::Head, |history| Stage::Check(0, history)),
+            stage: Stage::NextChain,
         })));
     }
 
@@ -445,7 +467,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             && let Some(keep) = snapshots.prune_before.take()
         {
             let retained = snapshots.newest.iter().chain(&snapshots.older);
-            let in_use = retained.flat_map(|kept| &kept.checkpoint.deltas.0);
+            let in_use = retained.flat_map(|kept| &kept.checkpoint.chains.0);
             snapshots.is_pruning = true;
             snapshots.jobs.push_back(SnapshotJob::Prune {
                 disk: snapshots.disk.clone(),
@@ -504,7 +526,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let last_included = checkpoint.last_included();
         let bytes = checkpoint.bytes();
-        let new = checkpoint.deltas.0.iter().filter(|it| it.info.last_included == last_included);
+        let new = checkpoint.chains.0.iter().filter(|it| it.info.last_included == last_included);
         let written =
             checkpoint.file.file_bytes() + new.map(|it| it.file.body_bytes()).sum::<u64>();
         self.effects.notices.push(Notice::Taken { last_included, bytes, written });

@@ -1,4 +1,4 @@
-//! Checkpoints on disk: a snapshot file, and the deltas that it lists
+//! Checkpoints on disk: a snapshot file, and the chains of deltas that it lists
 //! (docs/internals/snapshots.md).
 //!
 //! **Invariants.** A delta is immutable, and is durable before any snapshot file lists it. It is
@@ -22,13 +22,13 @@ use crate::state_machine::{DeltaReader, RawStateMachine};
 #[derive(Clone, Debug)]
 pub struct StoredCheckpoint<D: Disk> {
     pub(crate) file: Arc<SnapshotFile<D>>,
-    pub(crate) deltas: Deltas<D>,
+    pub(crate) chains: Chains<D>,
 }
 
 impl<D: Disk> From<SnapshotFile<D>> for StoredCheckpoint<D> {
     /// Returns a checkpoint without deltas.
     fn from(file: SnapshotFile<D>) -> Self {
-        Self { file: Arc::new(file), deltas: Deltas(Vec::new()) }
+        Self { file: Arc::new(file), chains: Chains(Vec::new()) }
     }
 }
 
@@ -43,7 +43,7 @@ impl<D: Disk> StoredCheckpoint<D> {
         file: SnapshotFile<D>,
     ) -> Result<Self, SnapshotError> {
         let deltas = listed(&file).into_iter().map(|one| Delta::open(disk, identity, one.id()));
-        Ok(Self { file: Arc::new(file), deltas: Deltas(deltas.collect::<Result<_, _>>()?) })
+        Ok(Self { file: Arc::new(file), chains: Chains(deltas.collect::<Result<_, _>>()?) })
     }
 
     /// Returns the last entry that the checkpoint includes.
@@ -54,7 +54,7 @@ impl<D: Disk> StoredCheckpoint<D> {
 
     /// Returns the snapshot file, followed by the deltas.
     pub fn files(&self) -> impl Iterator<Item = &Arc<SnapshotFile<D>>> {
-        [&self.file].into_iter().chain(self.deltas.0.iter().map(|delta| &delta.file))
+        [&self.file].into_iter().chain(self.chains.0.iter().map(|delta| &delta.file))
     }
 
     /// Returns whether `file` is one of this checkpoint's open files.
@@ -64,7 +64,7 @@ impl<D: Disk> StoredCheckpoint<D> {
 
     /// Returns the size of all files.
     pub(crate) fn bytes(&self) -> u64 {
-        self.file.file_bytes() + self.deltas.0.iter().map(|it| it.file.body_bytes()).sum::<u64>()
+        self.file.file_bytes() + self.chains.0.iter().map(|it| it.file.body_bytes()).sum::<u64>()
     }
 
     /// Returns a delta by its number, which starts at 1, or the snapshot file for 0.
@@ -73,11 +73,52 @@ impl<D: Disk> StoredCheckpoint<D> {
     }
 
     pub(crate) fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {
-        machine.restore_checkpoint(self.deltas.readers(), &mut self.file.reader())
+        let chains = self.chains.split().iter().map(Deltas::readers).collect();
+        machine.restore_checkpoint(chains, &mut self.file.reader())
     }
 }
 
-/// The open deltas of a checkpoint, oldest first. They stay readable after they are pruned.
+/// All open deltas of a checkpoint by chain, and oldest first within each chain.
+#[derive(Clone, Debug)]
+pub(crate) struct Chains<D: Disk>(pub(crate) Vec<Delta<D>>);
+
+impl<D: Disk> Chains<D> {
+    /// Returns the deltas of one chain. An absent chain has none.
+    pub(crate) fn get(&self, chain: u8) -> Deltas<D> {
+        Deltas(self.0.iter().filter(|delta| delta.info.chain == chain).cloned().collect())
+    }
+
+    /// Returns the chains by number, up to the last one that has deltas.
+    pub(crate) fn split(&self) -> Vec<Deltas<D>> {
+        let Some(last) = self.0.last() else { return Vec::new() };
+        (0..=last.info.chain).map(|chain| self.get(chain)).collect()
+    }
+
+    /// Returns the revision at which a chain ends, or 0 if it is absent.
+    pub(crate) fn revision(&self, chain: u8) -> u64 {
+        let last = self.0.iter().rfind(|delta| delta.info.chain == chain);
+        last.map_or(0, |delta| delta.info.through)
+    }
+
+    /// Returns the size of all deltas before their compression.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.iter().map(Delta::bytes).fold(0, u64::saturating_add)
+    }
+
+    pub(crate) fn infos(&self) -> Vec<DeltaInfo> {
+        self.0.iter().map(|delta| delta.info).collect()
+    }
+
+    /// Appends a delta to the last chain or begins a later one. Drops the deltas that it makes
+    /// redundant.
+    pub(crate) fn push(&mut self, delta: Delta<D>) {
+        let DeltaInfo { chain, after, .. } = delta.info;
+        self.0.retain(|earlier| earlier.info.chain != chain || earlier.info.after < after);
+        self.0.push(delta);
+    }
+}
+
+/// The open deltas of one chain, oldest first. They stay readable after they are pruned.
 #[derive(Clone, Debug)]
 pub struct Deltas<D: Disk>(pub(crate) Vec<Delta<D>>);
 
@@ -106,10 +147,6 @@ impl<D: Disk> Deltas<D> {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.0.iter().map(Delta::bytes).fold(0, u64::saturating_add)
-    }
-
-    pub(crate) fn infos(&self) -> Vec<DeltaInfo> {
-        self.0.iter().map(|delta| delta.info).collect()
     }
 
     /// Appends a delta, and drops the deltas that it makes redundant.
@@ -161,6 +198,7 @@ impl<D: Disk> Delta<D> {
 
         let through = u64::from_le_bytes(through);
         let info = DeltaInfo {
+            chain: id.chain,
             last_included: id.last_included,
             after,
             through,

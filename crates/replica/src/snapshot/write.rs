@@ -1,10 +1,13 @@
-//! Writes a checkpoint in bounded steps: the new deltas, and then the snapshot file.
+//! Writes a checkpoint in bounded steps: the new deltas of each chain, and then the snapshot file.
+//!
+//! The same rules apply to each chain, and no chain influences another one.
 //!
 //! The new delta usually has only the changes since the last checkpoint. If there are too many
 //! deltas, it also replaces the newest ones. If the deltas are mostly obsolete, a *base*
 //! replaces those before the compacted revision. Later history is not rewritten, because the next
 //! compaction will delete it. If that is not enough, or a delta is damaged, all are replaced.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use quorate_raft::EntryId;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
-use crate::snapshot::stored::{Delta, Deltas, StoredCheckpoint};
+use crate::snapshot::stored::{Chains, Delta, Deltas, StoredCheckpoint};
 use crate::state_machine::{Base, DeltaReader, History, WriteSnapshot};
 
 /// A checkpoint that is being written.
@@ -28,13 +31,27 @@ pub struct CheckpointWrite<D: Disk> {
     pub(crate) policy: SnapshotPolicy,
     pub(crate) last_included: EntryId,
     pub(crate) meta: Meta,
-    /// The deltas of the previous checkpoint, which become those of the new one.
+    /// The chains that are not begun yet, in ascending order.
+    pub(crate) pending: VecDeque<PendingChain<D>>,
+    /// The number of the chain that is being written.
+    pub(crate) chain: u8,
+    /// That chain's deltas in the previous checkpoint, which become those of the new one.
     pub(crate) deltas: Deltas<D>,
+    /// The complete chains.
+    pub(crate) finished: Chains<D>,
     /// True if the checksums of the reused deltas are verified.
     pub(crate) verifies: bool,
     /// The damage that was found in a delta of the previous checkpoint.
     pub(crate) damage: Option<SnapshotError>,
     pub(crate) stage: Stage<D>,
+}
+
+/// A chain that a checkpoint has yet to write.
+pub(crate) struct PendingChain<D: Disk> {
+    pub(crate) chain: u8,
+    /// The deltas that may be reused.
+    pub(crate) deltas: Deltas<D>,
+    pub(crate) history: History,
 }
 
 /// The next step of a [`CheckpointWrite`].
@@ -43,8 +60,8 @@ pub(crate) enum Stage<D: Disk> {
     Check(usize, History),
     /// Writes the next part of the new delta.
     Delta(Box<DeltaWrite<D>>),
-    /// Writes the snapshot file.
-    Head,
+    /// Begins the next chain. After the last one, only the snapshot file remains.
+    NextChain,
 }
 
 /// A delta that is being written.
@@ -76,7 +93,7 @@ impl<D: Disk> CheckpointWrite<D> {
 
     /// Does one step of the work on deltas. Returns false if only [`Self::finish`] remains.
     pub(crate) fn step(&mut self) -> io::Result<bool> {
-        match std::mem::replace(&mut self.stage, Stage::Head) {
+        match std::mem::replace(&mut self.stage, Stage::NextChain) {
             Stage::Check(at, history) if at < self.deltas.0.len() => {
                 if let Err(error) = self.check(self.deltas.0[at].info.id()) {
                     self.damage = Some(error);
@@ -95,10 +112,23 @@ impl<D: Disk> CheckpointWrite<D> {
                     self.finish_delta(*delta)?;
                 }
             }
-            Stage::Head => return Ok(false),
+            Stage::NextChain => return self.next_chain(),
         }
 
         Ok(true)
+    }
+
+    /// Completes the current chain, and does the first step of the next one if there is any.
+    fn next_chain(&mut self) -> io::Result<bool> {
+        self.finished.0.append(&mut self.deltas.0);
+        let Some(PendingChain { chain, deltas, history }) = self.pending.pop_front() else {
+            return Ok(false);
+        };
+
+        self.chain = chain;
+        self.deltas = deltas;
+        self.stage = Stage::Check(0, history);
+        self.step()
     }
 
     /// Opens a delta again, because an open file would hide that it was deleted.
@@ -134,7 +164,8 @@ impl<D: Disk> CheckpointWrite<D> {
     }
 
     fn create(&self, after: u64, through: u64, from: DeltaReader) -> io::Result<DeltaWrite<D>> {
-        let id = FileId { last_included: self.last_included, after: Some(after) };
+        let id =
+            FileId { last_included: self.last_included, after: Some(after), chain: self.chain };
         let file = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes())?;
         let to =
             FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), file);
@@ -174,9 +205,10 @@ impl<D: Disk> CheckpointWrite<D> {
         let after = merged.0.first().map_or(stored, |first| first.info.after);
 
         // The state in memory is the cheapest source for the whole history.
+        let is_from_memory = after == 0 || history.merges_from_memory;
         let (earlier, stored) =
-            if after == 0 { (Vec::new(), 0) } else { (merged.readers(), stored) };
-        let is_merge = !earlier.is_empty();
+            if is_from_memory { (Vec::new(), after) } else { (merged.readers(), stored) };
+        let is_merge = after != 0 && !merged.0.is_empty();
         let delta = self.create(after, history.revision, (history.encode)(earlier, stored)?)?;
         self.stage = Stage::Delta(Box::new(DeltaWrite { is_merge, ..delta }));
         Ok(())
@@ -184,10 +216,10 @@ impl<D: Disk> CheckpointWrite<D> {
 
     /// Writes the snapshot file, which completes the checkpoint.
     pub(crate) fn finish(self) -> io::Result<Written<D>> {
-        let meta = Meta { deltas: self.deltas.infos(), ..self.meta }.encode();
+        let meta = Meta { deltas: self.finished.infos(), ..self.meta }.encode();
         let file =
             Arc::new(write(&self.disk, self.identity, self.last_included, &meta, self.head)?);
-        let checkpoint = StoredCheckpoint { file, deltas: self.deltas };
+        let checkpoint = StoredCheckpoint { file, chains: self.finished };
         Ok(Written { checkpoint, damage: self.damage })
     }
 }

@@ -115,28 +115,30 @@ pub trait RawStateMachine {
         false
     }
 
-    /// Captures the state for an incremental checkpoint. The durable deltas end at revision
-    /// `stored`, which is 0 without deltas.
+    /// Captures the state for an incremental checkpoint. `stored` has the revision at which each
+    /// durable chain of deltas ends. For a chain without deltas, it has 0 or no element.
     ///
     /// The default implementation writes the whole state with [`Self::snapshot`]. To write only the
     /// changes, implement this method and [`Self::restore_checkpoint`]
     /// (docs/internals/snapshots.md).
-    fn checkpoint(&mut self, _stored: u64) -> Checkpoint {
-        Checkpoint { head: self.snapshot(), history: None }
+    fn checkpoint(&mut self, _stored: &[u64]) -> Checkpoint {
+        Checkpoint { head: self.snapshot(), chains: Vec::new() }
     }
 
-    /// Replaces the whole state with a checkpoint. `deltas` cover all revisions, oldest first.
-    /// They may come from different members, and may overlap. Without deltas, `head` is the
-    /// output of [`Self::snapshot`].
+    /// Replaces the whole state with a checkpoint. `chains` ends with the last chain that has
+    /// deltas. Without any, `head` is the output of [`Self::snapshot`].
+    ///
+    /// A chain's deltas cover all its revisions, oldest first. They may come from different
+    /// members, and may overlap. None was written after the checkpoint's last entry.
     ///
     /// # Errors
     /// Fails like [`Self::restore`].
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if !deltas.is_empty() {
+        if !chains.is_empty() {
             let reason = "the snapshot has deltas, but the state machine cannot restore them";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
@@ -155,11 +157,12 @@ pub type EncodeDelta = Box<dyn FnOnce(Vec<DeltaReader>, u64) -> io::Result<Delta
 pub struct Checkpoint {
     /// The part of the state that every checkpoint writes in full.
     pub head: WriteSnapshot,
-    /// The part of the state that is stored in deltas.
-    pub history: Option<History>,
+    /// The parts of the state that are stored in deltas, by the number of their chain. A part that
+    /// does not exist at this entry is `None`, or lies beyond the end. At most 256 are allowed.
+    pub chains: Vec<Option<History>>,
 }
 
-/// The part of a captured state that is stored in deltas.
+/// A part of a captured state that is stored in one chain of deltas.
 pub struct History {
     /// A positive number that grows with each change to this part. It must be equal on all members
     /// at the same log index.
@@ -168,6 +171,9 @@ pub struct History {
     pub bytes: u64,
     /// True if the changes after the stored revision are known. Otherwise all is written again.
     pub can_continue: bool,
+    /// True if the changes after every earlier revision are known too. A merge then passes no
+    /// deltas to `encode`, but the revision after which the merged deltas begin.
+    pub merges_from_memory: bool,
     /// The encoder of the next delta.
     pub encode: EncodeDelta,
     /// The replacement for old deltas, if the history is compacted.
@@ -186,7 +192,7 @@ pub struct Base {
 
 impl fmt::Debug for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Checkpoint").field("history", &self.history).finish_non_exhaustive()
+        f.debug_struct("Checkpoint").field("chains", &self.chains).finish_non_exhaustive()
     }
 }
 

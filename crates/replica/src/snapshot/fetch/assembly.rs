@@ -1,7 +1,8 @@
 //! Completes a peer's snapshot file with deltas.
 //!
 //! All members have the same history, so a local delta can replace a peer's deltas for the
-//! revisions that it covers. This includes the deltas of an interrupted transfer.
+//! revisions that it covers. This includes the deltas of an interrupted transfer. The chains are
+//! completed one after the other.
 //!
 //! **Invariant.** The peer's snapshot file never gets a final name. Once all deltas are durable,
 //! this member writes a copy that lists its own choice of deltas.
@@ -14,7 +15,7 @@ use quorate_raft::EntryId;
 
 use crate::snapshot::job::write;
 use crate::snapshot::meta::{DeltaInfo, Meta};
-use crate::snapshot::stored::{Delta, Deltas, StoredCheckpoint, invalid_meta};
+use crate::snapshot::stored::{Chains, Delta, StoredCheckpoint, invalid_meta};
 
 /// The state of a transfer after one file was received.
 #[derive(Debug)]
@@ -33,8 +34,8 @@ pub struct Assembly<D: Disk> {
     /// The peer's snapshot file, which is open but no longer in the directory.
     file: SnapshotFile<D>,
     meta: Meta,
-    /// The verified deltas, which cover all revisions up to their end.
-    chosen: Deltas<D>,
+    /// The verified deltas, which cover all revisions of each chain up to their end.
+    chosen: Chains<D>,
     /// The unverified local deltas, oldest first.
     local: Vec<Delta<D>>,
 }
@@ -65,7 +66,7 @@ impl<D: Disk> Assembly<D> {
         ids.retain(|id| reuses && id.last_included.index <= file.last_included().index);
         let local = ids.into_iter().filter_map(|id| Delta::open(&disk, identity, id).ok());
         let local = local.collect();
-        let chosen = Deltas(Vec::new());
+        let chosen = Chains(Vec::new());
 
         Box::new(Self { disk, identity, file, meta, chosen, local }).advance()
     }
@@ -81,8 +82,8 @@ impl<D: Disk> Assembly<D> {
     }
 
     pub(crate) fn missing(&self) -> Option<(u32, DeltaInfo)> {
-        let covered = self.chosen.revision();
-        (1..).zip(self.meta.deltas.iter().copied()).find(|(_, info)| covered < info.through)
+        let mut numbered = (1..).zip(self.meta.deltas.iter().copied());
+        numbered.find(|(_, info)| self.chosen.revision(info.chain) < info.through)
     }
 
     /// Verifies and adds the delta that was missing.
@@ -93,7 +94,7 @@ impl<D: Disk> Assembly<D> {
         let id = download.id();
         download.finish(self.identity)?;
         let delta = Delta::open(&self.disk, self.identity, id)?;
-        if !delta.info.continues(self.chosen.revision()) {
+        if !delta.info.continues(id.chain, self.chosen.revision(id.chain)) {
             return Err(invalid_meta(&self.disk, &delta.file));
         }
 
@@ -102,9 +103,10 @@ impl<D: Disk> Assembly<D> {
     }
 
     fn advance(mut self: Box<Self>) -> Result<Fetched<D>, SnapshotError> {
-        while self.missing().is_some() {
-            let covered = self.chosen.revision();
-            let Some(at) = self.local.iter().rposition(|one| one.info.continues(covered)) else {
+        while let Some((_, DeltaInfo { chain, .. })) = self.missing() {
+            let covered = self.chosen.revision(chain);
+            let is_next = |delta: &Delta<D>| delta.info.continues(chain, covered);
+            let Some(at) = self.local.iter().rposition(is_next) else {
                 return Ok(Fetched::Incomplete(self));
             };
 
@@ -127,6 +129,6 @@ impl<D: Disk> Assembly<D> {
         let mut body = self.file.reader();
         let copy = Box::new(move |out: &mut dyn io::Write| io::copy(&mut body, out).map(drop));
         let file = write(&self.disk, self.identity, self.file.last_included(), &meta, copy)?;
-        Ok(StoredCheckpoint { file: Arc::new(file), deltas: self.chosen })
+        Ok(StoredCheckpoint { file: Arc::new(file), chains: self.chosen })
     }
 }

@@ -122,9 +122,10 @@ fn a_read_is_released_when_its_index_is_applied() {
 #[test]
 fn a_state_machine_has_cautious_defaults() {
     assert!(!Stateless.is_short(&"a".into()) && !Stateless.maintain());
-    assert!(Stateless.digest() == 0 && Stateless.checkpoint(0).history.is_none());
+    assert!(Stateless.digest() == 0 && Stateless.checkpoint(&[]).chains.is_empty());
     Stateless.restore_checkpoint(Vec::new(), &mut io::empty()).unwrap();
-    Stateless.restore_checkpoint(vec![Box::new(io::empty())], &mut io::empty()).unwrap_err();
+    let delta: quorate_replica::DeltaReader = Box::new(io::empty());
+    Stateless.restore_checkpoint(vec![vec![delta]], &mut io::empty()).unwrap_err();
 }
 
 #[test]
@@ -144,11 +145,11 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
     );
     assert_eq!([(); 3].map(|()| sessions.maintain()), [true, true, false]);
 
-    let checkpoint = sessions.checkpoint(0);
+    let mut checkpoint = sessions.checkpoint(&[]);
     let mut head = Vec::new();
     (checkpoint.head)(&mut head).unwrap();
-    let delta = (checkpoint.history.unwrap().encode)(Vec::new(), 0).unwrap();
+    let delta = (checkpoint.chains.remove(0).unwrap().encode)(Vec::new(), 0).unwrap();
     let mut restored = Sessions::new(Journal::default());
-    restored.restore_checkpoint(vec![delta], &mut &head[..]).unwrap();
+    restored.restore_checkpoint(vec![vec![delta]], &mut &head[..]).unwrap();
     assert_eq!((restored.machine(), restored.table().keys()), (sessions.machine(), 1));
 }

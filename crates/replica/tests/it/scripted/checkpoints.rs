@@ -11,7 +11,7 @@ use super::{FULL, Journal, Member, internal, millis, three};
 /// The bytes that a command occupies in a delta, in addition to its body.
 const OVERHEAD: u64 = 16;
 
-fn with(change: impl FnOnce(&mut SnapshotPolicy)) -> Setup {
+pub(super) fn with(change: impl FnOnce(&mut SnapshotPolicy)) -> Setup {
     let mut setup = three();
     change(&mut setup.snapshots);
     setup
@@ -35,7 +35,7 @@ impl Member {
     }
 
     /// Calls `write` several times, and returns the numbers of the calls that caused a snapshot.
-    fn snapshots_during(&mut self, count: u64, write: impl Fn(&mut Self)) -> Vec<u64> {
+    pub(super) fn snapshots_during(&mut self, count: u64, write: impl Fn(&mut Self)) -> Vec<u64> {
         let causes_snapshot = |_: &u64| {
             let before = self.replica.last_included();
             write(self);
@@ -44,13 +44,13 @@ impl Member {
         (1..=count).filter(causes_snapshot).collect()
     }
 
-    fn assert_restorable(&self) {
+    pub(super) fn assert_restorable(&self) {
         let restarted = self.restarted(Journal::default());
         assert!(restarted.notices.is_empty(), "{:?}", restarted.notices);
         assert_eq!(restarted.journal(), self.journal());
     }
 
-    fn has_replaced_delta(&mut self) -> bool {
+    pub(super) fn has_replaced_delta(&mut self) -> bool {
         self.notices.drain(..).any(|notice| matches!(notice, Notice::DeltaReplaced { .. }))
     }
 

@@ -17,11 +17,14 @@ use quorate_replica::{
 /// - `defer` leaves work for three calls of `maintain`.
 /// - `retain` makes a checkpoint retain too much memory.
 /// - `long` is the only command that is not short.
+/// - `+` as a prefix passes the rest to a second journal, which is stored in chain 1.
+/// - `-` removes the second journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Journal {
     pub(super) revision: u64,
     /// The commands that are not obsolete, by revision.
     commands: BTreeMap<u64, Vec<u8>>,
+    second: Option<Box<Self>>,
     has_forgotten: bool,
     deferred: u32,
     /// The number of restores that fail before one succeeds.
@@ -63,6 +66,27 @@ impl Journal {
         self.commands.insert(revision, body.to_vec());
         self.revision = revision;
     }
+
+    fn history(&mut self) -> History {
+        let can_continue = !std::mem::take(&mut self.has_forgotten);
+        let frozen = self.clone();
+        let bytes = self.encode(0).len() as u64;
+        let compaction = self.commands.first_key_value().filter(|(_, body)| *body == b"compact");
+        let base = compaction.map(|(&revision, body)| {
+            let only = Self { commands: [(revision, body.clone())].into(), ..Self::default() };
+            quorate_replica::Base {
+                revision,
+                bytes: 0,
+                content: Box::new(Cursor::new(only.encode(0))),
+            }
+        });
+        let encode = Box::new(move |earlier, stored| {
+            let new: DeltaReader = Box::new(Cursor::new(frozen.encode(stored)));
+            Ok(Box::new(concatenate(earlier).chain(new)) as DeltaReader)
+        });
+        let revision = self.revision;
+        History { revision, bytes, can_continue, merges_from_memory: false, encode, base }
+    }
 }
 
 impl RawStateMachine for Journal {
@@ -70,7 +94,16 @@ impl RawStateMachine for Journal {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
         for Command { body, reply_mode, .. } in commands {
-            self.insert(self.revision + 1, body);
+            if let Some(rest) = body.strip_prefix(b"+") {
+                let second = self.second.get_or_insert_default();
+                second.insert(second.revision + 1, rest);
+            } else {
+                self.insert(self.revision + 1, body);
+            }
+
+            if body == "-" {
+                self.second = None;
+            }
             self.has_forgotten |= body == "forget";
             self.deferred += if body == "defer" { 3 } else { 0 };
             replies.extend((*reply_mode == ReplyMode::Reply).then_some(self.revision));
@@ -123,34 +156,32 @@ impl RawStateMachine for Journal {
         0 < self.deferred
     }
 
-    fn checkpoint(&mut self, _: u64) -> Checkpoint {
-        let can_continue = !std::mem::take(&mut self.has_forgotten);
+    fn checkpoint(&mut self, _: &[u64]) -> Checkpoint {
         let padding = 40_000 * self.commands.values().filter(|body| *body == b"pad").count();
-        let frozen = self.clone();
-        let bytes = self.encode(0).len() as u64;
-        let compaction = self.commands.first_key_value().filter(|(_, body)| *body == b"compact");
-        let base = compaction.map(|(&revision, body)| {
-            let only = Self { commands: [(revision, body.clone())].into(), ..Self::default() };
-            quorate_replica::Base {
-                revision,
-                bytes: 0,
-                content: Box::new(Cursor::new(only.encode(0))),
-            }
-        });
-        let encode = Box::new(move |earlier, stored| {
-            let new: DeltaReader = Box::new(Cursor::new(frozen.encode(stored)));
-            Ok(Box::new(concatenate(earlier).chain(new)) as DeltaReader)
-        });
-        let history = Some(History { revision: self.revision, bytes, can_continue, encode, base });
-        Checkpoint { head: Box::new(move |out| out.write_all(&vec![0; padding])), history }
+        let head: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; padding]));
+        let from_memory = |history| History { merges_from_memory: true, ..history };
+        let second = self.second.as_deref_mut().map(Self::history).map(from_memory);
+        Checkpoint { head, chains: vec![Some(self.history()), second] }
     }
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if deltas.is_empty() { self.restore(head) } else { self.restore(&mut concatenate(deltas)) }
+        let mut chains = chains.into_iter().map(concatenate);
+        let Some(mut first) = chains.next() else { return self.restore(head) };
+
+        let mut second = None;
+        if let Some(mut deltas) = chains.next() {
+            let mut journal = Self::default();
+            journal.restore(&mut deltas)?;
+            second = Some(Box::new(journal));
+        }
+
+        self.restore(&mut first)?;
+        self.second = second;
+        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@
 mod admission;
 mod applying;
 mod availability;
+mod chains;
 mod checkpoints;
 mod consistency;
 mod forwarding;

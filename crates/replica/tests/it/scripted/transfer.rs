@@ -16,7 +16,7 @@ type Part = (EntryId, u32, u64);
 
 const PART_BYTES: usize = 50;
 
-fn small_parts() -> Setup {
+pub(super) fn small_parts() -> Setup {
     let snapshots =
         SnapshotPolicy { part_bytes: PART_BYTES, trailing_bytes: 0, ..Default::default() };
     Setup { snapshots, ..three() }
@@ -78,12 +78,12 @@ impl Member {
         files.into_iter().collect()
     }
 
-    fn fetch(&mut self, sender: &mut Self) -> Vec<u32> {
+    pub(super) fn fetch(&mut self, sender: &mut Self) -> Vec<u32> {
         self.require(sender.replica.last_included());
         self.fetch_with(sender, Some)
     }
 
-    fn assert_installed(&self, sender: &Self) {
+    pub(super) fn assert_installed(&self, sender: &Self) {
         let last_included = sender.replica.last_included();
         let notice = self.notices.last();
         assert!(

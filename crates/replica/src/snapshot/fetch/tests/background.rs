@@ -1,17 +1,19 @@
 //! Races between background jobs that the simulator rarely produces.
 
+use std::collections::VecDeque;
+
 use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, deltas};
 
 use super::*;
-use crate::snapshot::stored::{Delta, Deltas};
+use crate::snapshot::stored::{Chains, Delta, Deltas};
 use crate::snapshot::write::{CheckpointWrite, Stage};
 use crate::state_machine::{DeltaReader, History};
 use crate::{Append, Pulled, SnapshotPolicy};
 
 /// Writes an empty delta for the revisions up to 7.
 fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
-    let id =
-        FileId { last_included: EntryId::new(Term::new(5), Index::new(index)), after: Some(0) };
+    let last_included = EntryId::new(Term::new(5), Index::new(index));
+    let id = FileId { last_included, after: Some(0), chain: 0 };
     SnapshotWriter::create(disk, IDENTITY, id, &7_u64.to_le_bytes()).unwrap().finish().unwrap();
     Delta::open(disk, IDENTITY, id).unwrap()
 }
@@ -49,7 +51,14 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     disk.remove(deleted.file.name()).unwrap();
 
     let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as DeltaReader));
-    let history = History { revision: 7, bytes: 1 << 20, can_continue: true, encode, base: None };
+    let history = History {
+        revision: 7,
+        bytes: 1 << 20,
+        can_continue: true,
+        merges_from_memory: false,
+        encode,
+        base: None,
+    };
     let mut write = CheckpointWrite {
         head: Box::new(|_| Ok(())),
         disk,
@@ -57,7 +66,10 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
         policy: SnapshotPolicy::default(),
         last_included: plain.last_included(),
         meta: Meta::decode(plain.meta()).unwrap(),
+        pending: VecDeque::new(),
+        chain: 0,
         deltas: Deltas(vec![deleted]),
+        finished: Chains(Vec::new()),
         verifies: false,
         damage: None,
         stage: Stage::Check(0, history),
