@@ -20,7 +20,7 @@ use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
 use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
-use crate::snapshot::{self, Head, LoadStore};
+use crate::snapshot::{self, Contents, Head, LoadStore};
 use crate::{
     Alarms, Backups, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE, RELEASE_WITH_TIMES,
     Reply, Response, Times, entry,
@@ -295,14 +295,18 @@ impl ServerState {
         }
     }
 
-    /// Captures everything except the store, which `keys` writes.
-    fn capture(&self, keys: WriteSnapshot) -> WriteSnapshot {
+    /// Captures everything except the `topics`, and the store, which `keys` writes.
+    fn capture(
+        &self,
+        topics: Arc<quorate_queue::Snapshot>,
+        contents: Contents,
+        keys: WriteSnapshot,
+    ) -> WriteSnapshot {
         // The result is written while later entries are applied, so it must own all parts.
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let alarms = self.alarms().clone();
         let times = self.times.clone();
         let auth = self.auth().view();
-        let topics = self.topics().snapshot();
         let lineage = self.lineage.clone();
         let backups = self.backups().clone();
         let awaits_bump = self.awaits_bump();
@@ -318,6 +322,7 @@ impl ServerState {
                 awaits_bump,
                 auth: &auth,
                 topics: &topics,
+                contents,
                 proposers,
             };
             let no_deltas = Vec::new();
@@ -510,13 +515,15 @@ impl RawStateMachine for ServerState {
 
     fn snapshot(&self) -> WriteSnapshot {
         let store = self.store().snapshot();
-        self.capture(Box::new(move |out| store.write_to(out)))
+        let topics = Arc::new(self.topics().snapshot());
+        self.capture(topics, Contents::InSection, Box::new(move |out| store.write_to(out)))
     }
 
-    /// Captures the store's revisions as the history, and everything else as the head. The durable
-    /// deltas end at the revision `stored`.
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let stored_revision = stored.cast_signed();
+    /// Captures the store's revisions as chain 0, the contents of the messages as chain 1, and
+    /// everything else as the head.
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
+        let end_of = |chain: usize| stored.get(chain).copied().unwrap_or(0);
+        let stored_revision = end_of(0).cast_signed();
         let store = self.data.store.checkpoint(stored_revision);
 
         // The head has the leases and the compacted revision, which change without a new revision.
@@ -533,11 +540,16 @@ impl RawStateMachine for ServerState {
             revision: store.view().revision().cast_unsigned(),
             bytes: store.bytes_estimate(),
             can_continue: store.can_continue(stored_revision),
+            merges_from_memory: false,
             encode: Box::new(|earlier, after| store.into_delta(earlier, after.cast_signed())),
         };
 
-        let head = self.capture(Box::new(move |out| out.write_all(&store_head)));
-        Checkpoint { head, history: Some(history) }
+        let topics = Arc::new(self.topics().snapshot());
+        let messages = snapshot::chains::messages(&topics, end_of(1));
+
+        let keys: WriteSnapshot = Box::new(move |out| out.write_all(&store_head));
+        let head = self.capture(topics, Contents::InChain, keys);
+        Checkpoint { head, chains: vec![Some(history), messages] }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -546,12 +558,12 @@ impl RawStateMachine for ServerState {
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
         // Read everything first, so that a damaged checkpoint changes nothing.
         let sessions = SessionTable::read(head, Limits::STANDARD)?;
-        let loaded = snapshot::read(head, deltas, self.load_store)?;
+        let loaded = snapshot::read(head, chains, self.load_store)?;
 
         // The users come first, because no reader may see the new keys with the old permissions.
         let data = &mut self.data;

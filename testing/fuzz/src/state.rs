@@ -65,16 +65,16 @@ impl RawStateMachine for Tolerant {
         self.0.maintain()
     }
 
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
         self.0.checkpoint(stored)
     }
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        self.0.restore_checkpoint(deltas, head)
+        self.0.restore_checkpoint(chains, head)
     }
 }
 
@@ -96,8 +96,12 @@ pub(crate) fn commands() -> Vec<Bytes> {
     let client = ClientId::new(1);
     let session = Some(RequestHeader { client, sequence: 1, acknowledged: 0, since: None });
     let others = [
-        Entry::new(CreateTopicRequest { topic: topic() }),
-        Entry::new(AppendRequest { topic: topic(), messages: vec!["m".into(); 3] }),
+        Entry::new(CreateTopicRequest { topic: topic(), ..Default::default() }),
+        Entry::new(AppendRequest {
+            topic: topic(),
+            messages: vec!["m".into(); 3],
+            ..Default::default()
+        }),
         Entry {
             session,
             ..Entry::new(TakeRequest { topic: topic(), max: 2, ack_within_ms: 1000 })

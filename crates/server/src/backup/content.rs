@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_node::Storage;
 use quorate_replica::{Deltas, Version};
 use quorate_state::ServerState;
-use quorate_state::snapshot::Head;
+use quorate_state::snapshot::{self, Contents, Head};
 use quorate_store::Delta;
 
 /// A consistent snapshot of the store, the topics and the users.
@@ -20,7 +20,7 @@ pub struct Content {
     pub topics: quorate_queue::Snapshot,
     /// The users and roles.
     pub auth: Arc<quorate_auth::View>,
-    /// The deltas of an earlier checkpoint of the same store.
+    /// The store's deltas in an earlier checkpoint. The messages are always written from memory.
     pub deltas: Option<Deltas<Storage>>,
 }
 
@@ -43,8 +43,10 @@ impl Content {
     /// possible, and encodes the remaining history from memory.
     ///
     /// # Errors
-    /// Fails if a write fails.
+    /// Fails if a write fails, or if the topics need a later cluster version.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+        snapshot::check_version(&self.topics, self.version)?;
+
         let deltas = self.deltas.as_ref().filter(|deltas| self.can_copy(deltas));
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
@@ -60,6 +62,7 @@ impl Content {
             awaits_bump: false,
             auth: &self.auth,
             topics: &self.topics,
+            contents: Contents::InSection,
             proposers: None,
         }
         .write(out, copies, keys)
@@ -91,6 +94,6 @@ impl Content {
 
     /// Returns the approximate encoded size.
     pub(crate) fn bytes_estimate(&self) -> u64 {
-        self.store.bytes_estimate().saturating_add(self.topics.bytes() + self.auth.usage())
+        self.store.bytes_estimate().saturating_add(self.topics.bytes_estimate() + self.auth.usage())
     }
 }

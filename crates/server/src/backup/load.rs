@@ -133,15 +133,18 @@ impl Backup {
         let version = supported_version(&meta)?;
 
         // Unlike a checkpoint, a backup contains its deltas, so it needs no other files.
-        let deltas = Vec::new();
+        let chains = Vec::new();
         let loaded =
-            snapshot::read(&mut source, deltas, load_store).map_err(Problem::of_content)?;
+            snapshot::read(&mut source, chains, load_store).map_err(Problem::of_content)?;
 
         let mut store = Store::new();
         let mut topics = Topics::new();
         store.replace(loaded.store);
         topics.replace(loaded.topics);
         check_metadata(&meta, &store, &topics)?;
+
+        // The restored cluster has the backup's version, so members of that release may join it.
+        snapshot::check_version(&topics.snapshot(), version).map_err(Problem::content)?;
 
         let info = BackupInfo {
             cluster: source.cluster(),

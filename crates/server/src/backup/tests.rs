@@ -9,7 +9,7 @@ use quorate_log::SnapshotSource;
 use quorate_proto::entry::RaiseAlarm;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
-use quorate_queue::Topics;
+use quorate_queue::{Proposal, Rules, Topics};
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::{Command, RawStateMachine, Release, Version, WriteSnapshot};
 use quorate_state::{Entry, ServerState, snapshot};
@@ -67,11 +67,22 @@ fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
 pub(super) fn topics() -> Topics {
     let mut topics = Topics::new();
     for topic in ["b", "a"] {
-        topics.create(&CreateTopicRequest { topic: topic.into() }).unwrap();
+        topics.create(&CreateTopicRequest { topic: topic.into(), ..Default::default() }).unwrap();
     }
 
     let messages = vec!["one".into(), "two".into()];
-    topics.append(&AppendRequest { topic: "b".into(), messages }).unwrap();
+    let append = AppendRequest { topic: "b".into(), messages, ..Default::default() };
+    topics.append(&append, Proposal::default()).unwrap();
+    topics
+}
+
+/// Returns topics that cluster version 0.2 cannot represent.
+fn topics_with_revision() -> Topics {
+    let mut topics = topics();
+    topics.set_rules(Rules::Version0_3);
+
+    let append = AppendRequest { topic: "a".into(), messages: vec!["three".into()], delay_ms: 5 };
+    topics.append(&append, Proposal::default()).unwrap();
     topics
 }
 
@@ -254,6 +265,22 @@ fn a_backup_of_an_unsupported_version_names_the_release_that_it_needs() {
     let content = Content { version, ..content(&store(3), &topics()) };
     let error = load(&write(&content, info(), Vec::new()).unwrap()).unwrap_err().to_string();
     assert!(error.ends_with(&format!("use quorate {version} or later")), "{error}");
+}
+
+#[test]
+fn a_backup_has_the_contents_of_messages_that_a_checkpoint_keeps_in_deltas() {
+    let topics = topics_with_revision();
+    let backup = load(&bytes_with(&store(3), &topics)).unwrap();
+    assert_eq!(backup.topics.state_hash(), topics.state_hash());
+    assert_eq!(backup.topics.reader().peek("b", 9), topics.reader().peek("b", 9));
+}
+
+#[test]
+fn topics_with_a_revision_are_never_saved_for_the_first_cluster_version() {
+    let content =
+        Content { version: Version::FIRST, ..content(&store(3), &topics_with_revision()) };
+    let error = write(&content, info(), Vec::new()).unwrap_err().to_string();
+    assert!(error.contains("later format than cluster version 0.2"), "{error}");
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl RawStateMachine for MeasuredState {
         self.state.snapshot()
     }
 
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
         self.state.checkpoint(stored)
     }
 
@@ -124,10 +124,10 @@ impl RawStateMachine for MeasuredState {
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        self.state.restore_checkpoint(deltas, head)?;
+        self.state.restore_checkpoint(chains, head)?;
         self.compaction.compacted = self.state.store().status().compacted;
 
         self.signal_changes();

@@ -1,5 +1,6 @@
 //! The encoding of the state in snapshots and backups (`docs/internals/snapshots.md`).
 
+pub(crate) mod chains;
 pub(crate) mod sections;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -7,9 +8,10 @@ use std::io::{self, Read, Write};
 
 use prost::Message;
 use quorate_proto::entry::Publish;
-use quorate_replica::DeltaReader;
+use quorate_replica::{DeltaReader, Release, Version};
 use quorate_store::Delta;
 
+use self::chains::Chains;
 use self::sections::{Label, Section, expect_end, read_array};
 use crate::next_release::Proposers;
 use crate::{Alarms, Backups, Lineage, Times};
@@ -44,6 +46,9 @@ const DELTA: Label<'_> = Label { name: "delta", version: 1 };
 /// The part of the store that follows all deltas.
 const KEYS: Label<'_> = Label { name: "keys", version: 2 };
 
+/// The first release whose topics can have a revision, and thus format 4.
+const RELEASE_WITH_TOPIC_REVISIONS: Release = Release { major: 0, minor: 3 };
+
 /// The maximum number of deltas in a backup. Loading needs a thread for each.
 const DELTAS_MAX: usize = 1024;
 
@@ -73,8 +78,19 @@ pub struct Head<'a> {
     pub auth: &'a quorate_auth::View,
     /// The topics.
     pub topics: &'a quorate_queue::Snapshot,
+    /// The place of the messages' contents.
+    pub contents: Contents,
     /// The section of the next release, if the cluster version has it.
     pub proposers: Option<Proposers>,
+}
+
+/// The place at which the contents of the messages are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// The section of the topics has them. A backup and a whole snapshot need no other file.
+    InSection,
+    /// A checkpoint's chain has them, unless the topics still have the format of version 0.2.
+    InChain,
 }
 
 impl Head<'_> {
@@ -135,7 +151,10 @@ impl Head<'_> {
         }
 
         if !self.topics.is_untouched() {
-            sections::write(out, TOPICS, |out| self.topics.write_to(out))?;
+            sections::write(out, TOPICS, |out| match self.contents {
+                Contents::InSection => self.topics.write_to(out),
+                Contents::InChain => self.topics.write_head(out),
+            })?;
         }
 
         if let Some(proposers) = self.proposers {
@@ -143,6 +162,19 @@ impl Head<'_> {
         }
         Ok(())
     }
+}
+
+/// Checks that the members of a cluster with this `version` can all read the format of `topics`.
+///
+/// # Errors
+/// Fails if the topics need a later cluster version.
+pub fn check_version(topics: &quorate_queue::Snapshot, version: Version) -> io::Result<()> {
+    if topics.revision().is_some() && version.release < RELEASE_WITH_TOPIC_REVISIONS {
+        return Err(invalid(format!(
+            "the topics have a later format than cluster version {version}"
+        )));
+    }
+    Ok(())
 }
 
 /// An error from reading the state.
@@ -203,20 +235,21 @@ pub struct Loaded {
     pub proposers: Proposers,
 }
 
-/// Reads the output of [`Head::write`]. A checkpoint has `deltas`; a backup contains its own.
+/// Reads the output of [`Head::write`]. A checkpoint has `chains`; a backup contains its deltas.
 ///
 /// # Errors
 /// Fails if the input fails, or if it is truncated, damaged or in an unknown format.
 pub fn read(
     from: &mut dyn Read,
-    deltas: Vec<DeltaReader>,
+    chains: Vec<Vec<DeltaReader>>,
     load_store: LoadStore,
 ) -> Result<Loaded, ReadError> {
     if read_array(from)? != sections::MAGIC {
         return Err(invalid("the state has no sections; use the version that wrote it").into());
     }
 
-    let mut parts = Parts { deltas, ..Parts::default() };
+    let Chains { store, messages } = Chains::new(chains)?;
+    let mut parts = Parts { deltas: store, message_deltas: messages, ..Parts::default() };
     while let Some(mut section) = Section::next(from)? {
         parts.read_section(&mut section, load_store)?;
         expect_end(&mut section)?;
@@ -249,6 +282,8 @@ struct Parts {
     proposers: Proposers,
     /// The deltas that wait for the section of the keys, oldest first.
     deltas: Vec<DeltaReader>,
+    /// The deltas that wait for the section of the topics, oldest first.
+    message_deltas: Vec<DeltaReader>,
     store: Option<quorate_store::Loaded>,
 }
 
@@ -267,7 +302,10 @@ impl Parts {
             LINEAGE => self.lineage = read_lineage(section)?,
             MEMBERS => self.members = read_members(section)?,
             TIMES => self.times = Times::read(section)?,
-            TOPICS => self.topics = read_topics(section)?,
+            TOPICS => {
+                let deltas = std::mem::take(&mut self.message_deltas);
+                self.topics = read_topics(section, deltas)?;
+            }
             DELTA => self.buffer_delta(section)?,
             KEYS => {
                 // All deltas precede the keys, so the store can be loaded now.
@@ -297,8 +335,12 @@ impl Parts {
         Ok(())
     }
 
-    /// Returns the state after its last section. Fails if the section of the keys was missing.
+    /// Returns the state after its last section. Fails if a necessary section was missing.
     fn finish(self) -> Result<Loaded, ReadError> {
+        if !self.message_deltas.is_empty() {
+            return Err(invalid("the checkpoint has deltas of messages, but no topics").into());
+        }
+
         let store = self.store.ok_or(quorate_store::RestoreError::NoSnapshot)?;
         Ok(Loaded {
             members: self.members,
@@ -387,12 +429,15 @@ fn read_lineage(from: &mut dyn Read) -> io::Result<Lineage> {
     Lineage::decode(&bytes).ok_or_else(|| invalid("the section of the lineage is invalid"))
 }
 
-fn read_topics(from: &mut dyn Read) -> Result<quorate_queue::Loaded, ReadError> {
+fn read_topics(
+    from: &mut dyn Read,
+    deltas: Vec<DeltaReader>,
+) -> Result<quorate_queue::Loaded, ReadError> {
     if read_array(from)? != quorate_queue::MAGIC {
         return Err(invalid("the section of the topics is invalid").into());
     }
 
-    Ok(quorate_queue::load(from)?)
+    Ok(quorate_queue::load(from, deltas)?)
 }
 
 fn read_all(from: &mut dyn Read) -> io::Result<Vec<u8>> {

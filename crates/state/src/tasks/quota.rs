@@ -792,7 +792,7 @@ mod tests {
         let (mut member, mut task) = member_using(EMPTY_BYTES);
         let key = bytes::Bytes::from(vec![b'k'; 30_000]);
         member.apply(Operation::Put(PutRequest { key: key.clone(), ..Default::default() }));
-        drop(member.state.checkpoint(0));
+        drop(member.state.checkpoint(&[]));
         member.apply(Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }));
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
 
@@ -800,7 +800,7 @@ mod tests {
         for stored in [2, 3] {
             assert_eq!(member.step(&mut task, Event::Woken), Step::TakeSnapshot);
             assert!(matches!(member.step(&mut task, Event::Woken), Step::Sleep(_)));
-            drop(member.state.checkpoint(stored));
+            drop(member.state.checkpoint(&[stored]));
             member.now += CHECKPOINT_INTERVAL;
         }
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(2100));

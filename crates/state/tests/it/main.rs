@@ -4,6 +4,7 @@
 
 mod access;
 mod apply;
+mod checkpoint;
 mod fixture;
 mod format;
 mod schema;

@@ -217,9 +217,9 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         self.sessions.maintain()
     }
 
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let Checkpoint { head, history } = self.sessions.checkpoint(stored);
-        Checkpoint { head: self.stamped(head), history }
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
+        let Checkpoint { head, chains } = self.sessions.checkpoint(stored);
+        Checkpoint { head: self.stamped(head), chains }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -228,7 +228,7 @@ impl<M: Tested> RawStateMachine for Machine<M> {
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
         let mut stamp = Version::FIRST.to_number().to_le_bytes();
@@ -236,7 +236,7 @@ impl<M: Tested> RawStateMachine for Machine<M> {
             from.read_exact(&mut stamp)?;
         }
 
-        self.sessions.restore_checkpoint(deltas, from)?;
+        self.sessions.restore_checkpoint(chains, from)?;
         let version = Version::from_number(u64::from_le_bytes(stamp));
         self.sessions.machine().check_supported(version, "a snapshot");
 
@@ -336,7 +336,7 @@ impl<M: Tested> RawStateMachine for Inner<M> {
         self.machine.maintain()
     }
 
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
         self.machine.checkpoint(stored)
     }
 
@@ -346,10 +346,10 @@ impl<M: Tested> RawStateMachine for Inner<M> {
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        self.machine.restore_checkpoint(deltas, from)?;
+        self.machine.restore_checkpoint(chains, from)?;
         self.version = Version::FIRST;
         Ok(())
     }

@@ -245,8 +245,8 @@ impl<R: Read + Seek> Database<R> {
 
         let malformed = || Problem::content("the topics are invalid");
         let mut rest = bytes.strip_prefix(&quorate_queue::MAGIC).ok_or_else(malformed)?;
-        let loaded =
-            quorate_queue::load(&mut rest).map_err(|error| Problem::of_content(error.into()))?;
+        let loaded = quorate_queue::load(&mut rest, Vec::new())
+            .map_err(|error| Problem::of_content(error.into()))?;
         if !rest.is_empty() {
             return Err(malformed());
         }

@@ -161,7 +161,8 @@ impl<W: Workload> World<W> {
         let uncompressed = replica.deltas().bytes();
         let mut limit = settings.snapshot_bytes.max(head / 2).max(uncompressed / 16);
         if here.snapshots.was_served {
-            let whole = head + sizes("delta-").sum::<u64>().max(uncompressed);
+            let chains = replica.chains().iter().map(quorate_replica::Deltas::bytes).sum::<u64>();
+            let whole = head + sizes("delta-").sum::<u64>().max(chains);
             limit += HELD_INTERVALS * settings.snapshot_bytes.max(whole / 2);
         }
 

@@ -50,7 +50,18 @@ impl CheckedState {
 
     fn content_hash(&self) -> [u8; 4] {
         let view = self.0.store().reader().view();
-        view.content_hash(0).expect("the revision is current").to_le_bytes()
+        let keys = view.content_hash(0).expect("the revision is current").to_le_bytes();
+
+        // Only topics with a revision have deltas.
+        let topics = self.0.topics().snapshot();
+        if topics.revision().is_none() {
+            return keys;
+        }
+
+        let mut bytes = keys.to_vec();
+        topics.write_to(&mut bytes).expect("a vector accepts all bytes");
+        let [.., first, second, third, fourth] = quorate_codec::fnv1a(bytes).to_le_bytes();
+        [first, second, third, fourth]
     }
 }
 
@@ -88,12 +99,12 @@ impl RawStateMachine for CheckedState {
     }
 
     /// Adds a hash of the content. The digest is only copied, so it cannot reveal a wrong delta.
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        let Checkpoint { head, history } = self.0.checkpoint(stored);
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
+        let Checkpoint { head, chains } = self.0.checkpoint(stored);
         let hash = self.content_hash();
         Checkpoint {
             head: Box::new(move |out| out.write_all(&hash).and_then(|()| head(out))),
-            history,
+            chains,
         }
     }
 
@@ -103,10 +114,10 @@ impl RawStateMachine for CheckedState {
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if deltas.is_empty() {
+        if chains.is_empty() {
             return self.restore(head);
         }
 
@@ -114,11 +125,14 @@ impl RawStateMachine for CheckedState {
         head.read_exact(&mut expected)?;
 
         let has_failed = Arc::new(AtomicBool::new(false));
-        let observe = |from| Box::new(Observed(from, Arc::clone(&has_failed))) as DeltaReader;
-        let deltas = deltas.into_iter().map(observe).collect();
+        let observe =
+            |from: DeltaReader| Box::new(Observed(from, Arc::clone(&has_failed))) as DeltaReader;
+        let observe_all =
+            |deltas: Vec<DeltaReader>| Vec::from_iter(deltas.into_iter().map(observe));
+        let chains = chains.into_iter().map(observe_all).collect();
         let mut head = Observed(head, Arc::clone(&has_failed));
 
-        if let Err(error) = self.0.restore_checkpoint(deltas, &mut head) {
+        if let Err(error) = self.0.restore_checkpoint(chains, &mut head) {
             // If all reads succeeded, the checksums were valid, so no fault explains the error.
             ensure!(has_failed.load(Relaxed), StateMachineSafety, "{error}");
             return Err(error);

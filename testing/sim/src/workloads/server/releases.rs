@@ -99,15 +99,15 @@ fn save(folder: &Path, release: Release) {
 struct Run {
     state: ServerState,
     index: u64,
-    /// The revision of the last checkpoint.
-    stored: u64,
+    /// The revision of each chain in the last checkpoint.
+    stored: Vec<u64>,
 }
 
 impl Run {
     fn new(release: Release) -> Self {
         let mut state = ServerState::default();
         state.set_version(Version { release, machine: 0 });
-        Self { state, index: 0, stored: 0 }
+        Self { state, index: 0, stored: Vec::new() }
     }
 
     /// Applies a command. Returns its line of the log, and its reply.
@@ -136,18 +136,22 @@ impl Run {
 
         if self.index.is_multiple_of(CHECKPOINT_INTERVAL) {
             let snapshot = self.state.snapshot();
-            let checkpoint = self.state.checkpoint(self.stored);
-            let history = checkpoint.history.unwrap();
-
-            let mut delta = Vec::new();
-            let after = if history.can_continue { self.stored } else { 0 };
-            if after < history.revision {
-                (history.encode)(Vec::new(), after).unwrap().read_to_end(&mut delta).unwrap();
-            }
-            self.stored = history.revision;
-
+            let checkpoint = self.state.checkpoint(&self.stored);
             let [snapshot, head] = [snapshot, checkpoint.head].map(|it| hash(&bytes_of(it)));
-            write!(line, " snapshot={snapshot} head={head} delta={}", hash(&delta)).unwrap();
+            write!(line, " snapshot={snapshot} head={head}").unwrap();
+
+            self.stored.resize(checkpoint.chains.len(), 0);
+            for (history, stored) in checkpoint.chains.into_iter().zip(&mut self.stored) {
+                let Some(history) = history else { continue };
+                let mut delta = Vec::new();
+                let after = if history.can_continue { *stored } else { 0 };
+                if after < history.revision {
+                    (history.encode)(Vec::new(), after).unwrap().read_to_end(&mut delta).unwrap();
+                }
+
+                *stored = history.revision;
+                write!(line, " delta={}", hash(&delta)).unwrap();
+            }
         }
 
         (line, reply)
