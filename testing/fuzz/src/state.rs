@@ -68,16 +68,16 @@ impl RawStateMachine for Tolerant {
         self.0.maintain()
     }
 
-    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+    fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
         self.0.checkpoint(stored)
     }
 
     fn restore_checkpoint(
         &mut self,
-        deltas: Vec<DeltaReader>,
+        chains: Vec<Vec<DeltaReader>>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        self.0.restore_checkpoint(deltas, head)
+        self.0.restore_checkpoint(chains, head)
     }
 }
 
