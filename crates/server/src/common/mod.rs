@@ -17,6 +17,10 @@ use bytes::Bytes;
 pub(crate) use self::error::Error;
 pub(crate) use self::grpc_status::status_of;
 
+/// The HTTP header with the name of an error's [`quorate_proto::ErrorKind`]. The console and the
+/// Python package react to it, so that they need no copy of the texts.
+pub(crate) const ERROR_KIND: &str = "quorate-error-kind";
+
 /// A half-open range of keys.
 pub(crate) struct KeyRange {
     pub(crate) start: Bytes,

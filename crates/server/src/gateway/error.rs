@@ -8,10 +8,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::responses::response;
-
-/// The header with the name of an error's [`ErrorKind`]. The console reacts to it, so that its
-/// scripts need no copy of the texts.
-const KIND: &str = "quorate-error-kind";
+use crate::common::ERROR_KIND;
 
 /// Returns the response for a failed unary call, or for an invalid request.
 pub(super) fn unary(status: &Status) -> Response {
@@ -22,7 +19,7 @@ pub(super) fn unary(status: &Status) -> Response {
     let metadata = status.metadata().as_ref();
     let mut response = response(http_status(status.code()), metadata, body.to_string().into());
     if let Some(kind) = ErrorKind::of(message) {
-        response.headers_mut().insert(KIND, HeaderValue::from_static(kind.name()));
+        response.headers_mut().insert(ERROR_KIND, HeaderValue::from_static(kind.name()));
     }
 
     response
@@ -85,15 +82,15 @@ mod tests {
     #[test]
     fn a_known_error_names_its_kind_for_the_console() {
         let denied = unary(&Status::permission_denied("etcdserver: permission denied"));
-        assert_eq!(denied.headers()[KIND], "PermissionDenied");
+        assert_eq!(denied.headers()[ERROR_KIND], "PermissionDenied");
 
-        assert!(!unary(&Status::unknown("something else")).headers().contains_key(KIND));
+        assert!(!unary(&Status::unknown("something else")).headers().contains_key(ERROR_KIND));
     }
 
     #[test]
     fn the_console_uses_the_current_names() {
         let script = include_str!("../status/assets/api.js");
-        assert!(script.contains(KIND));
+        assert!(script.contains(ERROR_KIND));
 
         for kind in [
             ErrorKind::PermissionDenied,

@@ -67,11 +67,12 @@ const HTTPS_PORT: u16 = 443;
 
 /// The methods and request headers that the origins in `--cors` may use, and the response headers
 /// that they may read.
-const CORS_METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
+const CORS_METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, PATCH, DELETE");
 const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
     "content-type, idempotency-key, quorate-request, if-match, if-none-match, authorization",
 );
-const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
+const CORS_RESPONSE: HeaderValue =
+    HeaderValue::from_static("etag, quorate-index, quorate-session, quorate-error-kind");
 
 /// The check of web pages for one member.
 pub(super) struct Cors {

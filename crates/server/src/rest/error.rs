@@ -2,12 +2,12 @@
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_proto::Code;
+use quorate_proto::{Code, ErrorKind};
 use quorate_replica::sessions::SessionError;
 use serde::Serialize;
 
 use super::response::{exact, with_status};
-use crate::common::{Error, session};
+use crate::common::{ERROR_KIND, Error, session};
 
 /// The length of the start and of the end that remain of a long message.
 const KEPT_BYTES: usize = 500;
@@ -19,6 +19,8 @@ pub(crate) struct ApiError {
     /// The cause and the suggested fix. It is `None` for the queue errors whose bodies clients
     /// compare byte for byte.
     error: Option<String>,
+    /// The cause, for programs. It is sent in a header, so that the body stays the same.
+    kind: Option<ErrorKind>,
     /// An additional response header.
     header: Option<(HeaderName, HeaderValue)>,
 }
@@ -31,12 +33,7 @@ struct Body {
 impl ApiError {
     /// Creates an error with a message. A long message loses its middle.
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
-        Self { status, error: Some(shortened(error.into())), header: None }
-    }
-
-    /// Creates an error without a message.
-    pub(crate) fn bare(status: StatusCode) -> Self {
-        Self { status, error: None, header: None }
+        Self { status, error: Some(shortened(error.into())), kind: None, header: None }
     }
 
     pub(crate) fn bad_request(error: impl Into<String>) -> Self {
@@ -84,6 +81,19 @@ impl ApiError {
         self.error.unwrap_or_else(|| self.status.to_string())
     }
 
+    pub(crate) fn kind(&self) -> Option<ErrorKind> {
+        self.kind
+    }
+
+    pub(crate) fn with_kind(self, kind: ErrorKind) -> Self {
+        Self { kind: Some(kind), ..self }
+    }
+
+    /// Removes the message, so that the body is exactly `{"success":false}`.
+    pub(crate) fn without_text(self) -> Self {
+        Self { error: None, ..self }
+    }
+
     /// Closes the connection after the response, because the rest of the request was not read.
     pub(crate) fn and_close(self) -> Self {
         let close = (header::CONNECTION, HeaderValue::from_static("close"));
@@ -109,6 +119,10 @@ impl IntoResponse for ApiError {
             None => exact(self.status, &()),
         };
 
+        if let Some(kind) = self.kind {
+            response.headers_mut().insert(ERROR_KIND, HeaderValue::from_static(kind.name()));
+        }
+
         response.headers_mut().extend(self.header);
         response
     }
@@ -129,7 +143,7 @@ impl From<Error> for ApiError {
                     "{error}: nothing was changed; delete data and compact the history, or raise \
                      the quota"
                 );
-                Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, text).with_kind(ErrorKind::NoSpace)
             }
             Error::DiskFull => {
                 Self::unavailable("the disk is full: nothing was changed; free some space")
@@ -234,7 +248,7 @@ impl From<quorate_auth::Error> for ApiError {
 
 impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
-        Self::new(http_status(error.code()), error.to_string())
+        Self::new(http_status(error.code()), error.to_string()).with_kind(error.kind())
     }
 }
 
@@ -258,17 +272,18 @@ impl From<quorate_queue::Error> for ApiError {
 
         let status = match (error, error.code()) {
             (Error::MessageTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
+            (Error::TopicFull | Error::TopicsFull, _) => StatusCode::INSUFFICIENT_STORAGE,
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
             (_, Code::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
-            (_, Code::AlreadyExists) => StatusCode::CONFLICT,
+            (_, Code::AlreadyExists | Code::FailedPrecondition) => StatusCode::CONFLICT,
             // A limit is reached. The status is not 429, because retrying does not help
             // until a topic is deleted or a delivery ends.
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
 
-        Self::new(status, error.to_string())
+        Self::new(status, error.to_string()).with_kind(error.kind())
     }
 }
 
@@ -291,6 +306,15 @@ mod tests {
             let error = ApiError::with_grpc_text(error);
             assert_eq!(error.status, status);
             assert_eq!(error.text(), text);
+        }
+    }
+
+    #[test]
+    fn each_error_of_the_queue_has_its_kind_and_is_no_internal_error() {
+        for cause in quorate_queue::Error::ALL {
+            let response = ApiError::from(cause).into_response();
+            assert_eq!(response.headers()[ERROR_KIND], cause.kind().name());
+            assert_ne!(response.status(), StatusCode::INTERNAL_SERVER_ERROR, "{cause}");
         }
     }
 

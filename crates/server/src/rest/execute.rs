@@ -6,14 +6,16 @@ use bytes::Bytes;
 use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
 use quorate_http::delivery::with_flight;
 use quorate_proto::etcdserverpb::PutRequest;
-use quorate_proto::v1::TakeRequest;
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_queue::Error::{Exists, NotFound};
 use quorate_replica::sessions::RequestHeader;
 use serde::Deserialize;
 
 use super::error::ApiError;
 use super::json::{Form, Value};
-use super::{Parsed, Reply, kv, parse, queue, request, response};
+use super::{Parsed, Reply, kv, parse, request, response};
 use crate::api;
+use crate::common::Error;
 use crate::member::Call;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
@@ -96,18 +98,32 @@ impl Target for LocalTarget<'_> {
     }
 
     async fn create(&self, topic: &str) -> Result<bool, ApiError> {
-        queue::create(self.call, self.session, topic.to_owned()).await
+        let request = CreateTopicRequest { topic: topic.to_owned(), settings: None };
+        let created = api::queue::create_topic(self.call, self.session, request).await;
+        Ok(unless(Exists, created)?.is_some())
     }
 
     async fn append(&self, topic: &str, message: Bytes) -> Result<bool, ApiError> {
-        queue::append(self.call, self.session, topic.to_owned(), message).await
+        let request =
+            AppendRequest { topic: topic.to_owned(), messages: vec![message], delay_ms: 0 };
+        let appended = api::queue::append(self.call, self.session, request).await;
+        Ok(unless(NotFound, appended)?.is_some())
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
         let request = TakeRequest { topic: topic.to_owned(), max: 1, ack_within_ms: 0 };
         let taken = api::queue::take(self.call, self.session, request).await;
 
-        let message = queue::message_of(taken)?;
-        Ok(message.map(|message| message.body))
+        let Some(taken) = unless(NotFound, taken)? else { return Ok(None) };
+        Ok(taken.messages.into_iter().next().map(|message| message.body))
+    }
+}
+
+/// Turns an `expected` error into `None`.
+fn unless<T>(expected: quorate_queue::Error, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.is(expected) => Ok(None),
+        Err(error) => Err(error),
     }
 }

@@ -184,7 +184,7 @@ impl Json {
     /// Writes an array. Each element is written only when its piece is read.
     pub(crate) fn array<T: Send + 'static>(
         &mut self,
-        elements: Vec<T>,
+        elements: impl IntoIterator<Item = T, IntoIter: Send + 'static> + 'static,
         write: impl Fn(&mut Self, T) + Send + 'static,
     ) -> &mut Self {
         self.raw("[");

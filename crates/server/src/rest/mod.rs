@@ -1,11 +1,12 @@
 //! The HTTP API (docs/using/rest.md).
 //!
 //! Any member accepts any request. Writes are forwarded to the leader, and reads are linearizable.
-//! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. The responses of the
-//! queue endpoints must not change, because clients compare them byte for byte.
+//! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. The responses of
+//! `/topic` and `/message` gain fields only on request, because clients compare their bytes.
 //!
 //! Invariants:
-//! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
+//! - No client input causes a 5xx status other than 503 and 507.
+//! - A rejected request changes nothing.
 //! - Request bodies have a size limit, and share the memory budget with gRPC
 //!   ([`quorate_http::upload`]).
 //! - A request with an unknown or repeated query parameter is rejected, unless it is a probe.
@@ -35,7 +36,8 @@ use bytes::Bytes;
 use quorate_replica::sessions::RequestHeader;
 
 use self::error::ApiError;
-use self::kv::{listing, watch};
+use self::kv::{listing, txn, watch};
+use self::queue::{deliveries, messages, topics};
 use self::request::encoding::Encoding;
 use self::request::idempotency;
 use self::response::Reply;
@@ -53,11 +55,18 @@ impl<S: Sync> FromRequestParts<S> for Call {
 /// Returns every path with its handlers.
 pub(crate) fn routes() -> Vec<(&'static str, MethodRouter)> {
     vec![
-        ("/topic", put(queue::create_topic).get(queue::list_topics)),
-        ("/topic/{*topic}", get(queue::show_topic)),
-        ("/message", put(queue::append_message)),
-        ("/message/{*topic}", get(queue::take_message)),
-        ("/ack", post(queue::ack_message)),
+        ("/topic", put(topics::create).get(topics::list)),
+        ("/topic/{*topic}", get(topics::show).patch(topics::update).delete(topics::delete)),
+        ("/message", put(messages::append_one)),
+        ("/message/{*topic}", get(messages::take_one)),
+        ("/messages", put(messages::append)),
+        ("/messages/{*topic}", get(messages::peek)),
+        ("/take", post(messages::take)),
+        ("/ack", post(deliveries::ack)),
+        ("/extend", post(deliveries::extend)),
+        ("/nack", post(deliveries::nack)),
+        ("/redrive", post(deliveries::redrive)),
+        ("/txn", post(txn::run)),
         ("/kv", get(listing::list).put(kv::put_all).delete(listing::remove)),
         ("/kv/{*key}", get(kv::read).put(kv::write).delete(kv::delete)),
         ("/lease", get(lease::list).post(lease::grant)),
@@ -73,7 +82,7 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter)> {
 }
 
 /// An extractor for the variable part of a path.
-struct PathTail(String);
+pub(crate) struct PathTail(String);
 
 impl<S: Send + Sync> FromRequestParts<S> for PathTail {
     type Rejection = ApiError;

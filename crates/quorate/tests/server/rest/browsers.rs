@@ -112,6 +112,7 @@ async fn names_and_pages_can_be_allowed() {
 
     let permission = asks("https://app.example.com").await;
     assert!(permission.header("access-control-allow-methods").unwrap().contains("PUT"));
+    assert!(permission.header("access-control-allow-methods").unwrap().contains("PATCH"));
     assert_eq!(asks("https://other.example.com").await.header("access-control-allow-origin"), None);
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::wait_for;
+use serde_json::Value;
 
 use crate::cluster::{Cluster, Member};
 
@@ -27,6 +28,30 @@ pub(super) async fn check(member: &Member, call: &str, body: Option<&str>, expec
     let is_exact = path.starts_with("/topic") || path.starts_with("/message");
     assert_eq!(answer.body.ends_with('\n'), !is_exact, "{call}");
     assert_eq!(answer.header("content-type"), Some("application/json"), "{call}");
+}
+
+/// Sends a call of the form `METHOD PATH BODY`, whose body is optional.
+pub(super) async fn send_line(member: &Member, call: &str) -> Answer {
+    let mut parts = call.splitn(3, ' ');
+    ask(member, parts.next().unwrap(), parts.next().unwrap(), parts.next()).await
+}
+
+/// Sends a call like [`send_line`], asserts its success, and returns its other fields.
+pub(super) async fn fields_of(member: &Member, call: &str) -> Value {
+    let answer = send_line(member, call).await;
+    assert!(answer.status == 200 && answer.body.ends_with('\n'), "{call}: {answer:?}");
+
+    let mut fields = answer.json();
+    assert_eq!(fields.as_object_mut().unwrap().remove("success"), Some(Value::Bool(true)));
+    fields
+}
+
+/// Asserts that a call fails with a status, an error text, and the header of an error's kind.
+pub(super) async fn assert_fails(member: &Member, call: &str, status: u16, kind: Option<&str>) {
+    let answer = send_line(member, call).await;
+    assert_eq!(answer.status, status, "{call}: {answer:?}");
+    assert_eq!(answer.header("quorate-error-kind"), kind, "{call}");
+    assert!(answer.json()["error"].is_string(), "{call}");
 }
 
 pub(super) const DONE: (u16, &str) = (200, r#"{"success":true}"#);

@@ -118,7 +118,7 @@ async fn every_other_route_rejects_unknown_and_repeated_parameters() {
 
     // These parameters belong to other routes.
     for target in [
-        "/kv?revision=1",
+        "/kv?heartbeat_ms=100",
         "/kv/key?ttl=1",
         "/kv/health?verbose",
         "/?prefix=",

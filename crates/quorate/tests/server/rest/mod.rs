@@ -10,4 +10,6 @@ mod keys;
 mod large;
 mod leaders;
 mod leases;
+mod queue;
 mod rejected;
+mod transactions;

@@ -13,7 +13,7 @@ use super::client::{DONE, ask, check};
 use crate::cluster::{Cluster, Member};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
-const CASES: [(&str, &str, u16, &str); 56] = [
+const CASES: [(&str, &str, u16, &str); 72] = [
     ("GET /nowhere", "", 404, "/openapi.json"),
     ("GET /no/such/path", "", 404, "not found; see"),
     ("GET /kv/", "", 404, "not found; see"),
@@ -42,6 +42,22 @@ const CASES: [(&str, &str, u16, &str); 56] = [
     ("PUT /message", r#"{"topic":["t"],"message":"m"}"#, 400, "expected a string"),
     ("PUT /message", r#"{"topic":"","message":"m"}"#, 400, "1 to 255 bytes"),
     ("GET /message/%FF", "", 400, "UTF-8"),
+    ("PUT /topic?details=1", "", 400, r#""details" is invalid; use true or false"#),
+    ("PUT /topic", r#"{"topic":"t","settings":{"max_size":1}}"#, 400, "unknown field `max_size`"),
+    ("PATCH /topic/t", "[1]", 400, "got an array"),
+    ("PUT /message?encoding=text", r#"{"topic":"t","message":7}"#, 400, "must be a string"),
+    ("PUT /messages", r#"{"topic":"t","messages":"m"}"#, 400, "expected a sequence"),
+    ("PUT /messages", r#"{"topic":"t","messages":[1],"delay":1}"#, 400, "unknown field `delay`"),
+    ("GET /messages/t?after_id=1", "", 400, "add all_states=true"),
+    ("POST /take", r#"{"topic":"t","ack_within":1}"#, 400, "unknown field `ack_within`"),
+    ("POST /take", r#"{"topic":"t","wait_ms":60001}"#, 400, "maximum is 60000"),
+    ("POST /ack", r#"{"topic":"t","delivery":1,"deliveries":[1]}"#, 400, "one of the two"),
+    ("POST /ack", r#"{"topic":"t","deliveries":[]}"#, 400, "1 to 10000"),
+    ("POST /extend", r#"{"topic":"t","delivery":1}"#, 400, "missing field `ack_within_ms`"),
+    ("POST /nack", r#"{"topic":"t"}"#, 400, "missing field `delivery`"),
+    ("POST /txn", r#"{"iff":[],"then":[{"delete":{"prefix":""}}]}"#, 400, "unknown field `iff`"),
+    ("GET /kv/k?revision=0", "", 400, r#""revision" is invalid; use a positive integer"#),
+    ("GET /kv?revision=99", "", 400, "future revision"),
     ("PUT /kv", "{}", 400, "no pairs"),
     ("PUT /kv", "[1]", 400, "expected a JSON object"),
     ("PUT /kv", r#"{"a":1,"a":2}"#, 400, "twice"),

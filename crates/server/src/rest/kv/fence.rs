@@ -3,6 +3,7 @@
 //! A holder keeps a lock until its key is deleted, and the token is that key's creation revision.
 //! One comparison in the write's transaction therefore proves that the lock is still held.
 
+use std::mem::take;
 use std::num::NonZeroI64;
 
 use axum::http::{StatusCode, Uri};
@@ -70,7 +71,43 @@ impl FencingToken {
             return Ok(());
         }
 
-        let error = "the fencing token is stale, so nothing was changed; acquire the lock again";
-        Err(ApiError::new(StatusCode::LOCKED, error))
+        Err(stale_token())
     }
+
+    /// Makes both branches of a transaction conditional on the token. A stale token selects the
+    /// failure branch, so that branch moves into a nested transaction with the same comparison.
+    pub(super) fn guard_branches(&self, txn: &mut TxnRequest) {
+        let is_held = locks::is_claimed(self.key.clone(), self.token);
+        let nested = TxnRequest {
+            compare: vec![is_held.clone()],
+            success: take(&mut txn.failure),
+            failure: Vec::new(),
+        };
+
+        txn.compare.push(is_held);
+        txn.failure.push(super::op(request_op::Request::RequestTxn(nested)));
+    }
+
+    /// Removes the nesting of [`Self::guard_branches`] from a reply. Fails if the token was stale.
+    pub(super) fn check_branches(reply: &mut TxnResponse) -> Result<(), ApiError> {
+        if reply.succeeded {
+            return Ok(());
+        }
+
+        let only = reply.responses.pop().and_then(|op| op.response);
+        let Some(response_op::Response::ResponseTxn(nested)) = only else {
+            return Err(Error::Mismatch.into());
+        };
+        if !nested.succeeded {
+            return Err(stale_token());
+        }
+
+        reply.responses = nested.responses;
+        Ok(())
+    }
+}
+
+fn stale_token() -> ApiError {
+    let error = "the fencing token is stale, so nothing was changed; acquire the lock again";
+    ApiError::new(StatusCode::LOCKED, error)
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::etag::with_etag;
 use super::fence::FencingToken;
+use super::past::{self, Revision};
 use super::watch;
 use crate::api::kv;
 use crate::common::{Error, KeyRange, prefix_range};
@@ -46,6 +47,8 @@ struct Params {
     after: Option<String>,
     /// The token from the previous page.
     page: Option<String>,
+    /// The revision to read, if it is not the current one.
+    revision: Option<Revision>,
     limit: Option<usize>,
     keys_only: bool,
     count_only: bool,
@@ -61,17 +64,18 @@ pub(crate) async fn list(call: Call, uri: Uri) -> Reply {
     };
 
     let request = range(&params, cursor.as_ref())?;
+    let past_revision = request.revision;
     let page = match kv::page(&call, request, PAGE_BYTES).await {
         Ok(page) => page,
+        Err(Error::Store(quorate_store::Error::Compacted)) if params.revision.is_some() => {
+            return Ok(past::compacted(&call));
+        }
         Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(watch::compacted(&call)),
         Err(error) => return Err(error.into()),
     };
 
-    // The header has the store's current revision, but a later page is read at that of the first.
-    let revision = match cursor {
-        Some(cursor) => cursor.revision,
-        None => super::revision(&page.header),
-    };
+    // The header has the store's current revision, even if the page was read at an earlier one.
+    let revision = if past_revision > 0 { past_revision } else { super::revision(&page.header) };
 
     let body = response::fields(StatusCode::OK, |json| {
         write_page(json, page, revision, &params, encoding);
@@ -108,7 +112,12 @@ fn write_page(
 }
 
 /// Writes one element of a page.
-fn write_listed_pair(json: &mut Json, pair: KeyValue, keys_only: bool, encoding: Encoding) {
+pub(super) fn write_listed_pair(
+    json: &mut Json,
+    pair: KeyValue,
+    keys_only: bool,
+    encoding: Encoding,
+) {
     let value = if keys_only { None } else { Some(pair.value) };
 
     json.object(|json| {
@@ -177,12 +186,24 @@ fn range(params: &Params, cursor: Option<&Cursor>) -> Result<RangeRequest, ApiEr
         key,
         range_end,
         limit: i64::try_from(limit).expect("the limit was checked"),
-        // The revision 0 selects the current one.
-        revision: cursor.map_or(0, |cursor| cursor.revision),
+        revision: revision_of(params, cursor)?,
         keys_only: params.keys_only,
         count_only: params.count_only,
         ..RangeRequest::default()
     })
+}
+
+/// Returns the revision at which a page is read. The revision 0 selects the current one.
+fn revision_of(params: &Params, cursor: Option<&Cursor>) -> Result<i64, ApiError> {
+    match (params.revision, cursor) {
+        (None, None) => Ok(0),
+        (Some(Revision(revision)), None) => Ok(revision),
+        (Some(Revision(revision)), Some(cursor)) if revision != cursor.revision => {
+            let error = "revision and page: the token is from another revision; omit revision";
+            Err(ApiError::bad_request(error))
+        }
+        (Some(_) | None, Some(cursor)) => Ok(cursor.revision),
+    }
 }
 
 /// The position at which a listing resumes: after `key`, at `revision`.

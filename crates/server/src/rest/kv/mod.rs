@@ -4,6 +4,8 @@ mod etag;
 mod expiry;
 mod fence;
 pub(super) mod listing;
+mod past;
+pub(super) mod txn;
 pub(super) mod watch;
 
 use axum::extract::Request;
@@ -26,6 +28,7 @@ use self::etag::{Condition, with_etag};
 use self::expiry::Expiry;
 use self::fence::FencingToken;
 use self::listing::write_pair;
+use self::past::Revision;
 use super::error::ApiError;
 use super::json::{Form, Value};
 use super::lease::{LeaseId, Ttl};
@@ -147,11 +150,23 @@ pub(super) async fn write(call: Call, PathTail(key): PathTail, request: Request)
     Ok(written(lease, revision(&reply.header)))
 }
 
+/// The query parameter of `GET /kv/K`.
+#[derive(Deserialize)]
+struct ReadParams {
+    revision: Option<Revision>,
+}
+
 /// Handles `GET /kv/K`.
 pub(super) async fn read(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let encoding = Encoding::of(request.uri())?;
+    let ReadParams { revision } = query(request.uri())?;
 
-    let Some(pair) = find(&call, &key).await? else { return Err(no_key(&key)) };
+    let pair = match find_at(&call, &key, revision).await {
+        Ok(Some(pair)) => pair,
+        Ok(None) => return Err(no_key(&key)),
+        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(past::compacted(&call)),
+        Err(error) => return Err(error.into()),
+    };
     let form = encoding.shown(&pair.value)?;
 
     let body = response::fields(StatusCode::OK, |json| {
@@ -249,7 +264,21 @@ fn no_key(key: &str) -> ApiError {
 
 /// Returns the pair with this key, if the key exists.
 pub(super) async fn find(call: &Call, key: &str) -> Result<Option<KeyValue>, ApiError> {
-    let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
+    Ok(find_at(call, key, None).await?)
+}
+
+/// Returns the pair that had this key at a revision, which defaults to the current one.
+async fn find_at(
+    call: &Call,
+    key: &str,
+    revision: Option<Revision>,
+) -> Result<Option<KeyValue>, Error> {
+    let range = RangeRequest {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        revision: revision.map_or(0, |Revision(revision)| revision),
+        ..RangeRequest::default()
+    };
+
     let found = kv::range(call, None, range).await?;
     Ok(found.kvs.into_iter().next())
 }

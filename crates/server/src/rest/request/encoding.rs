@@ -1,4 +1,4 @@
-//! The representation of values in JSON: `?encoding=json` (the default), `text` or `base64`.
+//! The representation of values and messages: `?encoding=json` (the default), `text` or `base64`.
 
 use axum::http::{StatusCode, Uri};
 use base64::Engine;
@@ -50,10 +50,25 @@ impl Encoding {
 
         match self {
             Self::Json | Self::Text => Ok(text.into()),
-            Self::Base64 => match STANDARD.decode(&text) {
-                Ok(bytes) => Ok(bytes.into()),
-                Err(error) => Err(ApiError::bad_request(format!("invalid base64: {error}"))),
-            },
+            Self::Base64 => decode_base64(&text),
+        }
+    }
+
+    /// Decodes a message. Unlike in a value, a JSON string keeps its quotes.
+    pub(crate) fn message_bytes(self, raw: &RawValue) -> Result<Bytes, ApiError> {
+        match self {
+            Self::Json => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
+            Self::Text | Self::Base64 => self.bytes(raw),
+        }
+    }
+
+    /// Returns the form from which [`Self::message_bytes`] restores exactly these bytes, if this
+    /// encoding has one.
+    pub(crate) fn message_form(self, bytes: &[u8]) -> Option<Form> {
+        match self {
+            Self::Json => form_of(json::shown_message(bytes)).filter(|form| *form == Form::Json),
+            Self::Text => str::from_utf8(bytes).is_ok().then_some(Form::Text),
+            Self::Base64 => Some(Form::Base64),
         }
     }
 
@@ -72,8 +87,16 @@ impl Encoding {
     }
 }
 
-/// Encodes a message for a response. Binary messages use base64. The message was already removed
-/// from its topic, so returning an error would lose it.
+/// Decodes a string of a request.
+pub(crate) fn decode_base64(text: &str) -> Result<Bytes, ApiError> {
+    match STANDARD.decode(text) {
+        Ok(bytes) => Ok(bytes.into()),
+        Err(error) => Err(ApiError::bad_request(format!("invalid base64: {error}"))),
+    }
+}
+
+/// Encodes a message for a client that wants neither details nor an encoding. Binary messages use
+/// base64. The message was already removed from its topic, so returning an error would lose it.
 pub(crate) fn shown_message(bytes: Bytes) -> Value {
     let form = form_of(json::shown_message(&bytes)).unwrap_or(Form::Base64);
     Value::new(form, bytes)

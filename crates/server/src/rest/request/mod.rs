@@ -11,10 +11,11 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
-use quorate_http::account::Account;
+use quorate_http::account::{Account, Cover};
 use quorate_http::upload::read_json;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use tonic::Code;
 
 use self::parameters::query;
@@ -35,6 +36,11 @@ struct Wait {
 /// Parses the maximum duration of a long poll from the query string.
 pub(super) fn wait(call: &Call, uri: &Uri) -> Result<Duration, ApiError> {
     let Wait { wait_ms } = query(uri)?;
+    wait_of(call, wait_ms)
+}
+
+/// Checks the maximum duration of a long poll.
+pub(super) fn wait_of(call: &Call, wait_ms: u64) -> Result<Duration, ApiError> {
     if wait_ms > WAIT_MS_MAX {
         let error =
             format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
@@ -88,7 +94,7 @@ fn read_error(error: quorate_http::Error) -> ApiError {
 }
 
 /// Parses a body that must be a JSON object.
-pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, ApiError> {
+pub(super) fn json<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Result<T, ApiError> {
     // Without this check, serde would accept a JSON array and assign its elements to the struct's
     // fields by position.
     if body.trim_ascii_start().starts_with(b"[") {
@@ -96,6 +102,30 @@ pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T,
     }
 
     serde_json::from_slice(body).map_err(|error| bad_json(&error, example))
+}
+
+/// Parses a JSON array. Fails with `too_long` if it has more than `length_max` elements.
+pub(super) fn list<'a, T: Deserialize<'a>>(
+    raw: &'a RawValue,
+    length_max: usize,
+    too_long: impl Into<ApiError>,
+    example: &str,
+) -> Result<Vec<T>, ApiError> {
+    // Short elements need many times their size once they are parsed, but ignored ones need none.
+    let counted: Vec<IgnoredAny> =
+        serde_json::from_str(raw.get()).map_err(|error| bad_json(&error, example))?;
+    if counted.len() > length_max {
+        return Err(too_long.into());
+    }
+
+    serde_json::from_str(raw.get()).map_err(|error| bad_json(&error, example))
+}
+
+/// Charges the call for the parsed lists of its request, which may be larger than their JSON.
+pub(super) fn charge_lists(call: &Call, bytes: usize) -> Result<Cover, ApiError> {
+    let mut cover = call.account().cover();
+    let is_covered = cover.try_resize(bytes);
+    if is_covered { Ok(cover) } else { Err(ApiError::too_many_requests()) }
 }
 
 /// Returns the error for an invalid JSON body, with an example of a valid one.

@@ -89,10 +89,12 @@ fn expected_form(name: &str) -> &'static str {
         "wait_ms" | "ack_within_ms" | "heartbeat_ms" => {
             "a number of milliseconds without a unit, such as 5000"
         }
-        "limit" | "revision" => "a positive integer",
+        "limit" | "max" | "revision" => "a positive integer",
         "fence_token" => "the integer token of the lock's holder",
         "lease" => "the hexadecimal id from POST /lease",
-        "keys" | "keys_only" | "count_only" | "previous" => "true or false",
+        "after_id" => "the id of a message",
+        "all_states" | "count_only" | "details" | "first_attempt" | "keys" | "keys_only"
+        | "previous" => "true or false",
         "encoding" => "encoding=json, text or base64",
         _ => "the form that /openapi.json describes",
     }

@@ -1,0 +1,155 @@
+//! `POST /txn`, and past reads.
+
+use quorate_client::CompactOptions;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::WAIT_MAX;
+use serde_json::{Value, json};
+
+use super::client::{assert_fails, fields_of, send_line};
+use crate::cluster::{Cluster, Member};
+
+async fn transact(member: &Member, txn: Value) -> Value {
+    fields_of(member, &format!("POST /txn {txn}")).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_comparison_selects_its_branch() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /kv {"k":"a"}"#).await;
+    fields_of(member, r#"PUT /kv {"k":"b"}"#).await;
+
+    for (comparison, holds) in [
+        (json!({"key": "k", "revision": 3}), true),
+        (json!({"key": "k", "revision": 3, "is": "!="}), false),
+        (json!({"key": "none", "revision": 0}), true),
+        (json!({"key": "k", "create_revision": 3, "is": "<"}), true),
+        (json!({"key": "k", "version": 2, "is": ">"}), false),
+        (json!({"key": "k", "value": "b"}), true),
+        (json!({"key_base64": "aw==", "value_base64": "YQ==", "is": ">"}), true),
+        (json!({"key": "k", "exists": true}), true),
+        (json!({"key": "k", "exists": false}), false),
+        (json!({"key": "none", "exists": true, "is": "!="}), true),
+        (json!({"key": "none", "exists": false, "is": "!="}), false),
+    ] {
+        let reply = transact(member, json!({"if": [comparison]})).await;
+        assert_eq!(reply["succeeded"], holds, "{comparison}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_operation_has_a_result() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /kv {"old/1":1,"old/2":2,"other":3}"#).await;
+    let lease = fields_of(member, r#"POST /lease {"ttl":600}"#).await["lease"].take();
+
+    let then = json!([
+        {"put": {"key": "new", "value_base64": "AP8=", "lease": lease}},
+        {"delete": {"prefix": "old/"}},
+        {"get": {"prefix": ""}},
+        {"get": {"key": "ne"}},
+    ]);
+    let pairs = json!([
+        {"key": "new", "value_base64": "AP8=", "revision": 3, "lease": lease},
+        {"key": "other", "value": 3, "revision": 2},
+    ]);
+    let results = json!([{}, {"deleted": 2}, {"pairs": pairs}, {"pairs": []}]);
+
+    let expected = json!({"succeeded": true, "revision": 3, "results": results, "ids": []});
+    assert_eq!(transact(member, json!({"then": then})).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_is_stored_acknowledged_and_continued_once_or_not_at_all() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /topic?details=true {"topic":"t"}"#).await;
+    fields_of(member, r#"PUT /messages {"topic":"t","messages":["job"]}"#).await;
+    fields_of(member, r#"POST /take {"topic":"t","ack_within_ms":600000}"#).await;
+
+    let finish = |exists: bool| {
+        json!({
+            "if": [{"key": "result", "exists": exists}],
+            "then": [{"put": {"key": "result", "value": 7}}],
+            "ack": [{"topic": "t", "delivery": 1}],
+            "send": [
+                {"topic": "t", "message": 1},
+                {"topic": "t", "message": 2},
+                {"topic": "t", "message": 3, "delay_ms": 3_600_000},
+            ],
+        })
+    };
+
+    // A failed comparison leaves the delivery valid.
+    let failed = json!({"succeeded": false, "revision": 1, "results": [], "ids": []});
+    assert_eq!(transact(member, finish(true)).await, failed);
+
+    let once = Request::new("POST", "/txn").header("idempotency-key", "once");
+    let once = once.body(finish(false).to_string());
+    for _retry in 0..2 {
+        assert_eq!(member.send(&once).await.json()["ids"], json!([2, 3, 4]));
+    }
+
+    assert_fails(member, &format!("POST /txn {}", finish(true)), 409, Some("DeliveryLost")).await;
+    assert_eq!(transact(member, json!({})).await["revision"], 2);
+    let topic = fields_of(member, "GET /topic/t?details=true").await;
+    assert!(topic["waiting"] == 2 && topic["delayed"] == 1 && topic["running"] == 0, "{topic}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_fencing_token_runs_neither_branch() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /topic?details=true {"topic":"t"}"#).await;
+    fields_of(member, r#"PUT /kv {"holder":1}"#).await;
+
+    let fenced = |token: i64, exists: bool| {
+        let txn = json!({
+            "if": [{"key": "holder", "exists": exists}],
+            "then": [{"put": {"key": "k", "value": 1}}],
+            "else": [{"delete": {"key": "holder"}}],
+            "send": [{"topic": "t", "message": 1}],
+        });
+        format!("POST /txn?fence_key=holder&fence_token={token} {txn}")
+    };
+
+    for exists in [true, false] {
+        assert_fails(member, &fenced(9, exists), 423, None).await;
+    }
+
+    let reply = fields_of(member, &fenced(2, true)).await;
+    assert_eq!(reply, json!({"succeeded": true, "revision": 3, "results": [{}], "ids": [1]}));
+
+    // The token was valid when the transaction began, although its branch deletes the holder.
+    let reply = fields_of(member, &fenced(2, false)).await;
+    assert!(reply["succeeded"] == false && reply["results"] == json!([{"deleted": 1}]), "{reply}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_are_read_at_a_past_revision() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /kv {"a":1,"b":1}"#).await;
+    fields_of(member, r#"PUT /kv {"a":2,"b":2,"c":2}"#).await;
+
+    assert_eq!(fields_of(member, "GET /kv/a?revision=2").await["value"], 1);
+    assert_fails(member, "GET /kv/c?revision=2", 404, None).await;
+    assert_fails(member, "GET /kv/a?revision=4", 400, Some("FutureRevision")).await;
+
+    let first = fields_of(member, "GET /kv?revision=2&limit=1").await;
+    assert!(first["revision"] == 2 && first["count"] == 2, "{first}");
+
+    let next = format!("GET /kv?page={}", first["next"].as_str().unwrap());
+    for call in [next.clone(), format!("{next}&revision=2")] {
+        let pairs = json!([{"key": "b", "value": 1, "revision": 2}]);
+        assert_eq!(fields_of(member, &call).await["pairs"], pairs);
+    }
+    assert_fails(member, &format!("{next}&revision=3"), 400, None).await;
+
+    member.client(WAIT_MAX).compact(3, CompactOptions::new()).await.unwrap();
+    for call in ["GET /kv/a?revision=2", "GET /kv?revision=2"] {
+        let answer = send_line(member, call).await;
+        assert!(answer.status == 410 && answer.json()["compacted"] == 3, "{call}: {answer:?}");
+    }
+}

@@ -1,0 +1,306 @@
+//! `/message`, `/messages` and `/take`: sending, taking and listing messages.
+//!
+//! A take may wait for a message (`wait_ms`), as over gRPC: see [`crate::api::queue`].
+
+use std::ops::Range;
+
+use axum::extract::Request;
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::Response;
+use bytes::Bytes;
+use quorate_proto::v1::dead_letter::Reason;
+use quorate_proto::v1::{
+    AppendRequest, DeadLetter, Message, MessageState, PeekRequest, TakeRequest, TakeWaitRequest,
+};
+use quorate_queue::Error::{AckTime, TooManyMessages};
+use quorate_queue::check::MESSAGES_MAX;
+use quorate_replica::sessions::RequestHeader;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::Style;
+use crate::api::queue;
+use crate::member::Call;
+use crate::rest::error::ApiError;
+use crate::rest::json::{Form, Json, Value};
+use crate::rest::request::encoding::{Encoding, shown_message};
+use crate::rest::request::parameters::query;
+use crate::rest::request::{self, idempotency};
+use crate::rest::{Parsed, PathTail, Reply, parse, response};
+
+const MESSAGE_EXAMPLE: &str = r#"{"topic":"jobs","message":"first"}, or any JSON as the message"#;
+const MESSAGES_EXAMPLE: &str = r#"{"topic":"jobs","messages":["first","second"]}"#;
+const TAKE_EXAMPLE: &str = r#"{"topic":"jobs","max":10,"ack_within_ms":30000}"#;
+
+/// The body of `PUT /message`.
+#[derive(Deserialize)]
+struct NewMessage<'a> {
+    topic: String,
+    #[serde(borrow)]
+    message: &'a RawValue,
+    #[serde(default)]
+    delay_ms: u64,
+}
+
+/// Handles `PUT /message`.
+pub(crate) async fn append_one(call: Call, request: Request) -> Reply {
+    let style = Style::of(request.uri())?;
+    let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
+    let request = parse(&call, body, move |body| parse_message(body, encoding)).await?;
+
+    let appended = queue::append(&call, session, request).await;
+    let id = appended.map_err(|error| style.error(error))?.first_id;
+
+    let body = response::fields(StatusCode::OK, |json| {
+        if style == Style::Detailed {
+            json.field("id", id);
+        }
+    });
+    Ok(style.response(&call, body))
+}
+
+fn parse_message(body: &[u8], encoding: Encoding) -> Result<AppendRequest, ApiError> {
+    let NewMessage { topic, message, delay_ms } = request::json(body, MESSAGE_EXAMPLE)?;
+    Ok(AppendRequest { topic, messages: vec![encoding.message_bytes(message)?], delay_ms })
+}
+
+/// The body of `PUT /messages`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewMessages<'a> {
+    topic: String,
+    #[serde(borrow)]
+    messages: &'a RawValue,
+    #[serde(default)]
+    delay_ms: u64,
+}
+
+/// Handles `PUT /messages`.
+pub(crate) async fn append(call: Call, request: Request) -> Reply {
+    let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
+    let request = parse(&call, body, move |body| parse_messages(body, encoding)).await?;
+
+    let count = request.messages.len();
+    let _charge = request::charge_lists(&call, count * size_of::<Bytes>())?;
+    let first_id = queue::append(&call, session, request).await?.first_id;
+
+    let ids = first_id..first_id + count as u64;
+    let body = response::fields(StatusCode::OK, |json| write_ids(json, vec![ids]));
+    Ok(body.line(&call))
+}
+
+fn parse_messages(body: &[u8], encoding: Encoding) -> Result<AppendRequest, ApiError> {
+    let NewMessages { topic, messages, delay_ms } = request::json(body, MESSAGES_EXAMPLE)?;
+    let raw_messages: Vec<&RawValue> =
+        request::list(messages, MESSAGES_MAX, TooManyMessages, MESSAGES_EXAMPLE)?;
+
+    let mut messages = Vec::with_capacity(raw_messages.len());
+    for raw_message in raw_messages {
+        messages.push(encoding.message_bytes(raw_message)?);
+    }
+    Ok(AppendRequest { topic, messages, delay_ms })
+}
+
+/// Writes the field `ids`. Each append has one range, which is expanded only while it is sent.
+pub(crate) fn write_ids(json: &mut Json, appends: Vec<Range<u64>>) {
+    json.name("ids").array(appends.into_iter().flatten(), |json, id| {
+        json.short(id);
+    });
+}
+
+/// The body of `POST /take`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Take {
+    topic: String,
+    /// The maximum number of messages; 0 means 1.
+    #[serde(default)]
+    max: u32,
+    ack_within_ms: Option<u64>,
+    #[serde(default)]
+    wait_ms: u64,
+    #[serde(default)]
+    first_attempt: bool,
+}
+
+/// The query parameters of `GET /message/T`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TakeParams {
+    ack_within_ms: Option<u64>,
+    wait_ms: u64,
+    first_attempt: bool,
+}
+
+/// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
+pub(crate) async fn take_one(call: Call, PathTail(topic): PathTail, request: Request) -> Reply {
+    if request.method() != Method::GET {
+        return Err(ApiError::get_only());
+    }
+
+    let session = idempotency::session(request.headers())?;
+    let style = Style::of(request.uri())?;
+    let encoding = Encoding::of(request.uri())?;
+    let TakeParams { ack_within_ms, wait_ms, first_attempt } = query(request.uri())?;
+
+    let take = Take { topic, max: 1, ack_within_ms, wait_ms, first_attempt };
+    let taken = execute(&call, session, take).await.map_err(|error| style.error(error))?;
+    let Some(message) = taken.into_iter().next() else { return Err(empty_topic(style)) };
+
+    let body = response::fields(StatusCode::OK, |json| match style {
+        Style::Exact => write_exact_message(json, message, encoding),
+        Style::Detailed => write_message(json, message, encoding),
+    });
+    Ok(style.response(&call, body))
+}
+
+/// Returns the error for an empty topic. Unlike that for a missing topic, it has no kind.
+fn empty_topic(style: Style) -> ApiError {
+    let error =
+        ApiError::not_found("the topic has no waiting message; use wait_ms to wait for one");
+    if style == Style::Exact { error.without_text() } else { error }
+}
+
+/// Handles `POST /take`.
+pub(crate) async fn take(call: Call, request: Request) -> Reply {
+    let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
+    let take = parse(&call, body, |body| request::json(body, TAKE_EXAMPLE)).await?;
+
+    let messages = execute(&call, session, take).await?;
+    Ok(listed(&call, messages, move |json, message| write_message(json, message, encoding)))
+}
+
+/// Takes messages, and waits for the first one if the request says so.
+async fn execute(
+    call: &Call,
+    session: Option<RequestHeader>,
+    take: Take,
+) -> Result<Vec<Message>, ApiError> {
+    let Take { topic, max, ack_within_ms, wait_ms, first_attempt } = take;
+    let wait = request::wait_of(call, wait_ms)?;
+
+    // In the command, 0 means a plain take, which could lose the message.
+    if ack_within_ms == Some(0) {
+        return Err(AckTime.into());
+    }
+    let ack_within_ms = ack_within_ms.unwrap_or(0);
+
+    if wait.is_zero() {
+        let request = TakeRequest { topic, max, ack_within_ms };
+        return Ok(queue::take(call, session, request).await?.messages);
+    }
+
+    let request =
+        TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt: first_attempt };
+    let taken = queue::take_wait(call, session, request).await;
+    Ok(taken.map_err(ApiError::with_grpc_text)?.messages)
+}
+
+/// The query parameters of `GET /messages/T`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PeekParams {
+    max: u32,
+    all_states: bool,
+    after_id: u64,
+}
+
+/// Handles `GET /messages/T`, which removes nothing.
+pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Reply {
+    let encoding = Encoding::of(&uri)?;
+    let PeekParams { max, all_states, after_id } = query(&uri)?;
+    if after_id > 0 && !all_states {
+        let error = "after_id: only a list of all states is ordered by id; add all_states=true";
+        return Err(ApiError::bad_request(error));
+    }
+
+    let request = PeekRequest { topic, max, serializable: false, all_states, after_id };
+    let peeked = queue::peek(&call, request).await?;
+
+    Ok(listed(&call, peeked.messages, move |json, message| {
+        if all_states {
+            write_message_with_state(json, message, encoding);
+        } else {
+            write_message(json, message, encoding);
+        }
+    }))
+}
+
+/// Returns a response with a list of messages. `write` writes the fields of each.
+fn listed(
+    call: &Call,
+    messages: Vec<Message>,
+    write: impl Fn(&mut Json, Message) + Send + 'static,
+) -> Response {
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("messages").array(messages, move |json, message| {
+            json.object(|json| write(json, message));
+        });
+    });
+    body.line(call)
+}
+
+/// Writes a message in the exact style, which must never gain fields.
+fn write_exact_message(json: &mut Json, message: Message, encoding: Encoding) {
+    if encoding == Encoding::Json {
+        json.name("message").value(shown_message(message.body));
+    } else {
+        write_body(json, message.body, encoding);
+    }
+
+    write_delivery(json, message.delivery, message.delivery_count);
+}
+
+/// Writes the fields of a message.
+fn write_message(json: &mut Json, message: Message, encoding: Encoding) {
+    json.field("id", message.id);
+    write_body(json, message.body, encoding);
+    json.field("sent_at", (message.sent_at > 0).then_some(message.sent_at));
+    write_delivery(json, message.delivery, message.delivery_count);
+
+    if let Some(dead_letter) = message.dead_letter {
+        json.name("dead_letter").object(|json| write_dead_letter(json, dead_letter));
+    }
+}
+
+/// Writes the fields of a message from a list of all states.
+fn write_message_with_state(json: &mut Json, message: Message, encoding: Encoding) {
+    let state = match message.state() {
+        MessageState::Waiting => "waiting",
+        MessageState::Delayed => "delayed",
+        MessageState::Running => "running",
+    };
+    let delivery_count = message.delivery_count;
+
+    // Only its consumer may learn the number of a delivery.
+    write_message(json, Message { delivery: 0, ..message }, encoding);
+    json.field("state", state).field("delivery_count", delivery_count);
+}
+
+/// Writes the body of a message. If the encoding cannot represent it, the field has another name.
+/// An error would lose a message that has already left its topic.
+fn write_body(json: &mut Json, body: Bytes, encoding: Encoding) {
+    match encoding.message_form(&body) {
+        Some(form) => json.name("message").value(Value::new(form, body)),
+        None => json.name("message_base64").value(Value::new(Form::Base64, body)),
+    };
+}
+
+/// Writes the fields of a delivery, unless the message needs no acknowledgement.
+fn write_delivery(json: &mut Json, delivery: u64, delivery_count: u32) {
+    if delivery > 0 {
+        json.field("delivery", delivery).field("delivery_count", delivery_count);
+    }
+}
+
+fn write_dead_letter(json: &mut Json, dead_letter: DeadLetter) {
+    let reason = match dead_letter.reason() {
+        Reason::MaxDeliveries => "max_deliveries",
+        Reason::MaxAge => "max_age",
+    };
+
+    json.field("topic", dead_letter.topic)
+        .field("id", dead_letter.id)
+        .field("delivery_count", dead_letter.delivery_count)
+        .field("reason", reason);
+}
