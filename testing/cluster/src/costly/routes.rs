@@ -10,12 +10,14 @@ use super::{Generator, Interface, Request};
 const QUERY_BYTES_MAX: usize = 60_000;
 /// The largest message of a topic.
 const MESSAGE_BYTES_MAX: usize = 1_000_000;
+/// The number of messages or deliveries in the largest batch.
+const BATCH_LENGTH_MAX: usize = 10_000;
 /// The default of `--max-txn-ops`, which limits the pairs of one put.
 const PAIRS_MAX: usize = 128;
 
 /// Returns the requests of all routes.
 pub(super) fn requests(generator: Generator<'_>) -> Vec<Request> {
-    let groups = [keys, leases_and_locks, topics, logins, status];
+    let groups = [keys, transactions, leases_and_locks, topics, batches, logins, status];
     let shapes = groups.into_iter().flat_map(|group| group(generator));
     shapes.map(|shape| shape.into_request(generator.bytes)).collect()
 }
@@ -146,6 +148,25 @@ fn keys(generator: Generator<'_>) -> Vec<Shape> {
     ]
 }
 
+fn transactions(generator: Generator<'_>) -> Vec<Shape> {
+    let txn = |name, list: &str, element: &str, count: usize| {
+        let elements = vec![element; count].join(",");
+        Shape::new("POST /txn", name).body(format!(r#"{{"{list}":[{elements}]}}"#))
+    };
+
+    let read = format!(r#"{{"get":{{"prefix":"{SMALL_KEYS}"}}}}"#);
+    let put = format!(r#"{{"put":{{"key":"{TENANT}t","value":{}}}}}"#, zeros(generator.bytes));
+    let send = format!(r#"{{"topic":"{TOPIC}","message":0}}"#);
+    let sends = (generator.bytes / send.len()).min(BATCH_LENGTH_MAX);
+
+    vec![
+        txn("too many comparisons", "if", "{}", generator.bytes / 3),
+        txn("many reads", "then", &read, PAIRS_MAX),
+        txn("many values", "then", &put, 1),
+        txn("many sends", "send", &send, sends),
+    ]
+}
+
 fn leases_and_locks(generator: Generator<'_>) -> Vec<Shape> {
     let large = format!("{LARGE_LEASE:x}");
     let scattered = format!("{SCATTERED_LEASE:x}");
@@ -179,6 +200,37 @@ fn topics(generator: Generator<'_>) -> Vec<Shape> {
             .query("ack_within_ms=1"),
         Shape::new("POST /ack", "unknown fields")
             .body(padded(generator, &format!(r#"{topic},"delivery":1"#))),
+    ]
+}
+
+fn batches(generator: Generator<'_>) -> Vec<Shape> {
+    let topic = format!(r#""topic":"{TOPIC}""#);
+    let longest = zeros(generator.bytes.min(2 * (BATCH_LENGTH_MAX - 1)));
+    let unbounded = zeros(generator.bytes);
+    let long_name = "n".repeat(generator.bytes);
+
+    vec![
+        Shape::new("GET /topic", "details").query("details=true"),
+        Shape::new("PUT /messages", "many messages")
+            .body(format!(r#"{{{topic},"messages":{longest}}}"#)),
+        Shape::new("PUT /messages", "unbounded list")
+            .body(format!(r#"{{{topic},"messages":{unbounded}}}"#)),
+        Shape::new("GET /messages/{topic}", "many messages")
+            .variable(TOPIC)
+            .query(format!("max={BATCH_LENGTH_MAX}&all_states=true")),
+        Shape::new("POST /take", "many messages")
+            .body(format!(r#"{{{topic},"max":{BATCH_LENGTH_MAX},"ack_within_ms":1}}"#)),
+        Shape::new("POST /ack", "unbounded list")
+            .body(format!(r#"{{{topic},"deliveries":{unbounded}}}"#)),
+        Shape::new("POST /extend", "many deliveries")
+            .body(format!(r#"{{{topic},"deliveries":{longest},"ack_within_ms":1}}"#)),
+        Shape::new("POST /nack", "many deliveries")
+            .body(format!(r#"{{{topic},"deliveries":{longest}}}"#)),
+        Shape::new("POST /redrive", "plain").body(format!("{{{topic}}}")),
+        Shape::new("PATCH /topic/{topic}", "long name")
+            .variable(TOPIC)
+            .body(format!(r#"{{"dead_letter_topic":"{long_name}"}}"#)),
+        Shape::new("DELETE /topic/{topic}", "many messages").variable(TOPIC).destructive(),
     ]
 }
 

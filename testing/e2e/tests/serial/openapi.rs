@@ -44,8 +44,16 @@ fn fuzzed_responses_match_the_document() {
     }
 }
 
-/// The fuzzer's settings. It reuses ids from responses, so it could wait a minute for its own lock.
+/// The fuzzer's settings. It reuses ids from responses, so it could wait a minute for its own lock
+/// or at its own topic. It can also limit a topic to a few bytes, after which 507 is correct.
 const SETTINGS: &str = r#"
+[checks.not_a_server_error]
+expected-statuses = ["2xx", "3xx", "4xx", "507"]
+
+[[operations]]
+include-operation-id = "takeMessages"
+parameters = { "body.wait_ms" = 1 }
+
 [[operations]]
 include-operation-id = "acquireLock"
 parameters = { wait_ms = 1 }

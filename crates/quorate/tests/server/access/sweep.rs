@@ -98,6 +98,8 @@ root AuthDisable auth/disable {}"#;
 const REST: &str = r#"
 owner GET /kv/{key}
 owner GET /kv?prefix=$/
+owner GET /kv?prefix=$/&revision=1
+owner! GET /kv/{key}?revision=1
 root GET /kv?count_only=true
 owner GET /watch?prefix=$/
 root GET /watch
@@ -105,6 +107,10 @@ owner PUT /kv/{key}?ttl=600 {"value":1}
 owner PUT /kv {"shop/a":1,"$/b":2}
 owner PUT /kv?lease=@ {"shop/a":1}
 owner PUT /kv?fence_key=$/k&fence_token=2 {"shop/a":1}
+owner POST /txn {"if":[{"key":"$/k","exists":true}]}
+owner POST /txn {"then":[{"get":{"prefix":"$/"}}]}
+owner POST /txn {"else":[{"put":{"key":"$/a","value":1}}]}
+owner POST /txn?fence_key=$/k&fence_token=2 {"then":[{"put":{"key":"shop/a","value":1}}]}
 owner DELETE /kv/{key}
 owner DELETE /kv?prefix=$/
 owner POST /lock/{name}?lease=1
@@ -127,6 +133,19 @@ owner POST /executeCommand {"command":"SET $/k 1"}
 owner POST /executeCommand {"command":"GET $/k"}
 owner PUT /message {"topic":"$","message":2}
 owner POST /executeCommand {"command":"POP $"}
+user GET /topic?details=true
+owner GET /topic/{topic}?details=true
+owner PATCH /topic/{topic} {"max_bytes":1000}
+owner PUT /messages {"topic":"$","messages":[3,4]}
+owner GET /messages/{topic}?all_states=true
+owner POST /take {"topic":"$","ack_within_ms":600000}
+owner POST /take {"topic":"$","wait_ms":1}
+owner POST /extend {"topic":"$","deliveries":[2],"ack_within_ms":600000}
+owner POST /nack {"topic":"$","deliveries":[2]}
+owner POST /redrive {"topic":"$"}
+owner POST /txn {"send":[{"topic":"$","message":5}]}
+owner! POST /txn {"ack":[{"topic":"$","delivery":1}]}
+owner DELETE /topic/{topic}
 user GET /status
 user GET /cluster
 all GET /version
@@ -305,6 +324,8 @@ async fn only_a_user_who_may_read_and_write_takes_messages() {
             ("GET /message/shop", ""),
             ("GET /message/shop?ack_within_ms=1000&wait_ms=1", ""),
             ("POST /executeCommand", r#"{"command":"POP shop"}"#),
+            ("POST /take", r#"{"topic":"shop"}"#),
+            ("POST /redrive", r#"{"topic":"shop"}"#),
         ] {
             assert_eq!(alice.http(line, body).await.status, 403, "{kind}: {line}");
         }

@@ -122,7 +122,17 @@ PUT /topic! /topic {"topic":"large"}
 GET /topic/{*topic} /topic/large
 PUT /message /message {"topic":"bank","message":1}
 GET /message/{*topic} /message/large?wait_ms=60000&ack_within_ms=1
+PATCH /topic/{*topic} /topic/bank {}
+DELETE /topic/{*topic}! /topic/none
+PUT /messages /messages {"topic":"bank","messages":[1]}
+GET /messages/{*topic} /messages/large?all_states=true
+POST /take /take {"topic":"large","wait_ms":60000,"ack_within_ms":1}
 POST /ack! /ack {"topic":"bank","delivery":1}
+POST /extend /extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
+POST /nack /nack {"topic":"bank","deliveries":[1]}
+POST /redrive /redrive {"topic":"bank"}
+POST /txn /txn {"then":[{"get":{"prefix":"small/"}}]}
+POST /txn /txn {"then":[{"get":{"prefix":"small/"}}],"send":[{"topic":"bank","message":1}]}
 GET /lease /lease
 POST /lease /lease {"ttl":6000}
 GET /lease/{id} /lease/2?keys=true
