@@ -38,6 +38,31 @@
 //! [`Client::watch`] reports changes, and [`Client::keep_alive`] renews a lease. [`Lock`] and
 //! [`Election`] are built on both. All of them fail over to other endpoints in background tasks.
 //!
+//! # Queues
+//!
+//! A producer appends messages to a topic, and a [`Worker`] runs a handler for each of them.
+//!
+//! ```no_run
+//! use quorate_client::{Client, TopicOptions, Worker};
+//!
+//! # async fn example(client: Client) -> Result<(), quorate_client::Error> {
+//! client.create_topic_with("jobs", TopicOptions::new().max_deliveries(5)).await?;
+//! client.append("jobs", ["build main", "build docs"]).await?;
+//!
+//! let worker = Worker::new(&client, "jobs").concurrency(4);
+//! worker
+//!     .run(|job| async move {
+//!         println!("{}", str::from_utf8(job.body())?);
+//!         Ok(())
+//!     })
+//!     .await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! [`Job::transact`] changes keys and acknowledges the job in one step, so that the changes are
+//! applied exactly once. [`Client::take_with_ack`] serves a consumer with its own loop.
+//!
 //! # TLS and users
 //!
 //! ```no_run
@@ -71,6 +96,10 @@ pub use coordination::watch::{Changes, Watch, WatchOptions};
 pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observer};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
+pub use queue::job::{Job, JobError};
+pub use queue::options::TopicOptions;
+pub use queue::txn::{QueueTxn, QueueTxnResponse};
+pub use queue::worker::{Tally, Worker};
 pub use quorate_proto::ErrorKind;
 pub use quorate_proto::authpb::permission::Type as PermissionType;
 pub use quorate_tls::{Tls, TlsConfig};
@@ -98,8 +127,10 @@ pub mod message {
     };
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};
+    pub use quorate_proto::v1::dead_letter::Reason as DeadLetterReason;
     pub use quorate_proto::v1::{
-        Claim, FinalizeResponse, Load, Lock as LockStatus, LocksResponse, Message, PrefixUsage,
-        SlowWatcher, TimesResponse, TopResponse, Topic, UsageResponse,
+        Claim, DeadLetter, FinalizeResponse, ListTopicsResponse, Load, Lock as LockStatus,
+        LocksResponse, Message, MessageState, PrefixUsage, RedriveResponse, SlowWatcher,
+        TimesResponse, TopResponse, Topic, TopicSettings, UsageResponse,
     };
 }

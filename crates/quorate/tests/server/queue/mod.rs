@@ -3,6 +3,7 @@
 mod acks;
 mod retries;
 mod waits;
+mod workers;
 
 use quorate_client::message::Message;
 

@@ -1,0 +1,107 @@
+//! Transactions over keys and topics.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::v1::{AckRequest, TransactRequest};
+
+use super::{append_request, queue};
+use crate::client::Client;
+use crate::error::Error;
+use crate::message::TxnResponse;
+use crate::request::txn::Txn;
+
+/// A [`Txn`] that also acknowledges deliveries and appends messages, if its conditions hold.
+///
+/// ```
+/// use quorate_client::{Operation, PutOptions, QueueTxn, Txn};
+///
+/// # let delivery = 7;
+/// let store = Txn::new().and_then([Operation::put("result", "42", PutOptions::new())]);
+/// let finish = QueueTxn::new(store).ack("jobs", [delivery]).append("mails", ["it is done"]);
+/// ```
+#[derive(Clone, Debug, PartialEq)]
+pub struct QueueTxn {
+    request: TransactRequest,
+}
+
+/// The result of a [`QueueTxn`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct QueueTxnResponse {
+    /// The result of the keys. Unless it has `succeeded`, nothing was acknowledged or appended.
+    pub txn: TxnResponse,
+    /// The id of the first message of each append.
+    pub first_ids: Vec<u64>,
+}
+
+impl QueueTxn {
+    /// Creates a transaction with the conditions and operations of `txn`, which may be empty.
+    pub fn new(txn: Txn) -> Self {
+        let txn = Some(txn.into_request());
+        Self { request: TransactRequest { txn, ..TransactRequest::default() } }
+    }
+
+    /// Adds an acknowledgement. If a delivery is no longer valid, the whole transaction fails.
+    #[must_use]
+    pub fn ack(
+        mut self,
+        topic: impl Into<String>,
+        deliveries: impl IntoIterator<Item = u64>,
+    ) -> Self {
+        let deliveries = Vec::from_iter(deliveries);
+        self.request.acks.push(AckRequest { topic: topic.into(), deliveries });
+        self
+    }
+
+    /// Adds an append.
+    #[must_use]
+    pub fn append<I>(self, topic: impl Into<String>, messages: I) -> Self
+    where
+        I: IntoIterator,
+        I::Item: Into<Bytes>,
+    {
+        self.append_delayed(topic, messages, Duration::ZERO)
+    }
+
+    /// Adds an append whose messages no consumer receives before `delay` has passed.
+    #[must_use]
+    pub fn append_delayed<I>(
+        mut self,
+        topic: impl Into<String>,
+        messages: I,
+        delay: Duration,
+    ) -> Self
+    where
+        I: IntoIterator,
+        I::Item: Into<Bytes>,
+    {
+        self.request.appends.push(append_request(topic.into(), messages, delay));
+        self
+    }
+}
+
+impl From<Txn> for QueueTxn {
+    fn from(txn: Txn) -> Self {
+        Self::new(txn)
+    }
+}
+
+impl Client {
+    /// Changes keys, acknowledges deliveries and appends messages atomically. It needs cluster
+    /// version 0.3.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. If a delivery is no longer valid, nothing changes, and the kind is
+    /// [`DeliveryLost`](crate::ErrorKind::DeliveryLost). If the
+    /// [outcome is unknown](Error::is_outcome_unknown), the transaction was applied either
+    /// completely or not at all.
+    pub async fn transact(&self, txn: QueueTxn) -> Result<QueueTxnResponse, Error> {
+        let request = txn.request;
+        let call = |channel| async { queue(channel).transact(request.clone()).await };
+        let response = self.pool.write(call).await?;
+
+        let first_ids = response.appends.iter().map(|append| append.first_id).collect();
+        Ok(QueueTxnResponse { txn: response.txn.unwrap_or_default(), first_ids })
+    }
+}
