@@ -28,3 +28,4 @@ pub use settings::{ClusterState, Settings};
 pub use sources::{
     CommandLine, Configuration, Environment, Invocation, Invoked, ServeFlags, parse_boolean,
 };
+pub use units::parse_size;

@@ -9,7 +9,7 @@ const SIZE_FORM: &str = "use a whole number of bytes, or a size such as 64MiB or
 const SIZE_TOO_LARGE: &str = "use a size below 8EiB";
 
 /// Parses a number of bytes with an optional decimal or binary unit, such as `600MB` or `8GiB`.
-pub(crate) fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
+pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
     let bytes = match text.parse::<u64>() {
         Ok(bytes) => bytes,
         Err(_) => parse_size_with_unit(text)?,

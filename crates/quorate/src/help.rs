@@ -25,7 +25,10 @@ const GROUPS: [Group; 9] = [
         ],
     },
     Group { heading: "Coordination", commands: &["lease", "lock", "locks", "elect"] },
-    Group { heading: "Topics", commands: &["topic", "send", "take", "ack", "peek"] },
+    Group {
+        heading: "Topics",
+        commands: &["topic", "send", "take", "ack", "extend", "nack", "peek"],
+    },
     Group { heading: "Inspection", commands: &["status", "doctor", "du", "top", "probe"] },
     Group {
         heading: "Cluster",
@@ -107,10 +110,10 @@ pub(crate) fn options() -> Command {
     ClientOptions::augment_args(Command::new("quorate")).disable_help_flag(true).help_template(text)
 }
 
-/// Adds the equivalent of a command of etcdctl to the error for an unknown command.
+/// Adds the commands that the user probably means to the error for an unknown command.
 pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     let Some(unknown) = error.get(ContextKind::InvalidSubcommand) else { return error };
-    let Some(advice) = etcdctl_advice(&unknown.to_string()) else { return error };
+    let Some(advice) = advice_for(&unknown.to_string()) else { return error };
 
     // The advice replaces clap's guess, which is based only on the spelling.
     error.remove(ContextKind::SuggestedSubcommand);
@@ -118,14 +121,22 @@ pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Returns the advice for a command of etcdctl that has no namesake.
-fn etcdctl_advice(command: &str) -> Option<&'static str> {
+/// Returns the advice for a command of etcdctl that has no namesake, or for the name of a task.
+fn advice_for(command: &str) -> Option<&'static str> {
     match command {
         "version" => Some("use 'quorate --version', or 'quorate status' for the members' versions"),
         "endpoint" => Some("use 'quorate status', or 'quorate doctor' for the members' health"),
         "defrag" => Some("members return unused memory by themselves; see also 'quorate compact'"),
         "check" => Some("use 'quorate doctor'"),
         "make-mirror" => Some("use 'quorate mirror'"),
+        "queue" => Some("use 'quorate topic', 'quorate send' and 'quorate take'"),
+        "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),
+        "undo" => Some("use 'quorate revert' for keys, or 'quorate topic restore' for a topic"),
+        "backup" => Some("use 'quorate snapshot save', or 'quorate serve --backup-url'"),
+        "restore" => Some(
+            "use 'quorate snapshot restore' for a cluster, 'quorate revert' for keys, or \
+             'quorate topic restore' for a topic",
+        ),
         _ => None,
     }
 }
@@ -167,6 +178,20 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn the_name_of_a_task_leads_to_its_command() {
+        for (task, command) in [
+            ("queue", "quorate topic"),
+            ("undo", "quorate revert"),
+            ("backup", "quorate snapshot save"),
+            ("restore", "quorate snapshot restore"),
+        ] {
+            let parsed = crate::Arguments::command().try_get_matches_from(["quorate", task]);
+            let text = suggest(parsed.unwrap_err()).to_string();
+            assert!(text.contains(command), "{text}");
+        }
+    }
 
     #[test]
     fn each_command_is_in_one_group() {

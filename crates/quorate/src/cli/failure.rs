@@ -12,7 +12,7 @@ pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key"
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
 pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space on it, because \
     deleting keys does not help; if the quota is exceeded, delete keys and run 'quorate compact', \
-    or raise --quota-backend-bytes";
+    or raise --quota-backend-bytes; 'quorate du' shows the keys and topics that use the quota";
 
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
@@ -27,6 +27,10 @@ const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::NoSpace, NO_SPACE_HINT),
     (ErrorKind::TopicNotFound, "run 'quorate topic create NAME'"),
     (ErrorKind::TopicExists, "use it, or choose another name"),
+    (ErrorKind::TopicFull, "see 'quorate topic list --details' and 'quorate topic update'"),
+    (ErrorKind::TopicsFull, "'quorate topic list' shows the size of each topic"),
+    (ErrorKind::NoDeadLetterTopic, "use --dead-letter-topic NAME, or --max-deliveries 0"),
+    (ErrorKind::DeadLetterTopicInUse, "'quorate topic list --details' shows that topic"),
     (
         ErrorKind::LeaseNotFound,
         "it may have expired; see 'quorate lease list' and 'quorate lease grant'",

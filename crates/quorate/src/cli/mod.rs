@@ -64,14 +64,18 @@ pub(crate) enum ClientCommand {
     Elect(WithOptions<elect::Elect>),
     /// Discard history before a revision
     Compact(WithOptions<compact::Compact>),
-    /// Create, list and delete topics (message queues)
+    /// Create, change, list and delete topics (message queues)
     Topic(WithSubcommand<queue::Topic>),
     /// Append messages to a topic
     Send(WithOptions<queue::Send>),
-    /// Remove and print the oldest message of a topic
+    /// Remove and print the oldest message of a topic, or run a program for each
     Take(WithOptions<queue::Take>),
     /// Acknowledge messages that were taken with --ack-within
     Ack(WithOptions<queue::Ack>),
+    /// Give deliveries more time for their acknowledgement
+    Extend(WithOptions<queue::Extend>),
+    /// Return deliveries to their topic
+    Nack(WithOptions<queue::Nack>),
     /// Print the oldest message of a topic without removing it
     Peek(WithOptions<queue::Peek>),
     /// Run commands line by line: SET, GET, DEL, CREATE, APPEND, POP, HELP
@@ -151,6 +155,8 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Send(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Take(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Ack(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Extend(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Nack(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Peek(args) => args.command.run(&connect(args.options)?).await,
 
         // Administration.
@@ -261,7 +267,13 @@ mod tests {
             "send t -5 6",
             "take t --wait --timeout 30s",
             "take t --max 10 -w json",
+            "take t --exec --concurrency 2 --until-empty --ack-within 5s -- sh -c true",
+            "take -- -t",
             "peek t",
+            "topic peek t --all --after 3",
+            "topic update t --max-bytes 1GB --max-age 0s",
+            "topic restore t --from f --as u",
+            "txn --ack t 1 --send t a --send t b",
             "repl --endpoints h:1",
             "snapshot save f",
             "snapshot status f -w table",
@@ -291,6 +303,15 @@ mod tests {
             ("take t --ack-within 0s", ErrorKind::ValueValidation),
             ("ack t", ErrorKind::MissingRequiredArgument),
             ("take t --max 0", ErrorKind::ValueValidation),
+            ("take t --exec", ErrorKind::MissingRequiredArgument),
+            ("take t -- true", ErrorKind::MissingRequiredArgument),
+            ("take t --concurrency 2", ErrorKind::MissingRequiredArgument),
+            ("take t --exec --max 2 -- true", ErrorKind::ArgumentConflict),
+            ("take t --wait --until-empty", ErrorKind::ArgumentConflict),
+            ("take t --raw --max 2", ErrorKind::ArgumentConflict),
+            ("send t m --delay 30", ErrorKind::ValueValidation),
+            ("extend t 1", ErrorKind::MissingRequiredArgument),
+            ("nack t 1 --delay 1s --unprocessed", ErrorKind::ArgumentConflict),
             ("get a -w xml", ErrorKind::InvalidValue),
             ("get a --rev x", ErrorKind::ValueValidation),
             ("get a --command-timeout soon", ErrorKind::ValueValidation),

@@ -7,6 +7,7 @@ mod coordination;
 mod disaster;
 mod doctor;
 mod hosts;
+mod jobs;
 mod membership;
 mod metrics;
 mod move_leader;

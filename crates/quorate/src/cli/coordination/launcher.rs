@@ -55,7 +55,7 @@ pub(crate) fn launch_if_requested() -> Option<ExitCode> {
 }
 
 /// Returns the failure for a command that cannot start, with the exit code of a shell.
-pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
+pub(in crate::cli) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
     let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
     Failure::new(format!("cannot run '{}': {error}", program.display())).with_code(code)
 }

@@ -6,7 +6,7 @@ pub(super) mod lease;
 pub(super) mod lock;
 pub(super) mod locks;
 mod process;
-mod signals;
+pub(super) mod signals;
 
 use quorate_client::message::KeyValue;
 use quorate_client::{LockGuard, Loss};

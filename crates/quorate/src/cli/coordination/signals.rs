@@ -1,4 +1,4 @@
-//! The signals that would otherwise end the holder of a lock before it has released the lock.
+//! The signals that would otherwise end a lock's holder or a worker before it has cleaned up.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -16,7 +16,7 @@ const CAUGHT: [Signal; 6] =
 const EXIT_CODE_BASE: i32 = 128;
 
 /// The installed handlers. A signal that arrives between two calls of [`Self::next`] is kept.
-pub(super) struct Signals {
+pub(in crate::cli) struct Signals {
     handlers: Vec<Handler>,
 }
 
@@ -28,7 +28,7 @@ struct Handler {
 
 impl Signals {
     /// Installs the handlers. Ignored signals remain ignored, which `nohup` relies on.
-    pub(super) fn catch() -> Result<Self, Failure> {
+    pub(in crate::cli) fn catch() -> Result<Self, Failure> {
         let mut handlers = Vec::new();
         for signal in CAUGHT {
             if !quorate_os::is_ignored(signal) {
@@ -40,7 +40,7 @@ impl Signals {
     }
 
     /// Waits for the next signal. If the call is cancelled, no signal is lost.
-    pub(super) async fn next(&mut self) -> Signal {
+    pub(in crate::cli) async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             for handler in &mut self.handlers {
                 if handler.stream.poll_recv(context).is_ready() {
@@ -55,7 +55,7 @@ impl Signals {
 }
 
 /// Installs the handler for one signal, which replaces its default action.
-pub(super) fn catch(signal: Signal) -> Result<unix::Signal, Failure> {
+pub(in crate::cli) fn catch(signal: Signal) -> Result<unix::Signal, Failure> {
     unix::signal(SignalKind::from_raw(signal.as_raw()))
         .map_err(|error| Failure::new(format!("cannot install a signal handler: {error}")))
 }

@@ -4,7 +4,8 @@ use clap::{Args, Parser};
 use quorate_client::message::TxnResponse;
 use quorate_client::message::response_op::Response;
 use quorate_client::{
-    Condition, DeleteOptions, Operand, Operation, PutOptions, RangeOptions, Relation,
+    Condition, DeleteOptions, Operand, Operation, PutOptions, QueueTxn, QueueTxnResponse,
+    RangeOptions, Relation,
 };
 use quorate_command::words;
 use serde::Serialize;
@@ -22,13 +23,17 @@ Examples:
   quorate txn --if 'value(colour) = blue' --then 'put colour red' --else 'get colour'
   quorate txn --check --if 'create(owner) = 0' --then 'put owner me' && echo created
   printf 'mod(\"a\") > \"0\"\\n\\ndel a\\n\\nput a 1\\n' | quorate txn
+  quorate txn --then 'put result 42' --ack jobs 7 --send mails 'it is done'
 
 Conditions: value(KEY), version(KEY), create(KEY), mod(KEY) or lease(KEY), then =, !=, < or >,
 then a value. Quote keys and values that contain spaces.
 Operations: put KEY VALUE [--lease ID], get KEY [END | --prefix], del KEY [END | --prefix].
 
-Without --if, --then and --else, the three lists are read from standard input, as with etcdctl.
-Each item is a line, and an empty line ends a list.
+Without --if, --then, --else, --ack and --send, the three lists are read from standard input, as
+with etcdctl. Each item is a line, and an empty line ends a list.
+
+--ack and --send take effect only if all conditions hold. If a delivery is no longer valid, nothing
+changes, and the exit status is 1.
 
 The output is SUCCESS or FAILURE, followed by the results. Without --check, both exit with 0.";
 
@@ -51,6 +56,14 @@ pub(crate) struct Txn {
     #[arg(long = "else", value_name = "OPERATION", value_parser = operation)]
     failure: Vec<Operation>,
 
+    /// Also acknowledge a delivery of `take`; may be repeated
+    #[arg(long, num_args = 2, value_names = ["TOPIC", "DELIVERY"])]
+    ack: Vec<String>,
+
+    /// Also append a message to a topic; may be repeated
+    #[arg(long, num_args = 2, value_names = ["TOPIC", "MESSAGE"], allow_negative_numbers = true)]
+    send: Vec<String>,
+
     /// Exit with status 3 if a condition does not hold
     #[arg(long)]
     check: bool,
@@ -58,28 +71,62 @@ pub(crate) struct Txn {
 
 impl Txn {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let empty = quorate_client::Txn::new();
-        let mut txn = quorate_client::Txn::new()
+        let txn = quorate_client::Txn::new()
             .when(self.conditions)
             .and_then(self.success)
             .or_else(self.failure);
 
-        // Without flags, the transaction comes from standard input, as with etcdctl.
-        if txn == empty {
-            txn = parse(&put::stdin("the transaction")?)?;
-        }
-        if txn == empty {
-            return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
-        }
+        let has_succeeded = if self.ack.is_empty() && self.send.is_empty() {
+            let response = session.client.txn(or_from_input(txn)?).await?;
+            session.print(&response)?;
+            response.succeeded
+        } else {
+            let txn = with_topics(txn, &self.ack, &self.send)?;
+            let response = session.client.transact(txn).await?;
+            session.print(&response)?;
+            response.txn.succeeded
+        };
 
-        let response = session.client.txn(txn).await?;
-        session.print(&response)?;
-
-        if self.check && !response.succeeded {
+        if self.check && !has_succeeded {
             return Err(Failure::silent(CONDITION_FALSE));
         }
         Ok(())
     }
+}
+
+/// Returns the transaction of the flags. Without flags, it reads standard input, as etcdctl does.
+fn or_from_input(txn: quorate_client::Txn) -> Result<quorate_client::Txn, Failure> {
+    let empty = quorate_client::Txn::new();
+    if txn != empty {
+        return Ok(txn);
+    }
+
+    let txn = parse(&put::stdin("the transaction")?)?;
+    if txn == empty {
+        return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
+    }
+    Ok(txn)
+}
+
+/// Adds the values of `--ack` and `--send`, which are pairs that begin with a topic.
+fn with_topics(
+    txn: quorate_client::Txn,
+    acks: &[String],
+    sends: &[String],
+) -> Result<QueueTxn, Failure> {
+    let mut txn = QueueTxn::new(txn);
+
+    for [topic, delivery] in acks.as_chunks::<2>().0 {
+        let number = delivery.parse::<u64>().map_err(|_| {
+            Failure::usage(format!("'{delivery}' is not a number; use --ack TOPIC DELIVERY"))
+        })?;
+        txn = txn.ack(topic, [number]);
+    }
+    for [topic, message] in sends.as_chunks::<2>().0 {
+        txn = txn.append(topic, [message.clone()]);
+    }
+
+    Ok(txn)
 }
 
 /// Parses the three lists of a transaction: the conditions, and the operations of both branches.
@@ -220,12 +267,31 @@ impl Report for TxnResponse {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        let responses: Vec<_> = results(self).map(|result| operation_json(result, style)).collect();
-
-        Object::response(self.header, style)
-            .field("succeeded", self.succeeded)
-            .field("responses", responses)
+        txn_json(self, style)
     }
+}
+
+impl Report for QueueTxnResponse {
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        self.txn.simple(style, out);
+
+        for id in &self.first_ids {
+            out.push(b'\n');
+            text(out, id);
+        }
+    }
+
+    fn json(&self, style: Style) -> impl Serialize {
+        txn_json(&self.txn, style).field("ids", &self.first_ids)
+    }
+}
+
+fn txn_json(txn: &TxnResponse, style: Style) -> Object {
+    let responses: Vec<_> = results(txn).map(|result| operation_json(result, style)).collect();
+
+    Object::response(txn.header, style)
+        .field("succeeded", txn.succeeded)
+        .field("responses", responses)
 }
 
 /// Returns etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.

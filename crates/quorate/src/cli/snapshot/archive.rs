@@ -113,6 +113,11 @@ impl Verify {
     }
 }
 
+/// Returns whether the value of `--from` names an archive, and not a backup file.
+pub(in crate::cli) fn is_archive(from: &str) -> bool {
+    from.contains("://") || Path::new(from).is_dir()
+}
+
 /// Describes the periods and the faults that a verification has found.
 fn outcome(verified: &Verified) -> Outcome {
     let Verified { url, periods, digests, errors, warnings } = verified;

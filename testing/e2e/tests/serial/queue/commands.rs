@@ -29,8 +29,19 @@ impl Shell {
     /// Asserts that a command fails with one error line that contains `text`.
     #[track_caller]
     fn fails(&self, arguments: &[&str], text: &str) {
+        self.fails_with(1, arguments, text);
+    }
+
+    /// Asserts that a command finds no message, which has its own exit code.
+    #[track_caller]
+    fn finds_none(&self, arguments: &[&str], text: &str) {
+        self.fails_with(3, arguments, text);
+    }
+
+    #[track_caller]
+    fn fails_with(&self, expected: i32, arguments: &[&str], text: &str) {
         let Outcome { code, stdout, stderr } = self.at(1, arguments);
-        assert_eq!((code, &*stdout), (Some(1), ""), "{arguments:?}: {stderr}");
+        assert_eq!((code, &*stdout), (Some(expected), ""), "{arguments:?}: {stderr}");
         assert!(stderr.starts_with("Error: ") && stderr.lines().count() == 1, "{stderr}");
         assert!(stderr.contains(text), "{arguments:?}: {stderr}");
     }
@@ -52,26 +63,33 @@ fn topic_commands_and_their_errors() {
     shell.fails(&["peek", "other"], "topic not found");
     shell.fails(&["topic", "len", "other"], "topic not found");
     shell.fails(&["topic", "delete", "other"], "topic not found");
-    shell.fails(&["take", "jobs"], "there is no message in 'jobs'; wait for a message with --wait");
-    shell.fails(&["peek", "jobs"], "there is no message in 'jobs'");
+    shell.finds_none(
+        &["take", "jobs"],
+        "there is no message in 'jobs'; wait for a message with --wait",
+    );
+    shell.finds_none(&["peek", "jobs"], "there is no message in 'jobs'");
 
     shell.prints(0, &["send", "jobs", "first"], "1\n");
     shell.prints(1, &["send", "jobs", "second", "", "fourth"], "2\n3\n4\n");
     shell.prints(2, &["topic", "len", "jobs"], "4\n");
-    let table = "\
-        +-------+----------+-------+---------+-----------+\n\
-        | TOPIC | MESSAGES | BYTES | CREATED | IN FLIGHT |\n\
-        +-------+----------+-------+---------+-----------+\n\
-        | jobs  | 4        | 17    | 1       | 0         |\n\
-        | a     | 0        | 0     | 2       | 0         |\n\
-        +-------+----------+-------+---------+-----------+\n";
-    shell.prints(2, &["topic", "list", "-w", "table"], table);
+
+    // The age of the oldest message depends on the speed of the test.
+    let table = shell.at(2, &["topic", "list", "-w", "table"]).stdout;
+    for row in [
+        "| TOPIC | WAITING | DELAYED | RUNNING | DEAD | BYTES | OLDEST |",
+        "| jobs  | 4       | 0       | 0       | 0    | 17    | ",
+        "| a     | 0       | 0       | 0       | 0    | 0     | -      |",
+    ] {
+        assert!(table.contains(row), "{table}");
+    }
+
     shell.prints(2, &["peek", "jobs"], "first\n");
     shell.prints(2, &["take", "jobs"], "first\n");
     let json = "{\"messages\":[{\"id\":2,\"body\":\"c2Vjb25k\"},{\"id\":3,\"body\":\"\"}]}\n";
     shell.prints(0, &["take", "jobs", "--max", "2", "-w", "json"], json);
     shell.prints(1, &["take", "jobs", "--wait", "--max", "9"], "fourth\n");
-    shell.fails(&["take", "jobs", "--wait", "--timeout", "50ms"], "wait longer with --timeout");
+    shell
+        .finds_none(&["take", "jobs", "--wait", "--timeout", "50ms"], "wait longer with --timeout");
 
     shell.prints(0, &["send", "jobs", "left"], "5\n");
     shell.prints(1, &["topic", "delete", "jobs"], "1\n");
@@ -85,7 +103,7 @@ fn topic_commands_and_their_errors() {
     let json =
         "{\"messages\":[{\"id\":2,\"body\":\"eQ==\",\"delivery\":2,\"delivery_count\":1}]}\n";
     shell.prints(2, &["take", "jobs", "--ack-within", "1h", "-w", "json"], json);
-    shell.fails(&["take", "jobs", "--ack-within", "1h"], "there is no message in 'jobs'");
+    shell.finds_none(&["take", "jobs", "--ack-within", "1h"], "there is no message in 'jobs'");
     shell.fails(&["ack", "other", "1"], "topic not found");
     shell.fails(&["ack", "a", "1"], "the deliveries [1] are not in flight in 'a'");
     shell.prints(0, &["ack", "jobs", "1"], "OK\n");

@@ -24,7 +24,7 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, cell, confirm};
-use crate::cli::snapshot::archive::KeyFile;
+use crate::cli::snapshot::archive::{KeyFile, is_archive};
 use crate::cli::snapshot::save;
 use crate::cli::{Session, kv};
 use crate::output::note;
@@ -44,6 +44,8 @@ is skipped. Keys with a lease are ignored by default, because they may be locks.
 
 If the writes need much of the quota, the cluster may compact its history for them. The command
 then first saves a backup, from which --from can still read the old state.
+
+The command changes no topic. 'quorate topic restore' brings one back from a backup.
 
 Exit status: 0 on success, 3 if keys were skipped because they changed, and 1 after an error.";
 
@@ -254,6 +256,9 @@ impl Revert {
         if self.to.is_none() {
             note("That is the end of the backup. If it already has the mistake, add --to.");
         }
+        if self.from.is_some() {
+            note("Only keys are compared. To bring back a topic, use 'quorate topic restore'.");
+        }
     }
 
     /// Returns the file for a backup, if one is wanted or the history is at risk.
@@ -414,8 +419,7 @@ impl Revert {
 
     /// Reads the selected keys from an archive, or from a backup file.
     async fn read_backup(&self, from: &str, key: &Bytes) -> Result<Vec<KeyValue>, Failure> {
-        let is_archive = from.contains("://") || Path::new(from).is_dir();
-        if is_archive {
+        if is_archive(from) {
             // The restore ends at the requested moment, so its latest revision has the old state.
             let backup = self.restore_archive(from).await?;
             return read_range(&backup, from, &self.range_request(key, 0));

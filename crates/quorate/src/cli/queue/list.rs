@@ -1,0 +1,168 @@
+//! `topic list`: prints the topics with the numbers of their messages.
+
+use std::time::Duration;
+
+use clap::Args;
+use humantime::format_duration;
+use quorate_client::message::{ListTopicsResponse, Topic};
+use serde::Serialize;
+
+use super::settings;
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::output::json::Object;
+use crate::cli::output::{Report, Style, Table, cell, line, text};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate topic list                       on a terminal a table, and otherwise the names
+  quorate topic list --details             also the settings
+  quorate topic list --details --json      all numbers and settings
+
+A running message awaits its acknowledgement. DEAD counts the topic's dead letters, which wait in
+its dead-letter topic. BYTES and OLDEST cover the waiting, delayed and running messages.";
+
+/// List the topics in order of creation
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct List {
+    /// Print all numbers and the settings, in each format
+    #[arg(long)]
+    details: bool,
+}
+
+impl List {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let listing = session.client.list_topics().await?;
+        session.print(&Topics { listing, has_details: self.details })
+    }
+}
+
+/// The result of `topic list`.
+struct Topics {
+    listing: ListTopicsResponse,
+    has_details: bool,
+}
+
+impl Topics {
+    /// Returns the age of the oldest message in seconds, if it is known.
+    fn oldest_age(&self, topic: &Topic) -> Option<u64> {
+        let now = self.listing.now;
+        let is_known = now > 0 && topic.oldest_sent_at > 0;
+        is_known.then(|| now.saturating_sub(topic.oldest_sent_at))
+    }
+
+    fn row(&self, topic: &Topic, style: Style) -> [String; 7] {
+        let age = self.oldest_age(topic).map(Duration::from_secs);
+
+        // A member of release 0.2 reports only the bytes of the waiting messages.
+        let bytes = topic.total_bytes.max(topic.bytes);
+        [
+            cell(topic.name.as_bytes(), style),
+            topic.length.to_string(),
+            topic.delayed.to_string(),
+            topic.in_flight.to_string(),
+            topic.dead.to_string(),
+            bytes.to_string(),
+            age.map_or_else(|| "-".to_owned(), |age| format_duration(age).to_string()),
+        ]
+    }
+
+    fn detailed_row(&self, topic: &Topic, style: Style) -> [String; 8] {
+        let [name, waiting, delayed, running, dead, bytes, oldest] = self.row(topic, style);
+        let settings = topic.settings.as_ref().map(settings::describe).unwrap_or_default();
+        [name, waiting, delayed, running, dead, bytes, oldest, settings.join(" ")]
+    }
+
+    fn topic_json(&self, topic: &Topic) -> Object {
+        let object = Object::new()
+            .field("name", &topic.name)
+            .field("created", topic.created)
+            .field("length", topic.length)
+            .field("bytes", topic.bytes)
+            .field("in_flight", topic.in_flight);
+        if !self.has_details {
+            return object;
+        }
+
+        object
+            .field("delayed", topic.delayed)
+            .field("dead", topic.dead)
+            .field("total_bytes", topic.total_bytes)
+            .field("usage", topic.usage)
+            .field("oldest_age", self.oldest_age(topic))
+            .field("settings", topic.settings.as_ref().map(settings::json).unwrap_or_default())
+    }
+}
+
+impl Report for Topics {
+    const IS_TABLE_ON_TERMINAL: bool = true;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        for topic in &self.listing.topics {
+            if self.has_details {
+                text(out, self.detailed_row(topic, style).join("\t"));
+            } else {
+                line(out, topic.name.as_bytes(), style);
+            }
+        }
+    }
+
+    fn json(&self, _: Style) -> impl Serialize {
+        let topics = self.listing.topics.iter().map(|topic| self.topic_json(topic));
+        let object = Object::new().field("topics", topics.collect::<Vec<_>>());
+
+        if self.has_details { object.field("usage_max", self.listing.usage_max) } else { object }
+    }
+
+    fn table(&self, style: Style) -> Option<Table> {
+        let topics = self.listing.topics.iter();
+
+        if self.has_details {
+            let heading =
+                ["TOPIC", "WAITING", "DELAYED", "RUNNING", "DEAD", "BYTES", "OLDEST", "SETTINGS"];
+            return Some(Table::new(heading, topics.map(|topic| self.detailed_row(topic, style))));
+        }
+
+        let heading = ["TOPIC", "WAITING", "DELAYED", "RUNNING", "DEAD", "BYTES", "OLDEST"];
+        Some(Table::new(heading, topics.map(|topic| self.row(topic, style))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn topics(has_details: bool) -> Topics {
+        let topic = Topic {
+            name: "t".to_owned(),
+            created: 1,
+            length: 2,
+            bytes: 3,
+            in_flight: 4,
+            delayed: 5,
+            dead: 6,
+            total_bytes: 7,
+            oldest_sent_at: 1000,
+            ..Topic::default()
+        };
+        let listing = ListTopicsResponse { topics: vec![topic], now: 1090, usage_max: 8 };
+        Topics { listing, has_details }
+    }
+
+    #[test]
+    fn json_has_new_fields_only_with_details() {
+        let json = |topics: Topics| serde_json::to_string(&topics.json(Style::Plain)).unwrap();
+
+        let plain = r#"{"topics":[{"name":"t","created":1,"length":2,"bytes":3,"in_flight":4}]}"#;
+        assert_eq!(json(topics(false)), plain);
+        assert!(json(topics(true)).ends_with(r#""oldest_age":90,"settings":{}}],"usage_max":8}"#));
+    }
+
+    #[test]
+    fn a_row_has_each_state_and_the_age() {
+        let topics = topics(false);
+        let row = topics.row(&topics.listing.topics[0], Style::Plain);
+        assert_eq!(row, ["t", "2", "5", "4", "6", "7", "1m 30s"]);
+    }
+}

@@ -1,0 +1,171 @@
+//! `topic restore`: sends the messages of a topic in a backup to the running cluster.
+
+use std::path::Path;
+
+use clap::Args;
+use quorate_client::message::Topic;
+use quorate_client::{Client, Error, ErrorKind, TopicOptions};
+use quorate_server::backup::archive::Restored;
+use quorate_server::backup::{Backup, HashCheck};
+
+use super::{MESSAGES_MAX, in_words, progress};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::kv::moment::Moment;
+use crate::cli::output::Outcome;
+use crate::cli::snapshot::archive::{KeyFile, is_archive};
+use crate::output::note;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate topic restore jobs --from backup.snap
+  quorate topic restore jobs --from s3://backups/quorate --at '10m ago'
+  quorate topic restore jobs --from backup.snap --as jobs.old     keep it from the workers
+
+The command creates the topic with its settings, and sends its waiting, delayed and running
+messages in the order of their ids. All of them get new ids, and can be taken at once. Jobs that
+were finished after the backup therefore run again. Restore a dead-letter topic separately.";
+
+/// Bring back a topic and its messages from a backup
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Restore {
+    /// The topic in the backup
+    topic: String,
+
+    /// A continuous backup, or a file of `snapshot save`
+    #[arg(long, value_name = "URL|FILE")]
+    from: String,
+
+    /// The moment in a continuous backup, such as '10m ago' or 2027-01-15T08:00:00Z
+    /// [default: its end]
+    #[arg(long, alias = "to", value_name = "TIME|REVISION")]
+    at: Option<Moment>,
+
+    #[command(flatten)]
+    key_file: KeyFile,
+
+    /// Restore the topic under this name
+    #[arg(long = "as", value_name = "TOPIC")]
+    new_name: Option<String>,
+
+    /// Send the messages even if the topic already has some
+    #[arg(long)]
+    append: bool,
+
+    /// Skip the messages up to this id in the backup, to resume after an error
+    #[arg(long, value_name = "ID", default_value_t = 0)]
+    after: u64,
+}
+
+impl Restore {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let backup = self.load().await?;
+        for warning in &backup.warnings {
+            note(&format!("Warning: {warning}."));
+        }
+
+        let saved = backup.topics.reader().topic(&self.topic).map_err(|_| self.missing())?;
+        self.prepare_target(&session.client, &saved).await?;
+        if saved.delayed > 0 {
+            note(&format!("The delay of {} is not restored.", in_words(saved.delayed)));
+        }
+
+        let total = saved.length + saved.delayed + saved.in_flight;
+        let restored = self.send_messages(&session.client, &backup, total).await?;
+
+        let target = self.target();
+        let line = format!("Restored {} to '{target}'", in_words(restored));
+        let outcome = Outcome::new(None, [line]).field("topic", target).field("restored", restored);
+        session.print(&outcome)
+    }
+
+    fn target(&self) -> &str {
+        self.new_name.as_deref().unwrap_or(&self.topic)
+    }
+
+    async fn load(&self) -> Result<Backup, Failure> {
+        if is_archive(&self.from) {
+            let Restored { backup, point } = self.key_file.restore(&self.from, self.at).await?;
+            note(&format!("Reading {point} in the archive."));
+            return Ok(backup);
+        }
+
+        if self.at.is_some() {
+            return Err(Failure::usage("a backup file has no history of its topics; omit --at"));
+        }
+        Backup::load(Path::new(&self.from), HashCheck::Verify).map_err(Failure::new)
+    }
+
+    /// Returns the failure for a backup without the topic.
+    fn missing(&self) -> Failure {
+        let hint = if is_archive(&self.from) {
+            "use --at with a time before its deletion"
+        } else {
+            "use another backup"
+        };
+        Failure::new(format!("{} has no topic '{}'; {hint}", self.from, self.topic))
+    }
+
+    /// Creates the target with the saved settings, or checks that an existing one may be used.
+    async fn prepare_target(&self, client: &Client, saved: &Topic) -> Result<(), Failure> {
+        let target = self.target();
+
+        let options = TopicOptions::from(saved.settings.clone().unwrap_or_default());
+        let Err(error) = client.create_topic_with(target, options).await else { return Ok(()) };
+        if error.kind() != Some(ErrorKind::TopicExists) {
+            return Err(error.into());
+        }
+
+        if !self.append && !client.list_messages(target, 0, 1).await?.is_empty() {
+            return Err(Failure::new(format!(
+                "'{target}' already has messages, so nothing was changed; add to them with \
+                 --append, or choose another name with --as"
+            )));
+        }
+
+        note(&format!("'{target}' already exists, and keeps its current settings."));
+        Ok(())
+    }
+
+    /// Sends the saved messages in batches, and returns their number.
+    async fn send_messages(
+        &self,
+        client: &Client,
+        backup: &Backup,
+        total: u64,
+    ) -> Result<u64, Failure> {
+        let reader = backup.topics.reader();
+        let bar = progress("restored", total);
+
+        let mut after_id = self.after;
+        let mut sent = 0;
+        loop {
+            // A batch has the size of one reply, which is below the default limit of a request.
+            let batch = reader.list(&self.topic, after_id, MESSAGES_MAX).map_err(Failure::new)?;
+            let Some(last) = batch.last() else { break };
+
+            let bodies = batch.iter().map(|message| message.body.clone());
+            let result = client.append(self.target(), bodies).await;
+            result.map_err(|error| interrupted(error, sent, after_id))?;
+
+            after_id = last.id;
+            sent += u64::try_from(batch.len()).expect("a batch is short");
+            bar.set_position(sent);
+        }
+        bar.finish_and_clear();
+
+        Ok(sent)
+    }
+}
+
+/// Returns the failure of a batch, with the flags that resume the command.
+fn interrupted(error: Error, sent: u64, after_id: u64) -> Failure {
+    let risk = if error.is_outcome_unknown() { ", which may repeat one batch" } else { "" };
+    let cause = Failure::from(error);
+
+    Failure::new(format!(
+        "the restore stopped after {}: {cause}. Resume it with --append --after {after_id}{risk}",
+        in_words(sent)
+    ))
+}

@@ -1,0 +1,60 @@
+//! `send`: appends messages to a topic.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use quorate_config::duration;
+
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::kv::{self, put};
+use crate::cli::output::{Outcome, Table};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate send jobs 'build main'      prints the id of the message
+  quorate send jobs one two three     append three messages atomically, in this order
+  quorate send jobs < file            send the exact contents of the file
+  quorate send jobs x --delay 10m     no consumer receives it within ten minutes
+  quorate send jobs -- -x             use -- before an argument that begins with a dash
+
+Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
+a message is 1,000,000 bytes.";
+
+/// Append messages to a topic
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Send {
+    /// The topic
+    topic: String,
+
+    /// One or more messages; read from standard input if omitted
+    #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
+    messages: Vec<OsString>,
+
+    /// Time before consumers can take the messages, such as 10m (at most 365d)
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
+    delay: Option<Duration>,
+}
+
+impl Send {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let messages: Vec<Bytes> = if self.messages.is_empty() {
+            vec![put::stdin("the message")?.into()]
+        } else {
+            self.messages.into_iter().map(kv::bytes).collect()
+        };
+
+        // The messages of one append have consecutive ids, so the server returns only the first.
+        let count = messages.len();
+        let delay = self.delay.unwrap_or_default();
+        let first_id = session.client.append_delayed(self.topic, messages, delay).await?;
+        let ids: Vec<u64> = (first_id..).take(count).collect();
+
+        let lines: Vec<String> = ids.iter().map(u64::to_string).collect();
+        let table = Table::new(["ID"], lines.iter().map(|id| [id.clone()]));
+        session.print(&Outcome::new(None, lines).field("ids", ids).with_table(table))
+    }
+}

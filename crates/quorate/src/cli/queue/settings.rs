@@ -1,0 +1,142 @@
+//! `topic create` and `topic update`, and the output of a topic's settings.
+
+use std::time::Duration;
+
+use clap::Args;
+use humantime::format_duration;
+use quorate_client::TopicOptions;
+use quorate_client::message::TopicSettings;
+use quorate_config::{duration, parse_size};
+
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::output::Outcome;
+use crate::cli::output::json::Object;
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  quorate topic create jobs
+  quorate topic create jobs --max-deliveries 5     after five failures, move a job to jobs.dead
+  quorate topic create logs --max-bytes 100MB      reject further messages at this size
+  quorate topic create prices --max-age 10m        discard older messages
+
+Fails if the topic already exists. The name must be 1 to 255 bytes long.";
+
+const UPDATE_EXAMPLES: &str = "\
+Examples:
+  quorate topic update jobs --max-bytes 1GB        prints all settings of the topic
+  quorate topic update jobs --max-age 0s           remove a limit
+  quorate topic update jobs --max-deliveries 0 --dead-letter-topic ''
+
+The other settings stay unchanged. Zero or an empty name restores the default.";
+
+/// Create a topic
+#[derive(Args, Debug)]
+#[command(after_help = CREATE_EXAMPLES)]
+pub(crate) struct Create {
+    /// The topic
+    topic: String,
+
+    #[command(flatten)]
+    limits: Limits,
+}
+
+/// Change the limits of a topic
+#[derive(Args, Debug)]
+#[command(after_help = UPDATE_EXAMPLES)]
+pub(crate) struct Update {
+    /// The topic
+    topic: String,
+
+    #[command(flatten)]
+    limits: Limits,
+}
+
+#[derive(Args, Debug)]
+struct Limits {
+    /// Move a message to the dead-letter topic after this number of failed deliveries
+    #[arg(long, value_name = "COUNT")]
+    max_deliveries: Option<u32>,
+
+    /// The topic for dead letters, which is created if it is missing
+    /// [default with --max-deliveries: TOPIC.dead]
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<String>,
+
+    /// Reject messages that would raise the topic above this size, such as 100MB
+    #[arg(long, value_name = "SIZE", value_parser = parse_size::<u64>)]
+    max_bytes: Option<u64>,
+
+    /// Move older messages to the dead-letter topic; without one, discard them
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
+    max_age: Option<Duration>,
+}
+
+impl Create {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let options = self.limits.into_options();
+        let created = session.client.create_topic_with(self.topic, options).await?;
+        session.print(&Outcome::new(None, ["OK".into()]).field("created", created))
+    }
+}
+
+impl Update {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let options = self.limits.into_options();
+        if options == TopicOptions::new() {
+            return Err(Failure::usage(
+                "no setting was named; use --max-deliveries, --dead-letter-topic, --max-bytes or \
+                 --max-age",
+            ));
+        }
+
+        let settings = session.client.update_topic(self.topic, options).await?;
+
+        let mut lines = vec!["OK".to_owned()];
+        lines.extend(describe(&settings));
+        session.print(&Outcome::new(None, lines).field("settings", json(&settings)))
+    }
+}
+
+impl Limits {
+    fn into_options(self) -> TopicOptions {
+        let mut options = TopicOptions::new();
+        if let Some(count) = self.max_deliveries {
+            options = options.max_deliveries(count);
+        }
+        if let Some(topic) = self.dead_letter_topic {
+            options = options.dead_letter_topic(topic);
+        }
+        if let Some(bytes) = self.max_bytes {
+            options = options.max_bytes(bytes);
+        }
+        if let Some(age) = self.max_age {
+            options = options.max_age(age);
+        }
+
+        options
+    }
+}
+
+/// Returns each setting that differs from its default, such as `max-deliveries=5`.
+pub(super) fn describe(settings: &TopicSettings) -> Vec<String> {
+    let TopicSettings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } = settings;
+    let max_age = max_age_ms.map(|millis| format_duration(Duration::from_millis(millis)));
+
+    let parts = [
+        max_deliveries.map(|count| format!("max-deliveries={count}")),
+        dead_letter_topic.as_ref().map(|topic| format!("dead-letter-topic={topic}")),
+        max_bytes.map(|bytes| format!("max-bytes={bytes}")),
+        max_age.map(|age| format!("max-age={age}")),
+    ];
+    parts.into_iter().flatten().collect()
+}
+
+/// Returns the settings that differ from their defaults, with the names of the REST API.
+pub(super) fn json(settings: &TopicSettings) -> Object {
+    Object::new()
+        .optional("max_deliveries", settings.max_deliveries)
+        .optional("dead_letter_topic", settings.dead_letter_topic.as_deref())
+        .optional("max_bytes", settings.max_bytes)
+        .optional("max_age_ms", settings.max_age_ms)
+}

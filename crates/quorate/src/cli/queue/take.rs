@@ -1,0 +1,207 @@
+//! `take` and `peek`: print the messages at the front of a topic.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::message::Message;
+use quorate_config::duration;
+
+use super::MESSAGES_MAX;
+use super::exec::Exec;
+use super::messages::{Detail, Messages};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::output::{Style, write};
+use crate::output::note;
+
+const TAKE_EXAMPLES: &str = "\
+Examples:
+  quorate take jobs                       the oldest message; no other consumer receives it
+  quorate take jobs --wait                wait if the topic is empty
+  quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
+  quorate take jobs --max 100             up to 100 messages, oldest first
+  quorate take jobs --raw > file          the exact bytes, without a line feed
+  quorate take jobs --ack-within 30s      deliver it again unless `quorate ack` follows in time
+  quorate take jobs --exec -- ./build.sh  run the script for each message, until Ctrl-C
+  quorate take jobs --exec --concurrency 4 --until-empty -- sh -c 'cat > $QUORATE_MESSAGE_ID'
+
+With --ack-within, a line with the delivery number precedes each message; with --raw, it goes to
+standard error. Pass this number to `quorate ack`, `extend` or `nack`. The formats json and table
+also show how often the message was delivered.
+
+With --exec, the program reads the message from standard input. Its environment has QUORATE_TOPIC,
+QUORATE_MESSAGE_ID, QUORATE_DELIVERY and QUORATE_DELIVERY_COUNT. The delivery is extended while the
+program runs. Exit status 0 acknowledges the message, and any other returns it with a delay. After
+SIGTERM or Ctrl-C, the running programs finish. Further signals are forwarded to them.
+
+Exit status: 0 on success, 3 if the topic has no waiting message, and 1 after an error.
+With --exec: 0 even if jobs have failed, 126 or 127 if the program cannot start, 1 after an error.";
+
+const PEEK_EXAMPLES: &str = "\
+Examples:
+  quorate peek jobs                             the oldest message
+  quorate peek jobs --max 10 -w table           the ten oldest, with their ids
+  quorate peek jobs --max 10 --all -w table     also delayed and running ones, in order of id
+  quorate peek jobs --max 10 --all --after 10   the next page
+  quorate peek jobs.dead --details --json       a dead letter, with its origin
+
+Exit status: 0 on success, 3 if there is no message, and 1 after an error.";
+
+/// The exit code if there is no message.
+const EMPTY: u8 = 3;
+
+/// Remove and print the oldest message of a topic, or run a program for each
+#[derive(Args, Debug)]
+#[command(after_help = TAKE_EXAMPLES)]
+pub(crate) struct Take {
+    /// The topic
+    topic: String,
+
+    /// Wait until a message is available
+    #[arg(long)]
+    wait: bool,
+
+    /// Maximum time to wait, such as 30s
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
+
+    /// Deliver the message again unless it is acknowledged within this time (at most 24h)
+    /// [default with --exec: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_with_unit)]
+    ack_within: Option<Duration>,
+
+    #[command(flatten)]
+    output: Output,
+
+    #[command(flatten)]
+    worker: Exec,
+}
+
+/// Print the oldest message of a topic without removing it
+#[derive(Args, Debug)]
+#[command(after_help = PEEK_EXAMPLES)]
+pub(crate) struct Peek {
+    /// The topic
+    topic: String,
+
+    /// Also print the delayed and running messages, and in JSON and tables their states
+    #[arg(long)]
+    all: bool,
+
+    /// Begin after the message with this id
+    #[arg(long, value_name = "ID", requires = "all")]
+    after: Option<u64>,
+
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args, Debug)]
+struct Output {
+    /// Maximum number of messages
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MESSAGES_MAX)))]
+    max: u32,
+
+    /// Print exactly the bytes of one message
+    #[arg(long, conflicts_with_all = ["max", "details"])]
+    raw: bool,
+
+    /// In JSON and tables, also print the time of sending and the origin of a dead letter
+    #[arg(long)]
+    details: bool,
+}
+
+impl Take {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let Self { topic, output, .. } = self;
+        if self.worker.is_requested() {
+            return self.worker.run(session, &topic, self.ack_within).await;
+        }
+        output.check(session)?;
+
+        // `None` waits without a limit.
+        let wait = if self.wait { self.timeout } else { Some(Duration::ZERO) };
+        let max = output.max;
+        let messages = match self.ack_within {
+            Some(ack_within) => session.client.take_with_ack(&topic, max, ack_within, wait).await?,
+            None if self.wait => session.client.take_wait(&topic, max, wait).await?,
+            None => session.client.take(&topic, max).await?,
+        };
+
+        if messages.is_empty() {
+            let hint = if self.wait {
+                "wait longer with --timeout"
+            } else {
+                "wait for a message with --wait"
+            };
+            return Err(no_message(&topic, hint));
+        }
+        output.print(session, messages, output.detail())
+    }
+}
+
+impl Peek {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let Self { topic, all, after, output } = self;
+        output.check(session)?;
+
+        let messages = if all {
+            session.client.list_messages(&topic, after.unwrap_or(0), output.max).await?
+        } else {
+            session.client.peek(&topic, output.max).await?
+        };
+
+        if messages.is_empty() {
+            let hint = match after {
+                Some(_) => "use a lower id with --after",
+                None if all => "add one with `quorate send`",
+                None => "add one with `quorate send`, or see delayed and running ones with --all",
+            };
+            return Err(no_message(&topic, hint));
+        }
+
+        let detail = if all { Detail::WithState } else { output.detail() };
+        output.print(session, messages, detail)
+    }
+}
+
+impl Output {
+    /// Rejects contradicting formats. It must precede a take, which would consume the message.
+    fn check(&self, session: &Session) -> Result<(), Failure> {
+        let has_format = session.printer.format.is_some() || session.printer.style == Style::Hex;
+        if self.raw && has_format {
+            return Err(Failure::usage("--raw has no format; remove --json, --write-out or --hex"));
+        }
+
+        Ok(())
+    }
+
+    fn detail(&self) -> Detail {
+        if self.details { Detail::WithHistory } else { Detail::Basic }
+    }
+
+    fn print(
+        &self,
+        session: &Session,
+        messages: Vec<Message>,
+        detail: Detail,
+    ) -> Result<(), Failure> {
+        if !self.raw {
+            return session.print(&Messages { messages, detail });
+        }
+
+        for message in messages {
+            if message.delivery != 0 {
+                note(&message.delivery.to_string());
+            }
+            write(message.body)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the failure for a topic without a message, which a script can tell from an error.
+fn no_message(topic: &str, hint: &str) -> Failure {
+    Failure::new(format!("there is no message in '{topic}'; {hint}")).with_code(EMPTY)
+}

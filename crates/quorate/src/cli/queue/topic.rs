@@ -1,0 +1,109 @@
+//! `topic`: the subcommands that manage topics.
+
+use clap::{Args, Subcommand};
+
+use super::list::List;
+use super::redrive::Redrive;
+use super::restore::Restore;
+use super::settings::{Create, Update};
+use super::take::Peek;
+use super::{count_outcome, in_words};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::output::{confirm, is_interactive};
+
+const DELETE_EXAMPLES: &str = "\
+Examples:
+  quorate topic delete jobs         prints the number of deleted messages
+
+On a terminal, the command asks first. Only 'quorate topic restore' can bring the messages back,
+from a backup.
+
+Fails if the topic does not exist. Consumers that are waiting on the topic receive an error.";
+
+const LEN_EXAMPLES: &str = "\
+Examples:
+  quorate topic len jobs            prints the number of waiting messages";
+
+/// Create, change, list and delete topics (message queues)
+#[derive(Debug, Subcommand)]
+pub(crate) enum Topic {
+    /// Create a topic
+    Create(Create),
+    /// Change the limits of a topic
+    Update(Update),
+    /// List the topics in order of creation
+    List(List),
+    /// Delete a topic with all its messages
+    Delete(Delete),
+    /// Print the number of waiting messages in a topic
+    Len(Len),
+    /// Print messages without removing them, like `quorate peek`
+    Peek(Peek),
+    /// Return the dead letters of a topic to it
+    Redrive(Redrive),
+    /// Bring back a topic and its messages from a backup
+    Restore(Restore),
+}
+
+/// Delete a topic with all its messages
+#[derive(Args, Debug)]
+#[command(after_help = DELETE_EXAMPLES)]
+pub(crate) struct Delete {
+    /// The topic
+    topic: String,
+
+    /// Do not ask on a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Print the number of waiting messages in a topic
+#[derive(Args, Debug)]
+#[command(after_help = LEN_EXAMPLES)]
+pub(crate) struct Len {
+    /// The topic
+    topic: String,
+}
+
+impl Topic {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        match self {
+            Self::Create(create) => create.run(session).await,
+            Self::Update(update) => update.run(session).await,
+            Self::List(list) => list.run(session).await,
+            Self::Delete(delete) => delete.run(session).await,
+            Self::Len(Len { topic }) => {
+                let length = session.client.topic_length(topic).await?;
+                session.print(&count_outcome("length", "MESSAGES", length))
+            }
+            Self::Peek(peek) => peek.run(session).await,
+            Self::Redrive(redrive) => redrive.run(session).await,
+            Self::Restore(restore) => restore.run(session).await,
+        }
+    }
+}
+
+impl Delete {
+    async fn run(self, session: &Session) -> Result<(), Failure> {
+        if !self.yes && is_interactive() {
+            confirm(&self.question(session).await?)?;
+        }
+
+        let deleted = session.client.delete_topic(self.topic).await?;
+        session.print(&count_outcome("deleted", "DELETED", deleted))
+    }
+
+    async fn question(&self, session: &Session) -> Result<String, Failure> {
+        let name = &self.topic;
+        let topics = session.client.topics().await?;
+
+        // The list may omit a topic that the user cannot read.
+        let Some(topic) = topics.iter().find(|topic| topic.name == *name) else {
+            return Ok(format!("Delete the topic '{name}'?"));
+        };
+
+        let count = topic.length + topic.delayed + topic.in_flight;
+        Ok(format!("Delete the topic '{name}', which has {}?", in_words(count)))
+    }
+}
