@@ -8,6 +8,7 @@ mod space;
 mod transactions;
 mod upgrades;
 mod waits;
+mod workers;
 
 use quorate_client::message::Message;
 
