@@ -9,7 +9,8 @@ use crate::{Client, Endpoint, Error};
 
 impl Client {
     /// Returns the `limit` largest prefixes that are `depth` levels below `prefix`. Each `/` ends a
-    /// level. The sums cover only the keys that the user may read.
+    /// level. The sums cover only the keys that the user may read. For the empty prefix, the
+    /// response also has the largest topics, and the parts of the quota.
     ///
     /// # Errors
     ///

@@ -100,6 +100,6 @@ pub mod message {
     pub use quorate_proto::mvccpb::{Event, KeyValue};
     pub use quorate_proto::v1::{
         Claim, FinalizeResponse, Load, Lock as LockStatus, LocksResponse, Message, PrefixUsage,
-        SlowWatcher, TimesResponse, TopResponse, Topic, UsageResponse,
+        QuotaUsage, SlowWatcher, TimesResponse, TopResponse, Topic, TopicUsage, UsageResponse,
     };
 }

@@ -80,7 +80,7 @@ pub(crate) enum ClientCommand {
     Status(WithOptions<status::Status>),
     /// Check a cluster, and suggest a fix for each finding
     Doctor(WithOptions<doctor::Doctor>),
-    /// Show the keys and bytes of the largest prefixes
+    /// Show the sizes of the largest prefixes and topics
     Du(WithOptions<usage::Du>),
     /// Show the busiest prefixes, clients and users, and the slowest watchers
     Top(WithOptions<usage::Top>),

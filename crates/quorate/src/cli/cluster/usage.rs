@@ -7,7 +7,9 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
-use quorate_client::message::{Load, Member, PrefixUsage, SlowWatcher, TopResponse, UsageResponse};
+use quorate_client::message::{
+    Load, Member, PrefixUsage, QuotaUsage, SlowWatcher, TopResponse, TopicUsage, UsageResponse,
+};
 use quorate_client::{Client, MemberListOptions};
 use serde::Serialize;
 
@@ -15,20 +17,23 @@ use super::move_leader;
 use super::status::{cause, size, valid_endpoints};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
-use crate::cli::output::{Report, Style, Table, cell, text};
+use crate::cli::output::{Format, Report, Style, Table, cell, text};
 use crate::cli::{Session, kv};
 use crate::output::note;
 
 const DU_EXAMPLES: &str = "\
 Examples:
-  quorate du                        the largest prefixes of the first level
+  quorate du                        the largest prefixes of the first level, and the topics
   quorate du /registry/             those below /registry/
   quorate du --depth 3 --limit 50   go three levels deep
   quorate du --depth 99             the largest single keys
 
 Each / ends a level. LIVE is the size of the current keys and values. HISTORY is that of the old
 versions, which a compaction frees. Only the keys that you may read are included. In a pipe, each
-line has the keys, the live bytes, the history bytes and the prefix.";
+line has the keys, the live bytes, the history bytes and the prefix.
+
+Without a prefix, the largest topics follow the total of the keys. Each has its messages, and its
+part of the quota. A last line on stderr divides the usage of the whole quota into its parts.";
 
 const TOP_EXAMPLES: &str = "\
 Examples:
@@ -46,7 +51,7 @@ const BYTES_PER_REQUEST: f64 = 4096.0;
 /// The shortest period over which `top` averages, in milliseconds.
 const PERIOD_MS_MIN: u64 = 1000;
 
-/// Show the keys and bytes of the largest prefixes
+/// Show the sizes of the largest prefixes and topics
 #[derive(Args, Debug)]
 #[command(after_help = DU_EXAMPLES)]
 pub(crate) struct Du {
@@ -66,8 +71,71 @@ impl Du {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let prefix = kv::bytes(self.prefix.unwrap_or_default());
         let usage = session.client.usage(prefix, self.depth, self.limit).await?;
-        session.print(&usage)
+        session.print(&usage)?;
+
+        // This line has other fields than the rows, so scripts must not find it in stdout.
+        if let Some(quota) = usage.quota
+            && session.printer.format != Some(Format::Json)
+        {
+            note(&describe_quota(quota));
+        }
+        Ok(())
     }
+}
+
+fn describe_quota(quota: QuotaUsage) -> String {
+    let QuotaUsage { limit, live, history, topics, other } = quota;
+    let used = live.saturating_add(history).saturating_add(topics).saturating_add(other);
+
+    format!(
+        "Quota: {} of {} are used: {} by keys, leases and users, {} by the history, {} by topics, \
+         and {} by sessions and overhead.",
+        size(used),
+        size(limit),
+        size(live),
+        size(history),
+        size(topics),
+        size(other),
+    )
+}
+
+/// A row of `du` for topics, with the name that is printed for it.
+struct NamedTopic<'a> {
+    name: String,
+    topic: &'a TopicUsage,
+}
+
+/// Returns the rows of the topics, followed by their total. Empty topics have no rows.
+fn named_topics(response: &UsageResponse, style: Style) -> Vec<NamedTopic<'_>> {
+    let mut rows = Vec::new();
+    for topic in &response.topics {
+        let name = format!("(topic {})", cell(topic.name.as_bytes(), style));
+        rows.push(NamedTopic { name, topic });
+    }
+    if let Some(topic) = &response.topics_total
+        && !rows.is_empty()
+    {
+        rows.push(NamedTopic { name: "(all topics)".to_owned(), topic });
+    }
+
+    rows
+}
+
+fn topic_json(topic: &TopicUsage) -> Object {
+    Object::new()
+        .optional("name", &topic.name)
+        .field("messages", topic.messages)
+        .field("bytes", topic.bytes)
+        .field("usageBytes", topic.usage)
+}
+
+fn quota_json(quota: QuotaUsage) -> Object {
+    Object::new()
+        .field("limitBytes", quota.limit)
+        .field("liveBytes", quota.live)
+        .field("historyBytes", quota.history)
+        .field("topicsBytes", quota.topics)
+        .field("otherBytes", quota.other)
 }
 
 /// A row of `du`, with the name that is printed for it.
@@ -105,6 +173,9 @@ impl Report for UsageResponse {
             let PrefixUsage { keys, live_bytes, history_bytes, .. } = usage;
             text(out, format!("{keys} {live_bytes} {history_bytes} {name}"));
         }
+        for NamedTopic { name, topic } in named_topics(self, style) {
+            text(out, format!("{} {} 0 {name}", topic.messages, topic.usage));
+        }
     }
 
     fn json(&self, _: Style) -> impl Serialize {
@@ -112,14 +183,20 @@ impl Report for UsageResponse {
             .field("revision", self.revision)
             .field("rows", self.rows.iter().map(usage_json).collect::<Vec<_>>())
             .field("total", self.total.as_ref().map(usage_json))
+            .field("topics", self.topics.iter().map(topic_json).collect::<Vec<_>>())
+            .field("topicsTotal", self.topics_total.as_ref().map(topic_json))
+            .field("quota", self.quota.map(quota_json))
     }
 
     fn table(&self, style: Style) -> Option<Table> {
         let rows = named_rows(self, style).into_iter().map(|NamedUsage { name, usage }| {
             [name, usage.keys.to_string(), size(usage.live_bytes), size(usage.history_bytes)]
         });
+        let topics = named_topics(self, style).into_iter().map(|NamedTopic { name, topic }| {
+            [name, format!("{} messages", topic.messages), size(topic.usage), "-".to_owned()]
+        });
 
-        Some(Table::new(["PREFIX", "KEYS", "LIVE", "HISTORY"], rows))
+        Some(Table::new(["PREFIX", "KEYS", "LIVE", "HISTORY"], rows.chain(topics)))
     }
 }
 

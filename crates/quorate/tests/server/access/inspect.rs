@@ -2,7 +2,7 @@
 
 use prost::Message;
 use quorate_cluster::clients::caller::Caller;
-use quorate_proto::v1::ListResponse;
+use quorate_proto::v1::{ListResponse, UsageResponse};
 use serde_json::json;
 
 use super::World;
@@ -38,4 +38,17 @@ async fn a_user_lists_only_the_own_keys() {
     assert_eq!(pages(&world.root, "").await, "/=0 /x/=1 bank/=2 read=0 read/=2 shop/=2 write/=1");
     assert_eq!(pages(&world.alice, "").await, "read/=2 shop/=2");
     assert_eq!(pages(&world.alice, "read/").await, "read/=0 read/a/=1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_usage_names_only_the_own_topics() {
+    let world = World::start().await;
+    for topic in ["shop", "bank"] {
+        world.root.ok("Append", json!({"topic": topic, "messages": ["m"]})).await;
+    }
+
+    let usage = UsageResponse::decode(world.alice.ok("Usage", json!({})).await).unwrap();
+    let [own] = &usage.topics[..] else { panic!("{usage:?}") };
+    assert_eq!(own.name, "shop");
+    assert_eq!(usage.topics_total.as_ref().unwrap().usage, own.usage);
 }

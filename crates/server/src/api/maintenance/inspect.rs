@@ -1,7 +1,7 @@
 //! The reads that show what the cluster stores and who uses it (`docs/operating/usage.md`).
 //!
-//! **Invariants:** a response covers only keys that its caller may read. Its size, and the memory
-//! to build it, do not depend on the number of keys.
+//! **Invariants:** a response covers only keys and topics that its caller may read. Its size, and
+//! the memory to build it, do not depend on the number of keys.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -16,7 +16,8 @@ use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::{
     Child, Claim, ListRequest, ListResponse, Lock, LocksRequest, LocksResponse, PrefixUsage,
-    SlowWatcher, TimesRequest, TimesResponse, TopRequest, TopResponse, UsageRequest, UsageResponse,
+    QuotaUsage, SlowWatcher, TimesRequest, TimesResponse, TopRequest, TopResponse, Topic,
+    TopicUsage, UsageRequest, UsageResponse,
 };
 use quorate_state::ServerState;
 use quorate_state::time::Selection;
@@ -141,12 +142,15 @@ fn key_after_child(name: &[u8], prefix_len: usize) -> Bytes {
 }
 
 /// Groups the readable keys below a prefix by their first `depth` levels. Returns the keys and
-/// bytes of the largest groups, and the total.
+/// bytes of the largest groups, and the total. For the empty prefix, adds the topics and the quota.
 pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageResponse, Error> {
     let limit = row_limit(request.limit, ROWS_DEFAULT)?;
     let depth = request.depth.max(1) as usize;
     let prefix_len = request.prefix.len();
     let total_name = request.prefix.slice(..prefix_len.min(NAME_BYTES_MAX));
+
+    let is_whole = request.prefix.is_empty();
+    let topics = call.member.data.topics.clone();
 
     let sum_groups = move |view: &View, ranges: &[KeyRange]| {
         let mut largest = Largest { limit, ..Largest::default() };
@@ -160,10 +164,72 @@ pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageRes
             });
         }
 
-        Ok(largest.finish(view.revision(), total_name.clone()))
+        // There may be thousands of topics, so this thread also copies and sorts them.
+        let mut response = largest.finish(view.revision(), total_name.clone());
+        if is_whole {
+            response.topics = topics.topics().into_iter().map(topic_usage).collect();
+            response.topics.sort_by_key(|topic| Reverse(topic.usage));
+        }
+        Ok(response)
     };
 
-    read(call, &request.prefix, sum_groups).await
+    let mut response = read(call, &request.prefix, sum_groups).await?;
+    if is_whole {
+        select_topics(call, &mut response, limit).await?;
+        response.quota = Some(quota_usage(&call.member));
+    }
+
+    Ok(response)
+}
+
+fn topic_usage(topic: Topic) -> TopicUsage {
+    let messages = topic.length + topic.delayed + topic.in_flight;
+    TopicUsage { name: topic.name, messages, bytes: topic.total_bytes, usage: topic.usage }
+}
+
+/// Reduces the topics of a response to the first `limit` readable ones that have messages, and
+/// adds the total of all readable ones.
+async fn select_topics(
+    call: &Call,
+    response: &mut UsageResponse,
+    limit: usize,
+) -> Result<(), Error> {
+    call.authorize_read(Access::AnyUser).await?;
+
+    let mut total = TopicUsage::default();
+    for topic in mem::take(&mut response.topics) {
+        consume_budget().await;
+        if !call.is_allowed(Access::ReadTopic(&topic.name)) {
+            continue;
+        }
+
+        total.messages += topic.messages;
+        total.bytes += topic.bytes;
+        total.usage += topic.usage;
+        if topic.messages > 0 && response.topics.len() < limit {
+            response.topics.push(topic);
+        }
+    }
+
+    response.topics_total = Some(total);
+    Ok(())
+}
+
+/// Divides the usage of the quota into its parts. The metrics show the same to everyone.
+fn quota_usage(member: &LocalMember) -> QuotaUsage {
+    let usage = member.data.quota.usage();
+
+    // The figures are read at different times, but their sum must be the usage.
+    let topics = member.data.topics.usage().min(usage.data);
+    let history = usage.history.min(usage.data - topics);
+
+    QuotaUsage {
+        limit: member.data.quota.limit(),
+        live: usage.data - topics - history,
+        history,
+        topics,
+        other: usage.used() - usage.data,
+    }
 }
 
 /// The size of a group of keys.
@@ -263,7 +329,8 @@ impl Largest {
 
         let groups = self.finished.into_sorted_vec();
         let rows = groups.into_iter().map(|group| group.sums.into_row(group.name.into())).collect();
-        UsageResponse { revision, rows, total: Some(self.total.into_row(total_name)) }
+        let total = Some(self.total.into_row(total_name));
+        UsageResponse { revision, rows, total, ..UsageResponse::default() }
     }
 }
 
