@@ -52,7 +52,7 @@ mod state;
 mod topic;
 mod topics;
 
-pub use commands::appends::Proposal;
+pub use commands::appends::{FREE_SPACE_FACTOR, Proposal};
 pub use commands::clock::{Clock, Schedule};
 pub use error::Error;
 pub use quorate_codec::ReplyMode;

@@ -18,7 +18,7 @@ use crate::{Error, check};
 
 /// The factor by which a topic without its own limit may exceed the free space. A sole topic can
 /// therefore use seven eighths of the shared space.
-const FREE_SPACE_FACTOR: u64 = 7;
+pub const FREE_SPACE_FACTOR: u64 = 7;
 
 /// The facts that the proposer has added to the entry of an append. Both need cluster version 0.3.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,3 +12,4 @@ mod metrics;
 mod queue;
 mod rest;
 mod timeouts;
+mod topic_reports;

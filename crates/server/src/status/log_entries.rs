@@ -5,7 +5,7 @@ use quorate_node::{EntryDetail, EntryKind};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use quorate_proto::lessor::Expiry;
-use quorate_proto::v1::AppendRequest;
+use quorate_proto::v1::{AppendRequest, TransactRequest};
 use quorate_state::Operation;
 use serde::Serialize;
 
@@ -63,13 +63,23 @@ fn describe_command(body: &Bytes) -> Option<String> {
         Operation::Expire(expiry) => describe_expiry(expiry),
 
         Operation::CreateTopic(create) => format!("create topic {}", quote(&create.topic)),
+        Operation::UpdateTopic(update) => format!("update topic {}", quote(&update.topic)),
         Operation::DeleteTopic(delete) => format!("delete topic {}", quote(&delete.topic)),
         Operation::Append(append) => describe_append(append),
         Operation::Take(take) | Operation::TakeWait(take) => {
             format!("take from {}", quote(&take.topic))
         }
         Operation::Ack(ack) => format!("ack {} in {}", ack.deliveries.len(), quote(&ack.topic)),
+        Operation::Extend(extend) => {
+            format!("extend {} in {}", extend.deliveries.len(), quote(&extend.topic))
+        }
+        Operation::Nack(nack) => {
+            format!("nack {} in {}", nack.deliveries.len(), quote(&nack.topic))
+        }
+        Operation::Redrive(redrive) => format!("redrive {}", quote(&redrive.topic)),
+        Operation::Transact(transact) => describe_transact(transact),
         Operation::Redeliver(due) => format!("redeliver {}", due.deliveries.len()),
+        Operation::Tick(_) => "advance the clock of the topics".into(),
 
         Operation::Auth(encoded) => {
             let command: quorate_auth::Command = encoded.try_into().ok()?;
@@ -150,6 +160,15 @@ fn describe_append(append: &AppendRequest) -> String {
     }
 }
 
+/// Describes a transaction over keys and topics, with its numbers of messages.
+fn describe_transact(transact: &TransactRequest) -> String {
+    let keys = transact.txn.as_ref().map_or_else(|| "transaction".to_owned(), describe_txn);
+    let acks: usize = transact.acks.iter().map(|ack| ack.deliveries.len()).sum();
+    let appends: usize = transact.appends.iter().map(|append| append.messages.len()).sum();
+
+    format!("{keys}; ack {acks}, append {appends}")
+}
+
 /// Describes a transaction. If it has no conditions and begins with a put, the description shows
 /// that put's key. Otherwise it shows the size of the transaction.
 fn describe_txn(txn: &TxnRequest) -> String {
@@ -190,7 +209,10 @@ mod tests {
         CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     };
     use quorate_proto::lessor::ExpiredLease;
-    use quorate_proto::v1::{CreateTopicRequest, TakeRequest};
+    use quorate_proto::v1::{
+        AckRequest, CreateTopicRequest, ExtendRequest, NackRequest, RedriveRequest, TakeRequest,
+        Tick, UpdateTopicRequest,
+    };
     use quorate_replica::sessions::{ClientId, RequestHeader};
     use quorate_state::{Entry, Principal};
 
@@ -228,10 +250,12 @@ mod tests {
         let compact = CompactionRequest { revision: 5, physical: false };
         assert_eq!(render(Operation::Compact(compact)), "compact to revision 5");
 
-        let create = Operation::CreateTopic(CreateTopicRequest { topic: "t".into() });
+        let create =
+            Operation::CreateTopic(CreateTopicRequest { topic: "t".into(), settings: None });
         assert_eq!(render(create), "create topic \"t\"");
 
-        let mut append = AppendRequest { topic: "t".into(), messages: vec!["m".into()] };
+        let mut append =
+            AppendRequest { topic: "t".into(), messages: vec!["m".into()], delay_ms: 0 };
         assert_eq!(render(Operation::Append(append.clone())), "append to \"t\"");
         append.messages.push("n".into());
         assert_eq!(render(Operation::Append(append)), "append 2 to \"t\"");
@@ -242,6 +266,32 @@ mod tests {
 
         let long = render(Operation::Put(put(&"ключ".repeat(20))));
         assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
+    }
+
+    #[test]
+    fn the_life_of_a_job_is_summarized() {
+        let topic = || "t".to_owned();
+        let update = UpdateTopicRequest { topic: topic(), settings: None };
+        let extend = ExtendRequest { topic: topic(), deliveries: vec![7, 8], ack_within_ms: 1 };
+        let nack = NackRequest { topic: topic(), deliveries: vec![7], ..NackRequest::default() };
+
+        let store = RequestOp { request: Some(Request::RequestPut(put("a"))) };
+        let transact = TransactRequest {
+            txn: Some(TxnRequest { success: vec![store], ..TxnRequest::default() }),
+            acks: vec![AckRequest { topic: topic(), deliveries: vec![7] }],
+            appends: Vec::new(),
+        };
+
+        for (operation, expected) in [
+            (Operation::UpdateTopic(update), "update topic \"t\""),
+            (Operation::Extend(extend), "extend 2 in \"t\""),
+            (Operation::Nack(nack), "nack 1 in \"t\""),
+            (Operation::Redrive(RedriveRequest { topic: topic(), max: 0 }), "redrive \"t\""),
+            (Operation::Transact(transact), "put \"a\"; ack 1, append 0"),
+            (Operation::Tick(Tick::default()), "advance the clock of the topics"),
+        ] {
+            assert_eq!(render(operation), expected);
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ use quorate_proto::v1::Topic;
 use quorate_tls::Tls;
 
 use super::Shared;
+use super::topics::{Survey, max_bytes};
 use crate::API_VERSION;
 use crate::backup::archive::ArchiveConfig;
 use crate::common::diagnostics::LOST_LOG_LINES;
@@ -293,28 +294,83 @@ fn add_store(page: &mut Page, member: &LocalMember) {
     );
 }
 
-/// Adds the totals of all topics, and with `has_names` the lengths of the [`TOPICS_MAX`] longest.
+/// Adds the totals of all topics, and with `has_names` the figures of the [`TOPICS_MAX`] longest.
 fn add_topics(page: &mut Page, member: &LocalMember, has_names: bool) {
-    let mut topics = member.data.topics.topics();
-    let messages: u64 = topics.iter().map(|topic| topic.length).sum();
-    let bytes: u64 = topics.iter().map(|topic| topic.bytes).sum();
-    let in_flight: u64 = topics.iter().map(|topic| topic.in_flight).sum();
-
-    page.gauge("quorate_queue_topics", "The number of topics.", topics.len() as u64);
-    page.gauge("quorate_queue_messages", "The number of waiting messages.", messages);
-    page.gauge("quorate_queue_bytes", "The size of the waiting messages.", bytes);
-    page.gauge("quorate_queue_in_flight", "The number of unacknowledged messages.", in_flight);
+    let survey = Survey::of(member);
+    add_topic_totals(page, &survey);
+    add_topic_extremes(page, &survey);
 
     // This page needs no credentials, but the names of topics need a permission.
     if !has_names || member.access.auth.is_enabled() {
         return;
     }
 
-    topics.sort_by_key(|topic| Reverse(topic.length));
-    for Topic { name, length, .. } in topics.iter().take(TOPICS_MAX) {
-        let help = "The number of waiting messages in one of the longest topics.";
-        page.add("quorate_topic_messages", help, &[("topic", name)], gauge(*length));
+    let mut longest: Vec<&Topic> = survey.topics.iter().collect();
+    longest.sort_by_key(|topic| Reverse((topic.length, topic.dead, topic.usage)));
+    for topic in longest.into_iter().take(TOPICS_MAX) {
+        add_topic(page, &survey, topic);
     }
+}
+
+fn add_topic_totals(page: &mut Page, survey: &Survey) {
+    page.gauge("quorate_queue_topics", "The number of topics.", survey.topics.len() as u64);
+
+    let mut add_sum = |name: &str, help: &str, figure: fn(&Topic) -> u64| {
+        page.gauge(name, help, survey.topics.iter().map(figure).sum());
+    };
+    add_sum("quorate_queue_messages", "The number of waiting messages.", |topic| topic.length);
+    add_sum("quorate_queue_bytes", "The size of the waiting messages.", |topic| topic.bytes);
+    add_sum("quorate_queue_delayed", "The number of delayed messages.", |topic| topic.delayed);
+    add_sum("quorate_queue_dead", "The number of dead letters.", |topic| topic.dead);
+    add_sum("quorate_queue_total_bytes", "The size of all messages.", |topic| topic.total_bytes);
+
+    let help = "The number of unacknowledged messages.";
+    add_sum("quorate_queue_in_flight", help, |topic| topic.in_flight);
+
+    let help = "The part of the quota that the topics use.";
+    page.gauge("quorate_queue_usage_bytes", help, survey.usage);
+
+    let help = "The usage that all topics may reach; 0 before cluster version 0.3.";
+    page.gauge("quorate_queue_usage_max_bytes", help, survey.usage_max.unwrap_or(0));
+}
+
+/// Adds the figures of the worst topics, so that the alert rules work without names.
+fn add_topic_extremes(page: &mut Page, survey: &Survey) {
+    let topics = || survey.topics.iter();
+
+    let oldest = topics().map(|topic| survey.oldest_age(topic)).max().unwrap_or(0);
+    page.gauge("quorate_queue_oldest_age_seconds", "The age of the oldest message.", oldest);
+
+    let backlog = topics().map(|topic| survey.backlog_age(topic)).max().unwrap_or(0);
+    let help = "The highest age of a message at the front of a topic, without dead-letter topics.";
+    page.gauge("quorate_queue_backlog_age_seconds", help, backlog);
+
+    let ratio = topics().map(|topic| survey.fill_ratio(topic)).fold(0.0, f64::max);
+    let help = "The share of its limit that the fullest topic uses.";
+    page.add("quorate_queue_fill_ratio", help, &[], Sample::Gauge(ratio));
+
+    let help = "The number of topics that have no space for a message of their average size.";
+    page.gauge("quorate_queue_full_topics", help, survey.full_topics() as u64);
+}
+
+fn add_topic(page: &mut Page, survey: &Survey, topic: &Topic) {
+    let mut add = |name: &str, subject: &str, sample: Sample<'static>| {
+        let help = format!("{subject} in one of the longest topics.");
+        page.add(name, &help, &[("topic", topic.name.as_str())], sample);
+    };
+
+    add("quorate_topic_messages", "The number of waiting messages", gauge(topic.length));
+    add("quorate_topic_delayed", "The number of delayed messages", gauge(topic.delayed));
+    add("quorate_topic_in_flight", "The number of running messages", gauge(topic.in_flight));
+    add("quorate_topic_dead", "The number of dead letters that arose", gauge(topic.dead));
+    add("quorate_topic_total_bytes", "The size of all messages", gauge(topic.total_bytes));
+    add("quorate_topic_max_bytes", "The limit on the size, or 0,", gauge(max_bytes(topic)));
+
+    let ratio = Sample::Gauge(survey.fill_ratio(topic));
+    add("quorate_topic_fill_ratio", "The used share of the nearest limit", ratio);
+
+    let age = gauge(survey.oldest_age(topic));
+    add("quorate_topic_oldest_age_seconds", "The age of the oldest message", age);
 }
 
 /// Adds the metrics of the continuous backup. Only the uploader has ages other than 0.

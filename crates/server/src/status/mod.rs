@@ -9,6 +9,7 @@ mod log_entries;
 mod metrics;
 mod redaction;
 mod scrapes;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,6 +31,7 @@ use tokio::time::timeout;
 use self::log_entries::Entry;
 pub(crate) use self::metrics::MayListTopics;
 use self::scrapes::Scrapes;
+use self::topics::{Survey, Warning};
 use crate::API_VERSION;
 use crate::common::Error;
 use crate::common::initial_cluster::hex_id;
@@ -109,6 +111,8 @@ pub(crate) struct Body {
     peers: Vec<Peer>,
     log: Vec<Entry>,
     topics: Vec<Topic>,
+    topic_warnings: Vec<Warning>,
+    topics_fill_quota: bool,
     watchers: u64,
     slow_watchers: u64,
     watch_revisions_behind: u64,
@@ -122,6 +126,7 @@ pub(crate) struct Body {
     upgrade: Option<String>,
     etcd_version: &'static str,
     availability: &'static str,
+    rejects_writes: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     backup: Option<BackupStatus>,
     clock_offset_ms: i64,
@@ -194,6 +199,8 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
     // A restarted member has an old state until it has caught up, so it reports none of it.
     let is_current = member.lifecycle.has_caught_up();
     let is_leader = detail.role == RoleName::Leader;
+    let survey = if is_current { Survey::of(member) } else { Survey::default() };
+    let problems = problems(member, is_leader, &survey);
 
     Ok(Body {
         role: role(detail.role),
@@ -215,7 +222,9 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         peers,
         log,
 
-        topics: if is_current { topics(member) } else { Vec::new() },
+        topic_warnings: survey.warnings(),
+        topics_fill_quota: survey.fills_quota,
+        topics: topic_lengths(survey),
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
         watch_revisions_behind: watches.revisions_behind,
@@ -229,10 +238,11 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         etcd_version: API_VERSION,
 
         availability: availability_name(member.availability()),
+        rejects_writes: member.node.status().rejects_writes || member.data.quota.has_alarm(),
         backup: member.backup.status(&member.identity.name, is_leader),
         clock_offset_ms: member.clock.deviation_ms(),
         controls_url: member.settings.controls_url.clone(),
-        problems: problems(member, is_leader),
+        problems,
         warnings: member.security.warnings(),
     })
 }
@@ -261,8 +271,9 @@ fn visible_log(member: &LocalMember, detail: &NodeDetail) -> Vec<Entry> {
 }
 
 /// Returns the reasons why the cluster is not healthy, as far as this member knows. Each sentence
-/// names its member, so that a dashboard can merge the lists of all members.
-fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
+/// names its member, so that a dashboard can merge the lists of all members. Every user sees them,
+/// so none names a topic.
+fn problems(member: &LocalMember, is_leader: bool, survey: &Survey) -> Vec<String> {
     let name = &member.identity.name;
     let mut problems = Vec::new();
 
@@ -274,7 +285,10 @@ fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
     // A draining member may have missed the end of an alarm.
     if !availability.is_draining() {
         for (id, cause) in member.data.quota.alarms().iter() {
-            problems.push(describe_alarm(member, NodeId::new(id), cause));
+            problems.push(describe_alarm(member, NodeId::new(id), cause, survey));
+        }
+        if survey.full_topics() > 0 {
+            problems.push("A topic is full, so its producers fail.".to_owned());
         }
     }
 
@@ -294,10 +308,13 @@ fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
 }
 
 /// Describes the alarm of the member `id`.
-fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause) -> String {
+fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause, survey: &Survey) -> String {
     let name = member.data.names.of(id);
 
     match cause {
+        Cause::Quota(_) if survey.fills_quota => {
+            format!("Alarm NOSPACE: {name} exceeds its quota; consume or delete large topics.")
+        }
         Cause::Quota(_) => {
             format!("Alarm NOSPACE: {name} exceeds its quota; delete keys and compact.")
         }
@@ -305,8 +322,8 @@ fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause) -> String {
     }
 }
 
-fn topics(member: &LocalMember) -> Vec<Topic> {
-    let topics = member.data.topics.topics().into_iter();
+fn topic_lengths(survey: Survey) -> Vec<Topic> {
+    let topics = survey.topics.into_iter();
     topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
 }
 

@@ -25,12 +25,14 @@ const STATUS: Shape = Shape::Object {
         "commit_index", "applied_index", "durable_index", "last_index", "snapshot_index",
         "watchers", "slow_watchers", "watch_revisions_behind", "leases", "revision",
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
+        "rejects_writes", "topics_fill_quota",
     ],
     nested: &[
         ("election_timer", Shape::Object { scalars: &["elapsed_ms", "limit_ms"], nested: &[] }),
         ("peers", Shape::List(&PEER)),
         ("log", Shape::List(&Shape::Private)),
         ("topics", Shape::List(&Shape::Topic)),
+        ("topic_warnings", Shape::List(&Shape::Topic)),
         ("backup", BACKUP),
         ("problems", TEXTS),
         ("warnings", TEXTS),
@@ -42,7 +44,8 @@ const PEER: Shape = Shape::Object {
     nested: &[],
 };
 
-const TOPIC: Shape = Shape::Object { scalars: &["topic", "length"], nested: &[] };
+/// The fields of a topic, and those of a warning about it.
+const TOPIC: Shape = Shape::Object { scalars: &["topic", "length", "kind", "text"], nested: &[] };
 
 #[rustfmt::skip]
 const BACKUP: Shape = Shape::Object {
@@ -184,6 +187,7 @@ mod tests {
             "peers": [{"id": "2", "new": "secret"}],
             "log": [{"entry": "secret"}],
             "topics": [{"topic": "own", "new": "secret"}, {"topic": "secret"}, {"length": 1}],
+            "topic_warnings": [{"topic": "own", "text": "own"}, {"topic": "secret", "text": "a"}],
             "backup": {"revision": 3, "url": "secret", "error": "secret"},
             "problems": ["late", {"new": "secret"}],
             "controls_url": "secret",
@@ -199,6 +203,7 @@ mod tests {
             "peers": [{"id": "2"}],
             "log": [],
             "topics": [{"topic": "own"}],
+            "topic_warnings": [{"topic": "own", "text": "own"}],
             "backup": {"revision": 3},
             "problems": ["late"],
         });

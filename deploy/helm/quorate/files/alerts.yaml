@@ -63,6 +63,26 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations: {summary: "The member has no --backup-url, so nothing is uploaded while it leads."}
+      - alert: QuorateTopicFull
+        expr: max by (job) (quorate_queue_full_topics{job="quorate"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "A topic is full, so its producers fail; quorate doctor names it."}
+      - alert: QuorateTopicNearlyFull
+        expr: max by (job) (quorate_queue_fill_ratio{job="quorate"}) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "A topic uses more than 80% of its limit; quorate doctor names it."}
+      - alert: QuorateDeadLetters
+        expr: max by (job) (quorate_queue_dead{job="quorate"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A topic has dead letters; quorate doctor names it."}
+      - alert: QuorateBacklogOld
+        expr: max by (job) (quorate_queue_backlog_age_seconds{job="quorate"}) > 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "A waiting message is over an hour old; quorate doctor names its topic."}
       - alert: QuorateCertificateExpires
         expr: quorate_tls_expiry_timestamp_seconds{job="quorate"} - time() < 30 * 86400
         labels: {severity: warning}

@@ -15,6 +15,7 @@ use quorate_cluster::{Cluster, Member};
 use serde_json::{Value, json};
 
 const ALERTS: &str = include_str!("../../fixtures/etcd/monitoring/alerts.yml");
+const OWN_ALERTS: &str = include_str!("../../../../../deploy/helm/quorate/files/alerts.yaml");
 const DASHBOARD: &str = include_str!("../../fixtures/etcd/monitoring/dashboard.promql");
 
 /// The simulated time. One interval between scrapes becomes one minute.
@@ -63,7 +64,27 @@ async fn a_nearly_full_quota_raises_its_alert() {
 
     let pages = scrape(&cluster);
     for wrong in [alerts(&[]), vec![has_values("etcd_server_go_version")]] {
-        promtool.evaluate(&series(&pages, &pages), &wrong).unwrap_err();
+        promtool.evaluate(ALERTS, &series(&pages, &pages), &wrong).unwrap_err();
+    }
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn each_problem_of_a_topic_raises_its_alert_without_names() {
+    let promtool = Promtool::require();
+    let constant = |name: &str, value: f64| {
+        let series = format!(r#"quorate_queue_{name}{{job="quorate",instance="0"}}"#);
+        [json!({ "series": series, "values": format!("{value}+0x{MINUTES}") })]
+    };
+
+    for (name, harmless, harmful, alert) in [
+        ("full_topics", 0.0, 1.0, "QuorateTopicFull"),
+        ("fill_ratio", 0.79, 0.81, "QuorateTopicNearlyFull"),
+        ("dead", 0.0, 1.0, "QuorateDeadLetters"),
+        ("backlog_age_seconds", 3600.0, 3601.0, "QuorateBacklogOld"),
+    ] {
+        promtool.evaluate(OWN_ALERTS, &constant(name, harmless), &alerts(&[])).unwrap();
+        promtool.evaluate(OWN_ALERTS, &constant(name, harmful), &alerts(&[alert])).unwrap();
     }
 }
 
@@ -150,18 +171,18 @@ impl Promtool {
         loop {
             let before = scrape(cluster);
             work(&cluster.members[0]).await;
-            match self.evaluate(&series(&before, &scrape(cluster)), checks) {
+            match self.evaluate(ALERTS, &series(&before, &scrape(cluster)), checks) {
                 Ok(()) => return,
                 Err(report) => assert!(Instant::now() < deadline, "{report}"),
             }
         }
     }
 
-    fn evaluate(&self, series: &[Value], checks: &[Value]) -> Result<(), String> {
+    fn evaluate(&self, rules: &str, series: &[Value], checks: &[Value]) -> Result<(), String> {
         let directory = tempfile::tempdir().unwrap();
         let test = json!({ "interval": "1m", "input_series": series, "promql_expr_test": checks });
         let file = json!({ "rule_files": ["alerts.yml"], "tests": [test] });
-        std::fs::write(directory.path().join("alerts.yml"), ALERTS).unwrap();
+        std::fs::write(directory.path().join("alerts.yml"), rules).unwrap();
         std::fs::write(directory.path().join("test.yml"), format!("{file:#}")).unwrap();
         let mut command = Command::new(&self.0);
         command.args(["test", "rules"]).arg(directory.path().join("test.yml"));

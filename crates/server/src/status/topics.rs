@@ -1,0 +1,313 @@
+//! The health of the topics, from which the status and the metrics derive their figures.
+//!
+//! **Invariants:** the cost grows with the number of topics, but not with that of their messages.
+//! A warning names only its own topic, because the reader may have no permission for another.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use quorate_proto::v1::Topic;
+use quorate_queue::FREE_SPACE_FACTOR;
+use quorate_state::Cause;
+use serde::Serialize;
+
+use crate::member::LocalMember;
+
+/// The number of warnings in a status.
+const WARNINGS_MAX: usize = 20;
+
+/// The share of a topic's limit above which it is nearly full. The alert rules use the same.
+const NEARLY_FULL_RATIO: f64 = 0.8;
+
+/// The age above which a backlog is old. The alert rules use the same.
+const BACKLOG_SECONDS_MAX: u64 = 3600;
+
+/// The share of the quota above which its largest user is named, in percent.
+const QUOTA_PERCENT_MAX: u64 = 90;
+
+/// The factor by which a topic that is blamed for a full quota may be smaller than the largest.
+const BLAME_FACTOR: u64 = 10;
+
+/// The topics of this member's state at one time.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The topics in creation order.
+    pub(super) topics: Vec<Topic>,
+    /// The usage of all topics.
+    pub(super) usage: u64,
+    /// The usage that all topics may reach, from cluster version 0.3.
+    pub(super) usage_max: Option<u64>,
+    /// True if the quota is nearly or wholly used, and topics are most of its usage.
+    pub(super) fills_quota: bool,
+    /// The cluster's time in seconds since 1970, or 0 if it is unknown.
+    now: u64,
+    dead_letter_topics: BTreeSet<String>,
+}
+
+/// A condition of one topic that needs attention.
+#[derive(Debug, Serialize)]
+pub(super) struct Warning {
+    topic: String,
+    kind: Kind,
+    text: String,
+}
+
+/// The kinds of warnings, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    Quota,
+    Full,
+    NearlyFull,
+    DeadLetters,
+    OldBacklog,
+}
+
+impl Kind {
+    const ALL: [Self; 5] =
+        [Self::Quota, Self::Full, Self::NearlyFull, Self::DeadLetters, Self::OldBacklog];
+}
+
+/// A topic's use of one limit.
+#[derive(Clone, Copy)]
+struct Fill {
+    used: u64,
+    limit: u64,
+    /// True for the topic's `max_bytes`, and false for its part of the shared space.
+    is_own: bool,
+}
+
+impl Fill {
+    fn ratio(self) -> f64 {
+        self.used.min(self.limit.max(1)) as f64 / self.limit.max(1) as f64
+    }
+
+    /// Returns true if another message of the average size would exceed the limit.
+    fn is_full(self, messages: u64) -> bool {
+        self.limit.saturating_sub(self.used) < self.used.div_ceil(messages)
+    }
+
+    fn remedy(self) -> &'static str {
+        if self.is_own {
+            "Add consumers, or raise its --max-bytes."
+        } else {
+            "Add consumers, drain other topics, or raise the quota."
+        }
+    }
+}
+
+impl Survey {
+    /// Reads the topics of a member that has caught up.
+    pub(super) fn of(member: &LocalMember) -> Self {
+        let now = member.clock.now().unwrap_or_default().as_secs();
+        let survey = Self::new(member.data.topics.topics(), member.topics_usage_max(), now);
+
+        // The alarm may come from a member with a smaller quota.
+        let quota = member.data.quota.usage();
+        let alarms = member.data.quota.alarms();
+        let is_exceeded = alarms.iter().any(|(_, cause)| matches!(cause, Cause::Quota(_)));
+        let is_short = is_exceeded || quota.limit / 100 * QUOTA_PERCENT_MAX < quota.used();
+
+        let is_largest = quota.used() / 2 < survey.usage;
+        Self { fills_quota: is_short && is_largest, ..survey }
+    }
+
+    fn new(topics: Vec<Topic>, usage_max: Option<u64>, now: u64) -> Self {
+        let usage = topics.iter().map(|topic| topic.usage).sum();
+        let settings = topics.iter().filter_map(|topic| topic.settings.as_ref());
+        let dead_letter_topics =
+            settings.filter_map(|settings| settings.dead_letter_topic.clone()).collect();
+
+        Self { topics, usage, usage_max, fills_quota: false, now, dead_letter_topics }
+    }
+
+    /// Returns the age of a topic's oldest message in seconds, or 0 if it is unknown.
+    pub(super) fn oldest_age(&self, topic: &Topic) -> u64 {
+        self.age(topic.oldest_sent_at)
+    }
+
+    /// Returns the age of the message that the next take returns. A dead-letter topic has no
+    /// backlog, because it usually has no consumer.
+    pub(super) fn backlog_age(&self, topic: &Topic) -> u64 {
+        if self.dead_letter_topics.contains(&topic.name) { 0 } else { self.age(topic.next_sent_at) }
+    }
+
+    fn age(&self, sent_at: u64) -> u64 {
+        if sent_at == 0 { 0 } else { self.now.saturating_sub(sent_at) }
+    }
+
+    /// Returns the share of its nearest limit that a topic uses, from 0 to 1.
+    pub(super) fn fill_ratio(&self, topic: &Topic) -> f64 {
+        self.fill(topic).map_or(0.0, Fill::ratio)
+    }
+
+    /// Returns the number of topics that would reject another message of their average size.
+    pub(super) fn full_topics(&self) -> usize {
+        self.topics.iter().filter(|topic| self.is_full(topic)).count()
+    }
+
+    fn is_full(&self, topic: &Topic) -> bool {
+        self.fill(topic).is_some_and(|fill| fill.is_full(message_count(topic)))
+    }
+
+    /// Returns the use of the nearest limit. An empty topic has none: it causes no shortage.
+    fn fill(&self, topic: &Topic) -> Option<Fill> {
+        if message_count(topic) == 0 {
+            return None;
+        }
+
+        let max_bytes = max_bytes(topic);
+        let has_own_limit = max_bytes > 0;
+        let own = Fill { used: topic.total_bytes, limit: max_bytes, is_own: true };
+
+        let shared = self.usage_max.map(|usage_max| {
+            // Only a topic with its own limit may use all the space that the others leave.
+            let available = usage_max.saturating_sub(self.usage - topic.usage);
+            let reserve = if has_own_limit { 0 } else { available / (FREE_SPACE_FACTOR + 1) };
+            Fill { used: topic.usage, limit: available - reserve, is_own: false }
+        });
+
+        let fills = has_own_limit.then_some(own).into_iter().chain(shared);
+        fills.max_by(|one, other| one.ratio().total_cmp(&other.ratio()))
+    }
+
+    /// Returns the most urgent warnings. Within one kind, the largest topic comes first.
+    pub(super) fn warnings(&self) -> Vec<Warning> {
+        let mut by_size: Vec<&Topic> = self.topics.iter().collect();
+        by_size.sort_by_key(|topic| Reverse(topic.usage));
+        let largest = by_size.first().map_or(0, |topic| topic.usage);
+
+        let mut warnings = Vec::new();
+        for kind in Kind::ALL {
+            let found = by_size.iter().filter_map(|topic| {
+                let problem = self.describe(kind, topic, largest)?;
+                let text = format!("Topic {:?} {problem}", topic.name);
+                Some(Warning { topic: topic.name.clone(), kind, text })
+            });
+            let remaining = WARNINGS_MAX - warnings.len();
+            warnings.extend(found.take(remaining));
+        }
+
+        warnings
+    }
+
+    /// Returns the problem of one kind and its remedy, if the topic has that problem. `largest` is
+    /// the usage of the largest topic.
+    fn describe(&self, kind: Kind, topic: &Topic, largest: u64) -> Option<String> {
+        let messages = message_count(topic);
+        let is_blamed = self.fills_quota && largest / BLAME_FACTOR <= topic.usage;
+
+        match kind {
+            Kind::Quota => is_blamed.then(|| {
+                format!("fills the quota with {messages} messages. Consume them, or delete it.")
+            }),
+            Kind::Full => {
+                let fill = self.fill(topic).filter(|fill| !is_blamed && fill.is_full(messages))?;
+                Some(format!("is full, so its producers fail. {}", fill.remedy()))
+            }
+            Kind::NearlyFull => {
+                let fill = self.fill(topic).filter(|fill| !is_blamed && !fill.is_full(messages))?;
+                let ratio = fill.ratio();
+                (ratio > NEARLY_FULL_RATIO)
+                    .then(|| format!("is {:.0}% full. {}", 100.0 * ratio, fill.remedy()))
+            }
+            Kind::DeadLetters => (topic.dead > 0).then(|| {
+                let dead = topic.dead;
+                format!("has dead letters: {dead}. Fix the cause, and run 'quorate topic redrive'.")
+            }),
+            Kind::OldBacklog => {
+                let age = self.backlog_age(topic);
+                (age > BACKLOG_SECONDS_MAX).then(|| {
+                    let hours = age / 3600;
+                    format!("has a waiting message that is {hours} h old. Check its consumers.")
+                })
+            }
+        }
+    }
+}
+
+/// Returns a topic's own limit on its size, or 0 if it has none.
+pub(super) fn max_bytes(topic: &Topic) -> u64 {
+    topic.settings.as_ref().and_then(|settings| settings.max_bytes).unwrap_or(0)
+}
+
+const fn message_count(topic: &Topic) -> u64 {
+    topic.length + topic.delayed + topic.in_flight
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::v1::TopicSettings;
+
+    use super::*;
+
+    const NOW: u64 = 100_000;
+
+    /// Returns a topic with waiting messages of 10 bytes, and without overhead.
+    fn topic(name: &str, length: u64) -> Topic {
+        let bytes = 10 * length;
+        Topic { name: name.into(), length, total_bytes: bytes, usage: bytes, ..Topic::default() }
+    }
+
+    fn limited(length: u64, max_bytes: u64) -> Topic {
+        let settings = TopicSettings { max_bytes: Some(max_bytes), ..TopicSettings::default() };
+        Topic { settings: Some(settings), ..topic("jobs", length) }
+    }
+
+    fn kinds(topics: Vec<Topic>, usage_max: Option<u64>) -> Vec<Kind> {
+        let warnings = Survey::new(topics, usage_max, NOW).warnings();
+        warnings.iter().map(|warning| warning.kind).collect()
+    }
+
+    #[test]
+    fn a_topic_is_full_once_an_average_message_does_not_fit() {
+        assert_eq!(kinds(vec![limited(8, 105)], None), []);
+        assert_eq!(kinds(vec![limited(9, 105)], None), [Kind::NearlyFull]);
+        assert_eq!(kinds(vec![limited(10, 105)], None), [Kind::Full]);
+        assert_eq!(kinds(vec![limited(50, 105)], None), [Kind::Full]);
+    }
+
+    #[test]
+    fn a_topic_without_a_limit_is_full_before_the_shared_space() {
+        let others = || [topic("small", 1), topic("empty", 0)];
+        let with = |first| [first].into_iter().chain(others()).collect();
+
+        assert_eq!(kinds(with(topic("jobs", 700)), Some(8010)), [Kind::Full]);
+        assert_eq!(kinds(with(topic("jobs", 699)), Some(8010)), [Kind::NearlyFull]);
+        assert_eq!(kinds(with(limited(700, 1 << 30)), Some(8010)), [Kind::NearlyFull]);
+        assert_eq!(kinds(with(topic("jobs", 700)), None), []);
+    }
+
+    #[test]
+    fn only_a_waiting_message_of_known_age_is_a_backlog() {
+        let old = |name| Topic { next_sent_at: 1, oldest_sent_at: 1, ..topic(name, 1) };
+        assert_eq!(kinds(vec![old("jobs")], None), [Kind::OldBacklog]);
+        assert_eq!(kinds(vec![topic("undated", 1)], None), []);
+
+        let delayed = Topic { delayed: 1, oldest_sent_at: 1, ..topic("jobs", 0) };
+        assert_eq!(kinds(vec![delayed], None), []);
+
+        let dead_letter_topic = Some("dead".to_owned());
+        let settings = Some(TopicSettings { dead_letter_topic, ..TopicSettings::default() });
+        let source = Topic { dead: 1, settings, ..topic("jobs", 0) };
+        assert_eq!(kinds(vec![source, old("dead")], None), [Kind::DeadLetters]);
+    }
+
+    #[test]
+    fn only_large_topics_are_blamed_for_a_full_quota() {
+        let survey = Survey::new(vec![topic("small", 1), topic("a\nb", 500)], None, NOW);
+        let warnings = Survey { fills_quota: true, ..survey }.warnings();
+
+        let [Warning { text, .. }] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(text.starts_with(r#"Topic "a\nb" fills the quota with 500 messages."#), "{text}");
+    }
+
+    #[test]
+    fn the_most_urgent_warnings_are_kept() {
+        let mut topics = vec![Topic { dead: 1, ..topic("failing", 100) }; 2 * WARNINGS_MAX];
+        topics.push(limited(10, 100));
+
+        let kinds = kinds(topics, None);
+        assert_eq!((kinds.len(), kinds[0]), (WARNINGS_MAX, Kind::Full));
+    }
+}
