@@ -1,10 +1,13 @@
 //! `doctor` and `alarm`, while a cluster loses members and space.
 
+use quorate_cluster::clients::metrics::page_where;
 use quorate_cluster::process::run;
 use quorate_cluster::{Cluster, ports};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use quorate_proto::v1::queue_client::QueueClient;
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TopicSettings};
 use tokio::runtime::Runtime;
 
 #[test]
@@ -62,4 +65,29 @@ fn a_member_is_neither_mistaken_for_another_nor_for_its_http_port() {
     {
         assert!(outcome.code == Some(3) && outcome.stdout.contains(text), "{outcome:?}");
     }
+}
+
+#[test]
+fn doctor_status_and_du_name_a_full_topic() {
+    let cluster = Cluster::start(1);
+    let member = &cluster.members[0];
+    let runtime = Runtime::new().unwrap();
+    runtime.block_on(async {
+        let limit = "quorate_queue_usage_max_bytes";
+        page_where(member, "topics can have settings", |page| page.sum(limit) > 0.0).await;
+
+        let mut queue = QueueClient::new(member.channel());
+        let settings = Some(TopicSettings { max_bytes: Some(10), ..TopicSettings::default() });
+        queue.create_topic(CreateTopicRequest { topic: "jobs".into(), settings }).await.unwrap();
+        let messages = vec!["12345".into(); 2];
+        queue.append(AppendRequest { topic: "jobs".into(), messages, delay_ms: 0 }).await.unwrap();
+    });
+    let url = member.client_url();
+    let [doctor, status, du] =
+        ["doctor", "status", "du"].map(|command| run(&[command, "--endpoints", &url]));
+
+    let text = r#"Topic "jobs" is full, so its producers fail."#;
+    assert!(doctor.code == Some(1) && doctor.stdout.contains(text), "{doctor:?}");
+    assert!(status.code == Some(0) && status.stderr.contains(text), "{status:?}");
+    assert!(du.stdout.contains(" 0 (topic jobs)\n") && du.stderr.contains("by topics"), "{du:?}");
 }

@@ -13,8 +13,9 @@ use quorate_server::{BackupProblem, CLOCK_TOLERANCE};
 use serde::Serialize;
 
 use super::status::{State, cause, describe, member_without_space, size, valid_endpoints};
+use super::topic_health::{TOPICS_HINT, TopicHealth, no_space_hint};
 use crate::cli::Session;
-use crate::cli::failure::{Failure, NO_SPACE_HINT};
+use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
@@ -76,6 +77,7 @@ enum Check {
     Lag,
     Disk,
     Quota,
+    Topics,
     Versions,
     Certificates,
     Ports,
@@ -161,6 +163,7 @@ struct Observation {
     backup: Option<Backup>,
     /// The seconds by which its clock is ahead of the cluster's time.
     clock_offset: Option<f64>,
+    topics: Option<TopicHealth>,
 }
 
 impl Observation {
@@ -237,9 +240,11 @@ async fn observe(client: &Client, mut member: Member) -> Observation {
     let state = fetch_state(client, &member).await;
 
     let mut unready = None;
+    let mut topics = None;
     let mut metrics = String::new();
     if let Ok(state) = &state {
         unready = unready_reason(client, state).await;
+        topics = TopicHealth::fetch(client, state).await;
 
         // If the page is unavailable, it stays empty, and no check that needs it passes.
         let page = client.fetch(&state.endpoint, "/metrics").await.unwrap_or_default();
@@ -253,6 +258,7 @@ async fn observe(client: &Client, mut member: Member) -> Observation {
         syncs: Syncs::of(&metrics),
         backup: Backup::of(&metrics),
         clock_offset: sample(&metrics, "quorate_clock_offset_seconds"),
+        topics,
     }
 }
 
@@ -310,7 +316,13 @@ fn examine(observations: &[Observation]) -> Vec<Finding> {
     for observation in observations {
         findings.extend(check_member(observation, &states));
     }
-    findings.extend(check_alarms(&states));
+
+    // The topics are replicated, so one member reports them. The leader's state is the newest.
+    let reporters = observations.iter().filter(|observation| observation.topics.is_some());
+    let reporter = reporters.max_by_key(|observation| observation.is_leader());
+    let topics = reporter.and_then(|observation| observation.topics.as_ref());
+    findings.extend(check_topics(topics));
+    findings.extend(check_alarms(&states, topics));
     findings.extend(check_versions(&states));
 
     // If no member responds, these checks have read no data, and must not be reported as passed.
@@ -449,7 +461,7 @@ fn check_member(observation: &Observation, states: &[&State]) -> Vec<Finding> {
 
     findings.extend(check_lag(name, &state.status, states));
     findings.extend(check_disk(name, observation.syncs));
-    findings.extend(check_quota(name, &state.status));
+    findings.extend(check_quota(name, &state.status, observation.topics.as_ref()));
 
     for warning in &state.status.quorate_warnings {
         // Release 0.2.0 lacks that list, so its frozen text is the only sign during an upgrade.
@@ -491,7 +503,11 @@ fn check_disk(name: &str, syncs: Option<Syncs>) -> Option<Finding> {
 }
 
 /// Warns if a member reports a quota, and has nearly used it up.
-fn check_quota(name: &str, status: &StatusResponse) -> Option<Finding> {
+fn check_quota(
+    name: &str,
+    status: &StatusResponse,
+    topics: Option<&TopicHealth>,
+) -> Option<Finding> {
     let used = status.db_size.unsigned_abs();
     let quota = status.db_size_quota.unsigned_abs();
     if quota == 0 || used <= quota / 100 * QUOTA_PERCENT_MAX {
@@ -500,17 +516,39 @@ fn check_quota(name: &str, status: &StatusResponse) -> Option<Finding> {
 
     let used = size(used);
     let quota = size(quota);
-    let text = format!("{name} uses {used} of its quota of {quota}. Delete data, or add memory.");
+    let text = if topics.is_some_and(|health| health.topics_fill_quota) {
+        format!("{name} uses {used} of its quota of {quota}; {TOPICS_HINT}.")
+    } else {
+        format!("{name} uses {used} of its quota of {quota}. Delete data, or add memory.")
+    };
     Some(Finding::warning(Check::Quota, text))
 }
 
+/// Reports the full topics, the dead letters and the old backlogs.
+fn check_topics(topics: Option<&TopicHealth>) -> Vec<Finding> {
+    let finding = |level: Level, text: &str| Finding::new(Check::Topics, level, text);
+
+    let Some(TopicHealth { topic_warnings, .. }) = topics else {
+        return vec![finding(Level::Unknown, "No member reports the state of the topics.")];
+    };
+    if topic_warnings.is_empty() {
+        return vec![finding(Level::Ok, "No problem is reported for a topic that you may read.")];
+    }
+
+    let findings = topic_warnings.iter().map(|warning| {
+        let level = if warning.is_failure() { Level::Failure } else { Level::Warning };
+        finding(level, &warning.text)
+    });
+    findings.collect()
+}
+
 /// Reports the first alarm. Alarms are replicated, so the members list the same ones.
-fn check_alarms(states: &[&State]) -> Option<Finding> {
+fn check_alarms(states: &[&State], topics: Option<&TopicHealth>) -> Option<Finding> {
     let mut errors = states.iter().flat_map(|state| &state.status.errors);
     let alarm = errors.find(|error| is_alarm(error))?;
 
     let lacks_space = member_without_space(alarm).is_some();
-    let hint = if lacks_space { NO_SPACE_HINT } else { "read that member's log" };
+    let hint = if lacks_space { no_space_hint(topics) } else { "read that member's log" };
     Some(Finding::new(Check::Quota, Level::Failure, format!("{}; {hint}.", describe(alarm))))
 }
 
@@ -562,6 +600,7 @@ mod tests {
             Observation {
                 backup: Some(Backup { is_enabled: true, problems: Vec::new() }),
                 clock_offset: Some(0.1),
+                topics: Some(TopicHealth::default()),
                 member: Member::default(),
                 state: Ok(State { endpoint: "h:1".parse().unwrap(), status }),
                 unready: None,
@@ -593,6 +632,23 @@ mod tests {
             let [finding] = &check_backup(&seen)[..] else { panic!("one finding is expected") };
             assert!(finding.level == level && finding.text.contains("--backup-url"), "{finding:?}");
         }
+    }
+
+    #[test]
+    fn a_full_topic_is_a_failure_and_topics_are_blamed_for_their_quota() {
+        let status = r#"{"topics_fill_quota": true, "topic_warnings": [
+            {"topic": "a", "kind": "full", "text": "A."},
+            {"topic": "b", "kind": "of_a_later_release", "text": "B."}]}"#;
+        let topics: TopicHealth = serde_json::from_str(status).unwrap();
+
+        let findings = check_topics(Some(&topics));
+        let levels: Vec<_> = findings.iter().map(|finding| finding.level).collect();
+        assert_eq!(levels, [Level::Failure, Level::Warning]);
+        assert_eq!(check_topics(None)[0].level, Level::Unknown);
+
+        let status = StatusResponse { db_size: 990, db_size_quota: 1000, ..Default::default() };
+        let finding = check_quota("n1", &status, Some(&topics)).unwrap();
+        assert!(finding.text.contains("topics fill the quota"), "{finding:?}");
     }
 
     #[test]

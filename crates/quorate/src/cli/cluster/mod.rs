@@ -7,5 +7,6 @@ pub(super) mod member;
 pub(super) mod move_leader;
 pub(super) mod probe;
 pub(super) mod status;
+mod topic_health;
 pub(super) mod upgrade;
 pub(super) mod usage;

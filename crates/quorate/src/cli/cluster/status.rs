@@ -16,8 +16,9 @@ use serde::Serialize;
 
 use super::display;
 use super::move_leader::name;
+use super::topic_health::{TopicHealth, no_space_hint};
 use crate::cli::Session;
-use crate::cli::failure::{Failure, NO_SPACE_HINT, TLS_HINT};
+use crate::cli::failure::{Failure, TLS_HINT};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Report, Style, Table, text};
 use crate::output::note;
@@ -35,8 +36,8 @@ endpoint, id, etcd API version, data size, is leader, is learner, term, last ind
 errors. If a member does not respond, the others are still shown and the exit status is 1.
 It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
 log, and needs no quorum. The size is '-' until a restarted member has caught up.
-Warnings about alarms, expiring certificates and clear text are printed to stderr, and so is the
-state of a pending upgrade.
+Warnings about alarms, topics, expiring certificates and clear text are printed to stderr, and so is
+the state of a pending upgrade.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
 Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
@@ -85,7 +86,8 @@ impl Status {
             }
 
             session.print(&rows)?;
-            rows.print_warnings(is_table);
+            let topics = rows.fetch_topic_health(session).await;
+            rows.print_warnings(is_table, topics.as_ref());
             rows.check_one_cluster()?;
         }
 
@@ -245,6 +247,12 @@ impl Rows {
         }
     }
 
+    /// Requests the findings about the topics. They are replicated, so the newest state suffices.
+    async fn fetch_topic_health(&self, session: &Session) -> Option<TopicHealth> {
+        let newest = self.states.iter().max_by_key(|state| state.status.raft_applied_index)?;
+        TopicHealth::fetch(&session.client, newest).await
+    }
+
     /// Fails if two endpoints cannot belong to one cluster.
     fn check_one_cluster(&self) -> Result<(), Failure> {
         for (position, first) in self.states.iter().enumerate() {
@@ -265,7 +273,7 @@ impl Rows {
 
     /// Prints the members' warnings, the state of an upgrade and the alarm NOSPACE. They go to
     /// stderr, so that scripts still find their fields in stdout.
-    fn print_warnings(&self, is_table: bool) {
+    fn print_warnings(&self, is_table: bool, topics: Option<&TopicHealth>) {
         for State { endpoint, status } in &self.states {
             let endpoint = endpoint.as_given();
 
@@ -289,7 +297,11 @@ impl Rows {
 
         let mut errors = self.states.iter().flat_map(|state| &state.status.errors);
         if errors.any(|error| member_without_space(error).is_some()) {
-            note(&format!("Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
+            note(&format!("Warning: alarm NOSPACE rejects writes; {}", no_space_hint(topics)));
+        }
+
+        for warning in topics.iter().flat_map(|health| &health.topic_warnings) {
+            note(&format!("Warning: {}", warning.text));
         }
     }
 }

@@ -92,7 +92,7 @@ pub(super) enum Health {
     Healthy,
     /// There is a leader, but some members do not respond or report a problem.
     Degraded,
-    /// There is no leader.
+    /// There is no leader, or it rejects new data.
     Lost,
 }
 
@@ -342,6 +342,14 @@ impl Model {
 
         let leader_text = format!("{} leads in term {}.", leader.member.name(), leader.status.term);
         let faults = describe_not_following(cluster, leader.member) + &silent_text;
+
+        // A follower's full disk stops only that member, so the leader's report decides.
+        if leader.status.rejects_writes {
+            return Banner {
+                health: Health::Lost,
+                text: format!("Writes fail: there is no space. {leader_text}{faults}"),
+            };
+        }
         if !faults.is_empty() || !self.problems().is_empty() {
             return Banner {
                 health: Health::Degraded,

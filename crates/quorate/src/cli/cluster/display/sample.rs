@@ -57,6 +57,9 @@ pub(super) struct Status {
     pub(super) leases: Option<u64>,
     #[serde(default)]
     pub(super) problems: Vec<String>,
+    /// True if a quota or a full disk blocks new data.
+    #[serde(default)]
+    pub(super) rejects_writes: bool,
     /// The description of a pending upgrade.
     pub(super) upgrade: Option<String>,
 }

@@ -155,6 +155,18 @@ fn the_leader_describes_a_pending_upgrade() {
 }
 
 #[test]
+fn the_banner_says_that_writes_fail_only_if_the_leader_rejects_them() {
+    let mut sample = cluster(HEALTHY, 7, 100);
+    let head = |sample: &_| screen(&model(std::slice::from_ref(sample)), 80, 24);
+
+    sample.members[0].status.as_mut().unwrap().rejects_writes = true;
+    assert!(!head(&sample).contains("Writes fail"), "{}", head(&sample));
+
+    sample.members[1].status.as_mut().unwrap().rejects_writes = true;
+    assert!(head(&sample).contains("✕ Writes fail: there is no space."), "{}", head(&sample));
+}
+
+#[test]
 fn problems_replace_the_word_healthy() {
     let mut sample = cluster(HEALTHY, 7, 100);
     for status in sample.members.iter_mut().filter_map(|member| member.status.as_mut()) {
