@@ -23,7 +23,7 @@ impl Asset {
     }
 }
 
-const ASSETS: [Asset; 12] = [
+const ASSETS: [Asset; 13] = [
     Asset::new("/", HTML, include_str!("assets/index.html")),
     Asset::new("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
     Asset::new("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
@@ -33,6 +33,7 @@ const ASSETS: [Asset; 12] = [
     Asset::new("/dashboard/view.js", JAVASCRIPT, include_str!("assets/view.js")),
     Asset::new("/dashboard/console.js", JAVASCRIPT, include_str!("assets/console.js")),
     Asset::new("/dashboard/keys.js", JAVASCRIPT, include_str!("assets/keys.js")),
+    Asset::new("/dashboard/topics.js", JAVASCRIPT, include_str!("assets/topics.js")),
     Asset::new("/dashboard/editor.js", JAVASCRIPT, include_str!("assets/editor.js")),
     Asset::new("/dashboard/style.css", CSS, include_str!("assets/style.css")),
     Asset::new("/dashboard/icon.svg", SVG, include_str!("assets/icon.svg")),
@@ -123,6 +124,6 @@ mod tests {
     #[test]
     fn the_page_is_small() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
-        assert!(bytes < 150_000, "{bytes} bytes");
+        assert!(bytes < 160_000, "{bytes} bytes");
     }
 }

@@ -12,8 +12,17 @@ const PASSWORD: &str = "first secret";
 const KEYS_PER_TRANSACTION: usize = 1_000;
 /// Markup that would report an error if it ran.
 const HOSTILE: &str = "<img src=x onerror=console.error(1)><script>console.error(2)<script>";
-const VIEWS: [&str; 8] =
-    ["", "keys?key=app/db/host", "leases", "locks", "topics", "users", "usage", "alarms"];
+const VIEWS: [&str; 9] = [
+    "",
+    "keys?key=app/db/host",
+    "leases",
+    "locks",
+    "topics",
+    "topics?topic=jobs",
+    "users",
+    "usage",
+    "alarms",
+];
 
 /// The leases of a lock's holder, of its waiter, and of a key that only root may read.
 const HOLDER: u64 = 0x11;
@@ -88,6 +97,57 @@ fn alarms_and_a_failing_backup_are_shown() {
     let alarm = json!({ "action": "ACTIVATE", "memberID": id, "alarm": "NOSPACE" });
     console.call("maintenance/alarm", &alarm);
     console.see("#alarms", "n1 NOSPACE");
+    console.see("#health-word", "Writes fail");
+    assert_eq!(console.browser.errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn topics_show_their_figures_and_hostile_messages_stay_text() {
+    let _guard = exclusive();
+    let mut console = Console::start(&[]);
+    console.log_in("root");
+    console.browser.wait_for(&format!("!{}.includes('version 0.2')", text_of("#cluster")));
+
+    // The name has the characters that end or shorten a path.
+    let topic = format!("{HOSTILE}/../?#%");
+    let settings = json!({ "max_deliveries": 1, "dead_letter_topic": "failed" });
+    console.send("PUT", "/topic", &json!({ "topic": topic, "settings": settings }));
+    let append = |messages: &[String], delay_ms: u64| {
+        let body = json!({ "topic": topic, "messages": messages, "delay_ms": delay_ms });
+        console.send("PUT", "/messages?encoding=base64", &body);
+    };
+    append(&[base64("poison"), base64(HOSTILE), base64(b"\xff\x00")], 0);
+    append(&vec![base64("x".repeat(2_000)); 60], 3_600_000);
+
+    let take = json!({ "topic": topic, "max": 2, "ack_within_ms": 3_600_000 });
+    let delivery =
+        console.send("POST", "/take?encoding=base64", &take)["messages"][0]["delivery"].take();
+    console.send("POST", "/nack", &json!({ "topic": topic, "delivery": delivery }));
+    console.see("#topic-warnings", "has dead letters: 1.");
+
+    console.go("usage");
+    console.see("#quota", HOSTILE);
+    console.go("topics");
+    console.see("#topics", &format!("{topic} 1 60 1 1"));
+    console.see("#topics", "max. deliveries 1 dead letters to failed");
+
+    console.activate("#topics", "<img");
+    for text in ["Message 2 running 1", HOSTILE, "Message 3 waiting 0", r"\xff\x00", "4 delayed"] {
+        console.see("#messages", text);
+    }
+    fit_each_width(&mut console);
+    console.activate("#messages", "Next page");
+    console.activate("#messages", "Message 63");
+    console.see("#message", "2,000 bytes");
+    fit_each_width(&mut console);
+
+    console.activate("#topic", "failed");
+    console.see("#messages", "too many deliveries");
+    fit_each_width(&mut console);
+
+    console.activate("header", "Log out");
+    console.browser.wait_for("!document.body.textContent.includes('onerror')");
     assert_eq!(console.browser.errors(), [""; 0]);
 }
 
@@ -219,11 +279,14 @@ fn list_leases_and_locks(console: &mut Console) {
 
 fn list_the_rest(console: &mut Console) {
     console.go("topics");
-    console.see("#topics", "jobs 1");
+    console.see("#topics", "jobs 1 0 0 0");
+    console.activate("#topics", "jobs");
+    console.see("#messages", "Message 1 waiting");
     console.go("users");
     console.see("#users", "ann app");
     console.see("#roles", "read and write: app/…");
     console.go("usage");
+    console.see("#quota", "jobs");
     console.activate("#usage", "app/");
     console.see("#usage td", "app/");
     console.see("#usage", "app/many/");
@@ -256,17 +319,21 @@ fn see_one_role(console: &mut Console) {
     console.see("#key", "Your roles do not allow");
 }
 
-/// Asserts that no view is wider than the screen, and that no table is wider than its section.
 fn fit_the_screen(console: &mut Console) {
-    let wide = "[...document.querySelectorAll('html, section')] \
-                .filter((part) => part.clientWidth < part.scrollWidth).length";
     for view in VIEWS {
         console.go(view);
-        for (width, colours) in [(390, "dark"), (1_100, "light")] {
-            console.browser.size(width, 800);
-            console.browser.colours(colours);
-            console.browser.wait_for(&format!("innerWidth === {width} && {wide} === 0"));
-        }
+        fit_each_width(console);
+    }
+}
+
+/// Asserts that the view is not wider than the screen, and that no table is wider than its section.
+fn fit_each_width(console: &mut Console) {
+    let wide = "[...document.querySelectorAll('html, section')] \
+                .filter((part) => part.clientWidth < part.scrollWidth).length";
+    for (width, colours) in [(390, "dark"), (1_100, "light")] {
+        console.browser.size(width, 800);
+        console.browser.colours(colours);
+        console.browser.wait_for(&format!("innerWidth === {width} && {wide} === 0"));
     }
 }
 

@@ -209,7 +209,8 @@ fn the_page_shows_an_alarm_instead_of_healthy() {
         Request::new("PUT", key).body(value.clone()).send(member.client_port).unwrap();
     }
     browser.wait_for(&format!("{}.includes('n1 exceeds its quota')", text_of("problems")));
-    assert_eq!(browser.text(&text_of("health-word")), "Degraded");
+    assert_eq!(browser.text(&text_of("health-word")), "Writes fail");
+    assert_eq!(browser.text("document.getElementById('health').dataset.health"), "lost");
 }
 
 /// Grants two leases, and returns the connection of one idle watcher.

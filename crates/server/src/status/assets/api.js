@@ -130,6 +130,12 @@ export async function call(path, body = {}) {
   return response.json();
 }
 
+/** Reads from the REST API, and returns its decoded response. */
+export async function get(path) {
+  const response = await send(path);
+  return response.json();
+}
+
 /** Yields the responses of a watch. The last one is the response to a progress request. */
 export async function* replay(watcher) {
   // The progress response follows all past events, so it marks the end of the history.

@@ -182,10 +182,14 @@ function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
-/** Empties the log and the console. They show keys and topics, which the next user must not see. */
+/** Empties the parts that show keys and topics, which the next user must not see. */
 function clearPrivateData() {
   model.last.clear();
   $("log-table").tBodies[0].replaceChildren();
+
+  // The next user's banner is drawn from this response, until another one arrives.
+  for (const { status } of model.view?.members ?? []) delete status?.topic_warnings;
+  setText($("topic-warnings"), "");
   clearConsole();
 }
 
@@ -229,6 +233,7 @@ function showBanner() {
   setText($("health-why"), why);
 
   setText($("problems"), model.problems().join("\n"));
+  setText($("topic-warnings"), model.topicWarnings().join("\n"));
   setText($("backup"), model.backup()?.words ?? "");
   setText($("upgrade"), model.upgrade());
 }

@@ -1,4 +1,4 @@
-// The console: it draws the view that the address names. All views except the keys are here.
+// The console: it draws the view that the address names. The keys and topics have own files.
 
 import {
   SCAN_MAX, call, describe, encode, live, liveCall, page, rangesOf, results, rolesOf, scan, status,
@@ -7,9 +7,10 @@ import {
 import { closeDialog } from "./editor.js";
 import { keys } from "./keys.js";
 import { duration } from "./model.js";
+import { topics } from "./topics.js";
 import {
   $, address, card, code, count, element, filter, hint, keyLink, leaseLink, link, meter, number,
-  paged, pager, patch, plural, route, size, table,
+  paged, pager, patch, plural, route, size, table, topicLink,
 } from "./view.js";
 
 /** The number of keys of a lease, or of waiters for a lock, that a row shows. */
@@ -21,8 +22,13 @@ const LEASE_RELOAD_INTERVAL = 3_000;
 /** The words for each type of permission. */
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
-/** The meanings of the alarms. */
-const ALARMS = { NOSPACE: "The member has no space for new data. Delete keys, or add space." };
+/** The parts of the quota's usage, by their fields in the response. */
+const QUOTA_PARTS = {
+  live: "Keys, leases and users",
+  history: "History",
+  topics: "Topics",
+  other: "Sessions and overhead",
+};
 
 /** Puts each item on its own line. */
 function lines(items) {
@@ -158,7 +164,7 @@ async function oneLease(hexId) {
   ];
 }
 
-// Locks and topics
+// Locks
 
 function locksView() {
   return card("locks", "Locks and elections", lockList);
@@ -195,25 +201,6 @@ function describeClaim({ value, lease }) {
   return [
     value && [code(atob(value)), " "],
     lease && element("small", {}, "lease ", leaseLink(lease)),
-  ];
-}
-
-function topicsView() {
-  return card("topics", "Topics", topicList);
-}
-
-async function topicList() {
-  // The polled status already lists the topics, so this view needs no request.
-  const find = route().one("find");
-  const topics = status()?.topics ?? [];
-  const matches = topics.filter(({ topic }) => encode(topic).includes(find));
-
-  const { shown, links } = paged(matches);
-  const rows = shown.map(({ topic, length }) => [code(encode(topic)), count(length)]);
-  return [
-    filter({ find: "Name contains" }),
-    table(["Topic", "#Messages"], rows, "There is no such topic that you may read."),
-    links,
   ];
 }
 
@@ -271,7 +258,33 @@ async function accountTable(kind, names, headings, loadDetails) {
 // Usage
 
 function usageView() {
-  return Promise.all([card("usage", "Space", spaceUsage), card("load", "Load", traffic)]);
+  return Promise.all([
+    !route().one("prefix") && card("quota", "Quota", quotaUsage),
+    card("usage", "Keys", spaceUsage),
+    card("load", "Load", traffic),
+  ]);
+}
+
+/** Returns the parts of this member's quota, and the largest topics. */
+async function quotaUsage() {
+  const { quota = {}, topics: largest = [] } = await liveCall("inspect/usage", { prefix: "" });
+  const limit = Number(quota.limit ?? 1);
+  const cells = (bytes = 0) => [share(Number(bytes), limit), size(bytes)];
+
+  const parts = Object.entries(QUOTA_PARTS).map(([part, name]) => [name, ...cells(quota[part])]);
+  const topicRows = largest.map(({ name, usage }) => [topicLink(name), ...cells(usage)]);
+  const used = Object.keys(QUOTA_PARTS).reduce((sum, part) => sum + Number(quota[part] ?? 0), 0);
+
+  return [
+    table(["Part", "Share of the quota", "#Memory"], parts),
+    largest.length > 0 && table(["Largest topics", "Share of the quota", "#Memory"], topicRows),
+    hint(`In total: ${size(used)} of ${size(limit)}.`),
+  ];
+}
+
+/** Returns a share as a bar and as text. */
+function share(part, whole) {
+  return [meter(part, whole), `${Math.round(100 * part / whole)} %`];
 }
 
 /** Returns the largest children of the current prefix, and their total. */
@@ -301,10 +314,7 @@ function usageRow(child, total, prefix) {
   const isFolder = name.endsWith("/") && name !== prefix;
   const nameCell = isFolder ? link(address("usage", { prefix: name }), code(name)) : keyLink(name);
 
-  const bytes = storedBytes(child);
-  const totalBytes = storedBytes(total);
-  const shareCell = [meter(bytes, totalBytes), `${Math.round(100 * bytes / totalBytes)} %`];
-
+  const shareCell = share(storedBytes(child), storedBytes(total));
   const { keys: keyCount, live_bytes: liveBytes, history_bytes: historyBytes } = child;
   return [nameCell, shareCell, count(keyCount), size(liveBytes), size(historyBytes)];
 }
@@ -361,7 +371,10 @@ function alarmsView() {
 async function alarmList() {
   const { alarms = [] } = await liveCall("maintenance/alarm", { action: "GET" });
 
-  const rows = alarms.map(({ memberID = 0, alarm }) => [nameOf(memberID), alarm, ALARMS[alarm]]);
+  // NOSPACE is the only alarm that a member raises.
+  const remedy = status()?.topics_fill_quota ? "Consume or delete large topics" : "Delete keys";
+  const meaning = `The member has no space for new data. ${remedy}, or add space.`;
+  const rows = alarms.map(({ memberID = 0, alarm }) => [nameOf(memberID), alarm, meaning]);
   return table(["Member", "Alarm", "Meaning"], rows, "No alarm is active.");
 }
 
@@ -401,7 +414,7 @@ const VIEWS = {
   keys,
   leases: leasesView,
   locks: locksView,
-  topics: topicsView,
+  topics,
   users: usersView,
   usage: usageView,
   alarms: alarmsView,

@@ -14,6 +14,9 @@ const RATE_SPAN = 1_000;
 /** The number of events that are kept. */
 const EVENTS_MAX = 50;
 
+/** The number of warnings about topics in the banner. */
+const TOPIC_WARNINGS_MAX = 3;
+
 /** Returns a member's role in lower case, or `down` if the member is unreachable. */
 export function roleOf(member) {
   return member.status ? member.status.role.toLowerCase() : "down";
@@ -136,6 +139,14 @@ export class Model {
     return [...new Set(problems)];
   }
 
+  /** Returns the leader's most urgent warnings about the topics that the visitor may read. */
+  topicWarnings() {
+    const warnings = this.#currentLeader()?.status.topic_warnings ?? [];
+    const texts = warnings.slice(0, TOPIC_WARNINGS_MAX).map(({ text }) => text);
+    if (warnings.length > texts.length) texts.push("'quorate doctor' lists further warnings.");
+    return texts;
+  }
+
   /** Describes the backup, if a member has one: `{ words, leader, isStopped }`. */
   backup() {
     const hasBackup = this.answered && this.view.members.some((member) => member.status?.backup);
@@ -173,6 +184,12 @@ export class Model {
 
     const leads = `${leader.name} leads in term ${leader.status.term}.`;
     const faults = memberFaults(members, leader);
+
+    // A follower's full disk stops only that member, so the leader's report decides.
+    if (leader.status.rejects_writes) {
+      const why = ["There is no space for new data.", leads, ...faults].join(" ");
+      return { health: "lost", word: "Writes fail", why };
+    }
 
     // The banner has separate lines for the problems and the backup, so `why` omits them.
     const hasProblems = this.problems().length > 0 || this.backup()?.isStopped;

@@ -1,6 +1,6 @@
 // The parts of a page. Data becomes text nodes only, so a key or a value can never run as script.
 
-import { PAGE, bytesOf, page, printable } from "./api.js";
+import { PAGE, bytesOf, encode, page, printable } from "./api.js";
 
 /** The event handlers that `patch` copies. They are properties, and have no attributes. */
 const HANDLERS = ["onclick", "onsubmit", "onkeydown"];
@@ -172,6 +172,12 @@ export const meter = (value, max) => element("progress", { max, value, ariaHidde
 export function leaseLink(id) {
   const lease = BigInt.asUintN(64, BigInt(id)).toString(16);
   return link(address("leases", { lease }), code(lease));
+}
+
+/** Returns a link to a topic. Unlike a key, its name is a text. */
+export function topicLink(name) {
+  const topic = encode(name);
+  return link(address("topics", { topic }), code(topic));
 }
 
 /** Returns a section with the result of `load`, or with its error. */
