@@ -131,6 +131,6 @@ pub mod message {
     pub use quorate_proto::v1::{
         Claim, DeadLetter, FinalizeResponse, ListTopicsResponse, Load, Lock as LockStatus,
         LocksResponse, Message, MessageState, PrefixUsage, RedriveResponse, SlowWatcher,
-        TimesResponse, TopResponse, Topic, TopicSettings, UsageResponse,
+        QuotaUsage, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage, UsageResponse,
     };
 }
