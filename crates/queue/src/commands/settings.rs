@@ -16,7 +16,9 @@ impl State {
         &mut self,
         request: &CreateTopicRequest,
     ) -> Result<CreateTopicResponse, Error> {
-        let changes = request.settings.as_ref();
+        // Empty settings must not end the hash and the format of cluster version 0.2.
+        let no_changes = TopicSettings::default();
+        let changes = request.settings.as_ref().filter(|changes| **changes != no_changes);
         check::settings(&request.topic, changes)?;
         if self.find(&request.topic).is_ok() {
             return Err(Error::Exists);
