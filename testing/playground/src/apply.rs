@@ -404,8 +404,8 @@ fn request(words: &[String]) -> Request<Command, Query> {
     let operation = match word(0).as_str() {
         "put" => Operation::Put(PutRequest { key, value, ..Default::default() }),
         "del" => Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-        "create" => Operation::CreateTopic(CreateTopicRequest { topic }),
-        "send" => Operation::Append(AppendRequest { topic, messages: vec![value] }),
+        "create" => Operation::CreateTopic(CreateTopicRequest { topic, settings: None }),
+        "send" => Operation::Append(AppendRequest { topic, messages: vec![value], delay_ms: 0 }),
         "take" => Operation::Take(TakeRequest { topic, max: 1, ack_within_ms: 0 }),
         _ => return Request::Query(range(RangeRequest { key, ..Default::default() })),
     };

@@ -124,6 +124,7 @@ fn settings(members: usize) -> Settings {
         clock_fastest: NORMAL_RATE,
         cut_is_noticed: false,
         coordination: false,
+        jobs: false,
         all_requests: false,
         users: false,
         key_bytes: 0,

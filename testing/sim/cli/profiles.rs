@@ -19,6 +19,7 @@ pub(crate) fn text() -> String {
         Profile::Leases,
         Profile::LeaseDrift,
         Profile::Coordination,
+        Profile::Jobs,
         Profile::Backup,
     ];
     for profile in profiles {
@@ -51,6 +52,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Leases => "lease reads, with clock drift up to the configured limit",
         Profile::LeaseDrift => "lease reads, with drift above the limit; causes stale reads",
         Profile::Coordination => "like standard, but every run has watchers, leases and locks",
+        Profile::Jobs => "like coordination, with delays, dead letters and transactions of topics",
         Profile::Backup => "only the continuous backup: its target, its clocks and its restores",
         Profile::Only(kind) => kind.about(),
     }

@@ -71,9 +71,13 @@ impl BatchReport<'_> {
     fn situations(&self) -> String {
         let has_locks = matches!(
             self.batch.profile,
-            Profile::Standard | Profile::Mixed | Profile::Coordination
+            Profile::Standard | Profile::Mixed | Profile::Coordination | Profile::Jobs
         );
-        let is_relevant = |mark: &Mark| has_locks || !mark.needs_coordination();
+        let has_jobs = self.batch.profile == Profile::Jobs;
+        let is_relevant = |mark: &Mark| {
+            (has_locks || !mark.needs_coordination()) && (has_jobs || !mark.needs_jobs())
+        };
+
         let missing: Vec<_> = self.summary.marks.missing().filter(is_relevant).collect();
         let all = Mark::ALL.iter().copied().filter(is_relevant).count();
 
@@ -95,6 +99,7 @@ impl BatchReport<'_> {
             | Profile::Leases
             | Profile::LeaseDrift
             | Profile::Coordination
+            | Profile::Jobs
             | Profile::Backup
             | Profile::Only(_) => "not covered:\n",
         };

@@ -193,8 +193,8 @@ impl Cluster {
         let topic = "jobs".to_owned();
         let operation = match world.below(10) {
             0 => DeleteRangeRequest { key, ..Default::default() }.into_operation(),
-            1 => CreateTopicRequest { topic }.into_operation(),
-            2 => AppendRequest { topic, messages: vec![value] }.into_operation(),
+            1 => CreateTopicRequest { topic, settings: None }.into_operation(),
+            2 => AppendRequest { topic, messages: vec![value], delay_ms: 0 }.into_operation(),
             _ => PutRequest { key, value, ..Default::default() }.into_operation(),
         };
 

@@ -1,4 +1,5 @@
-//! Watchers, leases and locks, which replace the usual clients in the `coordination` profile.
+//! Watchers, leases, locks and jobs, which replace the usual clients in the profiles `coordination`
+//! and `jobs`.
 //!
 //! These clients keep state at the members, so they cannot be a [`Workload`](crate::Workload). They
 //! are tasks that run at frequent ticks, and use the production watch streams, background
@@ -7,9 +8,9 @@
 //!
 //! A [`Model`] applies the log before any task runs, so it is never behind a member.
 
-mod deliveries;
 mod exclusion;
 mod holder;
+mod jobs;
 mod lifetimes;
 mod model;
 mod requests;
@@ -26,8 +27,10 @@ use self::model::{Model, Proposal};
 use self::server::Server;
 pub(crate) use self::server::{Process, Requests};
 use self::watcher::WatchClient;
+use crate::checkers::Applied;
 use crate::runner::{Mark, Marks, Trace};
 use crate::schedule::{Random, Settings, wide};
+use crate::workloads::topics::rules_of;
 use crate::world::{SECOND, Time};
 
 /// The mean time between two ticks.
@@ -69,11 +72,20 @@ pub(crate) struct Call {
     pub(crate) operation: Operation,
     /// The member whose background task proposes the operation. The others come from clients.
     pub(crate) proposal: Option<Proposal>,
+    /// The facts that a proposer adds to an operation with appends.
+    pub(crate) for_topics: quorate_queue::Proposal,
     /// The reply, if it arrived in time.
     pub(crate) reply: Option<Reply>,
     /// The token of the claim that the operation withdraws, if any.
     withdraws: Option<i64>,
     sent: Moment,
+}
+
+impl Call {
+    fn new(operation: Operation, sent: Moment) -> Self {
+        let for_topics = quorate_queue::Proposal::default();
+        Self { operation, proposal: None, for_topics, reply: None, withdraws: None, sent }
+    }
 }
 
 impl Coordination {
@@ -91,7 +103,7 @@ impl Coordination {
             quota,
             retention,
             compacts_early: Random::new(seed, 54).below(2) == 0,
-            now: Moment { at: 0, clocks: vec![0; settings.all()] },
+            now: Moment { at: 0, clocks: vec![0; settings.all()], fastest: 0 },
             is_closing: false,
             servers: (0..settings.all()).map(|_| Server::default()).collect(),
             calls: Vec::new(),
@@ -134,17 +146,26 @@ impl Coordination {
     }
 
     /// Applies the next command of the log to the model, and checks its reply.
-    pub(crate) fn on_applied(&mut self, index: u64, term: u64, call: usize, reply: Option<&Reply>) {
+    pub(crate) fn on_applied(
+        &mut self,
+        index: u64,
+        applied: &Applied,
+        call: usize,
+        reply: Option<&Reply>,
+    ) {
         let Cluster { model, calls, marks, now, .. } = &mut self.cluster;
         model.index = index;
-        model.term = term;
+        model.term = applied.term.value();
         model.now = now.at;
+        model.jobs.now = now.fastest;
+        model.jobs.model.rules = rules_of(applied.version);
         model.apply(&calls[call], reply, marks);
     }
 
     /// Runs all tasks that are due. Returns the time of the next tick.
     pub(crate) fn tick(&mut self, trace: &mut Trace) -> Time {
         let cluster = &mut self.cluster;
+        cluster.model.jobs.now = cluster.now.fastest;
         for member in 0..cluster.servers.len() {
             server::tick(cluster, member, trace);
         }
@@ -170,6 +191,7 @@ impl Coordination {
             self.write_at = cluster.now.at + cluster.random.exponential(interval);
 
             let operation = match cluster.random.below(10) {
+                0..7 if cluster.settings.jobs => return jobs::call_random(cluster),
                 0 => requests::random_message(cluster),
                 _ => requests::random_write(cluster),
             };
@@ -181,12 +203,12 @@ impl Coordination {
     pub(crate) fn unfinished(&self) -> Option<String> {
         let model = &self.cluster.model;
         let lease = model.leases.ids().map(|id| format!("lease {id} has not ended"));
-        let delivery = model.deliveries.in_flight().map(|id| format!("delivery {id} is in flight"));
+        let message = model.jobs.unfinished();
         let running = (1..).zip(&self.cluster.servers).filter(|(_, it)| it.process.is_some());
         let alarms = running.filter(|(id, _)| model.alarms.contains(id));
         let alarms = alarms.map(|(id, _)| format!("member {id} has not cleared its alarm"));
 
-        let unfinished = lease.chain(delivery).chain(alarms).next();
+        let unfinished = lease.chain(message).chain(alarms).next();
         unfinished.or_else(|| self.watchers.iter().find_map(|watcher| watcher.unfinished(model)))
     }
 }
@@ -195,8 +217,7 @@ impl Cluster {
     /// Sends a command, and returns its operation number.
     fn call(&mut self, operation: Operation) -> usize {
         self.open.push(self.calls.len());
-        let sent = self.now.clone();
-        self.calls.push(Call { operation, proposal: None, reply: None, withdraws: None, sent });
+        self.calls.push(Call::new(operation, self.now.clone()));
         self.calls.len() - 1
     }
 

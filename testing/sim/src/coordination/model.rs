@@ -12,11 +12,12 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::lessor::Expiry;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
+use quorate_proto::v1::{TransactRequest, TransactResponse};
 use quorate_state::{Entry, Error as StateError, Operation, Reply, Response};
 use quorate_store::{Error, Reader};
 
-use super::deliveries::Deliveries;
 use super::exclusion::Exclusion;
+use super::jobs::Jobs;
 use super::lifetimes::{End, Lifetimes};
 use super::requests::{GUARDED, LOCK, range};
 use super::{Call, Moment};
@@ -33,7 +34,7 @@ pub(super) struct Model {
     pub(super) compacted: i64,
     pub(super) leases: Lifetimes,
     pub(super) lock: Exclusion,
-    pub(super) deliveries: Deliveries,
+    pub(super) jobs: Jobs,
     /// The members that have raised an alarm.
     pub(super) alarms: BTreeSet<u64>,
     /// The history that automatic compaction must retain.
@@ -82,7 +83,9 @@ impl Answer {
             Ok(Response::Compact(compact)) => compact.header,
             Ok(Response::LeaseGrant(grant)) => grant.header,
             Ok(Response::LeaseRevoke(revoke)) => revoke.header,
-            Ok(Response::Txn(txn)) => {
+            Ok(
+                Response::Txn(txn) | Response::Transact(TransactResponse { txn: Some(txn), .. }),
+            ) => {
                 answer.has_failed = !txn.succeeded;
                 for operation in txn.responses {
                     if let Some(OpResponse::ResponseRange(range)) = operation.response {
@@ -116,6 +119,11 @@ impl Model {
         i64::try_from(self.history.len()).expect("revisions are few") - 1
     }
 
+    /// Returns the revision of the last change to a key, or 0 if the key is absent.
+    pub(super) fn mod_revision(&self, key: &Bytes) -> i64 {
+        self.pairs.get(key).map_or(0, |pair| pair.mod_revision)
+    }
+
     /// Returns the events of a revision that exists.
     pub(super) fn events(&self, revision: i64) -> &[Event] {
         &self.history[usize::try_from(revision).expect("a revision is positive")]
@@ -127,7 +135,7 @@ impl Model {
         let result = if is_full {
             Err(StateError::NoSpace)
         } else {
-            self.execute(call, marks).map_err(StateError::Store)
+            self.execute(call, reply, marks).map_err(StateError::Store)
         };
 
         self.finish_revision();
@@ -172,9 +180,35 @@ impl Model {
         );
     }
 
-    fn execute(&mut self, call: &Call, marks: &mut Marks) -> Result<Answer, Error> {
+    fn execute(
+        &mut self,
+        call: &Call,
+        reply: Option<&Reply>,
+        marks: &mut Marks,
+    ) -> Result<Answer, Error> {
         let mut answer = Answer::default();
         match (&call.operation, call.proposal) {
+            (
+                Operation::CreateTopic(_)
+                | Operation::UpdateTopic(_)
+                | Operation::DeleteTopic(_)
+                | Operation::Append(_)
+                | Operation::Take(_)
+                | Operation::Ack(_)
+                | Operation::Extend(_)
+                | Operation::Nack(_)
+                | Operation::Redrive(_)
+                | Operation::Redeliver(_)
+                | Operation::Tick(_),
+                _,
+            ) => self.jobs.apply(call, true, reply, marks),
+            (Operation::Transact(request @ TransactRequest { txn: Some(txn), .. }), None) => {
+                // If either part fails, the other one has no effect.
+                if self.jobs.can_transact(call, request) {
+                    answer = self.txn(txn)?;
+                }
+                self.jobs.apply(call, !answer.has_failed, reply, marks);
+            }
             (operation, Some(proposal)) => self.decide(operation, proposal, &call.sent, marks)?,
             (Operation::Put(put), None) => {
                 self.check_lease(put.lease)?;
@@ -193,14 +227,6 @@ impl Model {
             (Operation::LeaseRevoke(revoke), None) => {
                 self.check_lease(revoke.id)?;
                 self.end_lease(revoke.id, None);
-            }
-            (Operation::CreateTopic(_), None) => self.deliveries.has_topic = true,
-            (Operation::Append(_), None) => self.deliveries.append(),
-            (Operation::Take(take), None) => {
-                self.deliveries.take(&call.sent, take.ack_within_ms * 1000);
-            }
-            (Operation::Ack(ack), None) => {
-                ack.deliveries.iter().for_each(|delivery| self.deliveries.ack(*delivery));
             }
             (operation, None) => unreachable!("no client sends {operation:?}"),
         }
@@ -221,13 +247,6 @@ impl Model {
         let number = proposal.member + 1;
         match operation {
             Operation::Expire(expiry) => self.expire(expiry, proposal, moment, marks),
-            Operation::Redeliver(due) => {
-                for delivery in &due.deliveries {
-                    if self.deliveries.redeliver(*delivery, member, moment) {
-                        marks.hit(Mark::TimerRedelivered);
-                    }
-                }
-            }
             Operation::Compact(CompactionRequest { revision, .. }) if proposal.may_be_early => {
                 self.compact(*revision)?;
                 marks.hit(Mark::CompactedEarly);

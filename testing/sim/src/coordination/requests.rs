@@ -67,18 +67,18 @@ pub(super) fn random_write(cluster: &mut Cluster) -> Operation {
 /// Returns an operation on the topic. Most deliveries are never acknowledged.
 pub(super) fn random_message(cluster: &mut Cluster) -> Operation {
     let topic = "t0".to_owned();
-    let model = &cluster.model.deliveries;
-    if !model.has_topic {
-        return Operation::CreateTopic(CreateTopicRequest { topic });
+    let jobs = &cluster.model.jobs;
+    if !jobs.model.has_topic(&topic) {
+        return Operation::CreateTopic(CreateTopicRequest { topic, settings: None });
     }
 
     match cluster.random.below(4) {
         0 => {
             let body = [wide(cluster.calls.len()), 0].map(u64::to_le_bytes).concat();
-            Operation::Append(AppendRequest { topic, messages: vec![body.into()] })
+            Operation::Append(AppendRequest { topic, messages: vec![body.into()], delay_ms: 0 })
         }
-        1 if model.in_flight().next().is_some() => {
-            Operation::Ack(AckRequest { topic, deliveries: model.in_flight().take(1).collect() })
+        1 if jobs.in_flight().next().is_some() => {
+            Operation::Ack(AckRequest { topic, deliveries: jobs.in_flight().take(1).collect() })
         }
         _ => {
             let ack_within_ms = cluster.random.magnitude(10, 3000);
@@ -113,7 +113,7 @@ pub(super) fn random_watch(cluster: &mut Cluster) -> WatchCreateRequest {
     }
 }
 
-fn random_put(cluster: &mut Cluster, value_bytes: usize) -> PutRequest {
+pub(super) fn random_put(cluster: &mut Cluster, value_bytes: usize) -> PutRequest {
     let mut value = wide(cluster.calls.len()).to_le_bytes().to_vec();
     value.resize(value_bytes, 0x5a);
     let lease = cluster.model.leases.ids().nth(cluster.random.index(16)).unwrap_or(0);
@@ -121,7 +121,7 @@ fn random_put(cluster: &mut Cluster, value_bytes: usize) -> PutRequest {
 }
 
 /// Returns a key. Binary numbers make many keys prefixes of others.
-fn random_key(cluster: &mut Cluster) -> String {
+pub(super) fn random_key(cluster: &mut Cluster) -> String {
     format!("k{:b}", cluster.random.below(cluster.settings.keys.into()))
 }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::lessor::TimerQuery;
+use quorate_queue::Schedule;
 use quorate_raft::ReadTicket;
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
     Step, Task, TimerRound, Usage,
 };
-use quorate_state::{Alarms, Operation, ServerState};
+use quorate_state::{Alarms, Operation, ServerState, Ticker};
 use quorate_store::{Lessor, Reader};
 
 use super::requests::{grant, revoke};
@@ -45,8 +46,10 @@ pub(crate) struct Server {
     runners: Vec<Runner>,
     rounds: Vec<Round>,
     dispatch_at: Time,
-    /// The last delivery that has woken the tasks.
-    last_delivery: u64,
+    /// The last timer of a delivery that has woken the tasks.
+    last_timer: u64,
+    /// The schedule of the topics at the last tick.
+    schedule: Option<Schedule>,
 }
 
 /// The work that a member's tasks request from its replica, which starts it after the tick.
@@ -127,6 +130,9 @@ impl Server {
         if let Some(mode) = mode {
             tasks.push(Box::new(Compaction::new(mode)));
         }
+        if cluster.settings.jobs {
+            tasks.push(Box::new(Ticker::default()));
+        }
 
         let runner = |task| Runner {
             task,
@@ -161,6 +167,20 @@ impl Server {
         &self.state().store
     }
 
+    /// Returns whether the observer of the topics would have woken the tasks since the last call.
+    fn observe_topics(&mut self) -> bool {
+        let timers = self.state().topics.timers_after(self.last_timer);
+        self.last_timer = timers.last().map_or(self.last_timer, |(timer, _)| *timer);
+
+        // The observer promises no call for a tick that is due later than before.
+        let schedule = self.state().topics.schedule();
+        let due_ms = |schedule: Schedule| schedule.due_ms.unwrap_or(u64::MAX);
+        let before = self.schedule.replace(schedule).unwrap_or(schedule);
+        let is_rescheduled = schedule.clock != before.clock || due_ms(schedule) < due_ms(before);
+
+        is_rescheduled || !timers.is_empty()
+    }
+
     fn begin_read(&mut self) -> usize {
         self.requests.read = true;
         self.reads.tickets.len()
@@ -179,6 +199,7 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
 
     if cluster.model.index <= process.applied && cluster.every(SECOND / 5) {
         cluster.model.check_state(member, server.reader());
+        cluster.model.jobs.check_state(member, &server.state().topics);
     }
 
     if server.dispatch_at <= cluster.now.at {
@@ -214,12 +235,11 @@ struct Tasks<'a> {
 impl Tasks<'_> {
     /// Lets each background task take at most one step.
     fn run(&mut self) {
-        let delivered = self.server.state().topics.deliveries_after(self.server.last_delivery);
-        self.server.last_delivery = delivered.last().map_or(self.server.last_delivery, |it| it.0);
+        let is_woken = self.server.observe_topics();
 
         let mut runners = std::mem::take(&mut self.server.runners);
         for runner in &mut runners {
-            if !delivered.is_empty() && matches!(runner.wait, Wait::Sleep(_)) {
+            if is_woken && matches!(runner.wait, Wait::Sleep(_)) {
                 runner.wait = Wait::Finished(Event::Woken);
             }
             let Some(event) = self.poll(runner) else { continue };

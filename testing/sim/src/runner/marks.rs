@@ -278,7 +278,7 @@ marks! {
     Acknowledged = "a consumer acknowledged its deliveries",
     AckTooLate = "an acknowledgement named a delivery that was not in flight",
     DeliveredAgain = "a message was delivered again",
-    // Watchers, leases and locks. These marks must be the last ones.
+    // Watchers, leases and locks. Only the marks of jobs may follow these.
     WatchEvents = "a watcher received events",
     WatchReplayed = "a watcher was behind the recent changes",
     WatchResumed = "a watcher resumed on a new stream",
@@ -304,13 +304,29 @@ marks! {
     TimerCompacted = "a leader compacted the history automatically",
     CompactedEarly = "a member compacted the history early to fit its quota",
     QuotaFreed = "a background task cleared the alarm of a quota",
+    // Jobs. These marks must be the last ones.
+    DelayEnded = "a tick ended the delay of a message",
+    AgeExceeded = "a message exceeded the maximum age of its topic",
+    Extended = "a worker extended its deliveries",
+    GivenBack = "a worker gave its deliveries back",
+    Redriven = "dead letters returned to their topic",
+    Transacted = "a transaction over keys and topics sent messages",
+    TransactionTooLate = "a transaction failed because its delivery was no longer valid",
+    TopicFull = "the limit of a topic rejected messages",
+    TopicsFull = "the space that all topics share rejected messages",
 }
 
 impl Mark {
     /// Returns whether only runs with watchers, leases and locks can reach the mark.
     #[must_use]
     pub fn needs_coordination(self) -> bool {
-        Self::WatchEvents <= self
+        Self::WatchEvents <= self && !self.needs_jobs()
+    }
+
+    /// Returns whether only the profile `jobs` can reach the mark.
+    #[must_use]
+    pub fn needs_jobs(self) -> bool {
+        Self::DelayEnded <= self
     }
 }
 

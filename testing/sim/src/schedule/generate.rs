@@ -132,7 +132,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
     // In some runs, values are large enough that a log record spans several disk sectors.
     let value_bytes =
         if random.below(8) == 0 { random.between(300, 2000) } else { random.magnitude(8, 200) };
-    let coordination = *profile == Profile::Coordination;
+    let coordination = matches!(profile, Profile::Coordination | Profile::Jobs);
 
     Settings {
         members: profile.members(random),
@@ -176,6 +176,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         clock_fastest: NORMAL_RATE,
         cut_is_noticed: false,
         coordination,
+        jobs: *profile == Profile::Jobs,
         all_requests: false,
         users: false,
         key_bytes: 0,

@@ -99,7 +99,9 @@ pub(crate) fn draw_lease(
     let is_leased = random.below(4) == 0;
     let is_noticed = random.below(2) == 0;
     let keeps_bound = match profile {
-        Profile::Standard | Profile::Mixed | Profile::Coordination if is_leased => true,
+        Profile::Standard | Profile::Mixed | Profile::Coordination | Profile::Jobs if is_leased => {
+            true
+        }
         Profile::Leases => true,
         Profile::LeaseDrift => false,
         Profile::Standard
@@ -107,6 +109,7 @@ pub(crate) fn draw_lease(
         | Profile::Calm
         | Profile::Storm
         | Profile::Coordination
+        | Profile::Jobs
         | Profile::Backup
         | Profile::Only(_) => {
             return Clocks::Any;

@@ -143,6 +143,9 @@ pub struct Settings {
     /// If true, the clients of the server's workload use watches, leases and locks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub coordination: bool,
+    /// If true, the clients of such a run also use every operation on topics.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub jobs: bool,
     /// If true, those clients use every option of etcd's KV API, and also send invalid requests.
     pub all_requests: bool,
     /// If true, those clients also change users, roles and alarms, and act as those users.

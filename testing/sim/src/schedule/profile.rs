@@ -26,6 +26,8 @@ pub enum Profile {
     /// Every run has watches, leases and locks, which only some runs of `Standard` have. Leaders
     /// also change more often.
     Coordination,
+    /// Like `Coordination`, but most requests are those of producers and workers.
+    Jobs,
     /// The simulation of a continuous backup, with which each run of `Standard` also begins. The
     /// main simulation is calm and short.
     Backup,
@@ -50,10 +52,9 @@ impl Profile {
     #[must_use]
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
-        ["standard", "mixed", "calm", "storm", "leases", "lease-drift", "coordination", "backup"]
-            .into_iter()
-            .chain(kinds)
-            .collect()
+        let general = ["standard", "mixed", "calm", "storm"];
+        let focused = ["leases", "lease-drift", "coordination", "jobs", "backup"];
+        general.into_iter().chain(focused).chain(kinds).collect()
     }
 
     /// Returns the name of the profile.
@@ -67,6 +68,7 @@ impl Profile {
             Self::Leases => "leases".to_owned(),
             Self::LeaseDrift => "lease-drift".to_owned(),
             Self::Coordination => "coordination".to_owned(),
+            Self::Jobs => "jobs".to_owned(),
             Self::Backup => "backup".to_owned(),
             Self::Only(kind) => kind.name().to_owned(),
         }
@@ -103,6 +105,7 @@ impl Profile {
                 random.between(20, 100)
             }
             Self::Coordination => Self::Standard.intensity(kind, random),
+            Self::Jobs => Self::Coordination.intensity(kind, random),
             Self::Calm | Self::Backup => 0,
             Self::Storm => 100,
             Self::Leases | Self::LeaseDrift => leases::intensity(kind, random),
@@ -131,6 +134,7 @@ impl Profile {
             | Self::Leases
             | Self::LeaseDrift
             | Self::Coordination
+            | Self::Jobs
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
             Self::Backup => 3,
@@ -147,6 +151,7 @@ impl Profile {
             | Self::Leases
             | Self::LeaseDrift
             | Self::Coordination
+            | Self::Jobs
             | Self::Only(_) => 60 * SECOND,
             Self::Backup => SECOND,
         }
@@ -166,6 +171,7 @@ impl FromStr for Profile {
             "lease-drift" => Ok(Self::LeaseDrift),
             "backup" => Ok(Self::Backup),
             "coordination" => Ok(Self::Coordination),
+            "jobs" => Ok(Self::Jobs),
             _ => match name.parse() {
                 Ok(kind) => Ok(Self::Only(kind)),
                 Err(()) => Err(UnknownProfile(name.to_owned())),

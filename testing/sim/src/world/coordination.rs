@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_log::MemDisk;
+use quorate_queue::Proposal;
 use quorate_raft::Instant;
 use quorate_replica::Replica;
 use quorate_state::tasks::MemberHealth;
@@ -34,10 +35,10 @@ impl<W: Workload> World<W> {
         };
 
         let cluster = &mut coordination.cluster;
-        cluster.now.at = self.now;
+        let clocks = self.members.iter().map(|here| here.clock.monotonic(self.now));
+        cluster.now.advance(self.now, clocks);
         cluster.is_closing = self.is_closing;
         for (member, here) in self.members.iter().enumerate() {
-            cluster.now.clocks[member] = here.clock.monotonic(self.now);
             // An isolated leader with a stopped clock would retry its expiry forever.
             let is_ignored = self.is_closing
                 && self.healing.as_ref().is_some_and(|healing| !healing.members.contains(&member));
@@ -64,7 +65,7 @@ impl<W: Workload> World<W> {
         for (index, applied) in log.effects_after(coordination.applied()) {
             let call = usize::try_from(applied.operation).expect("operations are few");
             let reply = log.reply_to(call).map(access.reply);
-            coordination.on_applied(index, applied.term.value(), call, reply);
+            coordination.on_applied(index, applied, call, reply);
         }
     }
 
@@ -74,7 +75,8 @@ impl<W: Workload> World<W> {
         let settings = &self.schedule.settings;
         let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
         let principal = call.proposal.map_or(Principal::Anonymous, |_| Principal::System);
-        let entry = Entry { principal, ..call.operation.clone().into() };
+        let Proposal { time, usage_max: topics_usage_max } = call.for_topics;
+        let entry = Entry { principal, time, topics_usage_max, ..call.operation.clone().into() };
         let request = Request::Command((W::SERVER?.command)(entry));
         let client = operation % self.clients.count();
 

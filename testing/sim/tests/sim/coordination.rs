@@ -1,4 +1,4 @@
-//! Watchers, leases and locks under faults.
+//! Watchers, leases, locks and jobs under faults.
 
 use std::iter::once;
 
@@ -16,6 +16,27 @@ fn watchers_leases_and_locks_reach_all_their_situations() {
         let seed = seeds.next().unwrap_or_else(|| panic!("never: {}", missing.name()));
         marks.merge(&run_all(once(Schedule::generate(&Profile::Coordination, seed, None))));
     }
+}
+
+#[test]
+fn jobs_reach_all_their_situations() {
+    let mut marks = Marks::default();
+    let mut seeds = 1..=20;
+    loop {
+        let Some(missing) = marks.missing().find(|mark| mark.needs_jobs()) else { break };
+        let seed = seeds.next().unwrap_or_else(|| panic!("never: {}", missing.name()));
+        marks.merge(&run_all(once(Schedule::generate(&Profile::Jobs, seed, None))));
+    }
+}
+
+#[test]
+fn jobs_survive_an_upgrade_among_all_other_faults() {
+    run_all((1..=3).map(|seed| {
+        let mut schedule = Schedule::generate(&Profile::Storm, seed, Some(12 * SECOND));
+        schedule.settings.coordination = true;
+        schedule.settings.jobs = true;
+        schedule
+    }));
 }
 
 #[test]

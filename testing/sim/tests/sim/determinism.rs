@@ -36,6 +36,7 @@ fn schedules() -> impl Iterator<Item = Schedule> {
         "wipe",
         "coordination",
         "backup",
+        "jobs",
     ];
     profiles.into_iter().zip(1..).flat_map(|(name, number)| {
         let profile = Profile::from_str(name).expect("a profile");

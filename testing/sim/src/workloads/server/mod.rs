@@ -36,6 +36,8 @@ pub struct ServerWorkload {
     /// The percentage of operations on topics, chosen at the first operation.
     topics_share: Option<u64>,
     users: Option<users::Generator>,
+    /// True in a run with jobs, whose own checks follow the log.
+    has_jobs: bool,
 }
 
 /// A log entry of the server.
@@ -111,6 +113,8 @@ impl Workload for ServerWorkload {
     });
 
     fn prepare(&mut self, settings: &Settings, seed: u64) {
+        self.has_jobs = settings.coordination && settings.jobs;
+
         let is_used = settings.all_requests && !settings.coordination;
         self.requests = is_used.then(|| (requests::Generator::default(), settings.limits));
 
@@ -209,7 +213,11 @@ impl Workload for ServerWorkload {
         }
     }
 
-    fn check(&self, History { operations, .. }: History<Self>) -> Result<(), String> {
+    fn check(&self, History { operations, versions, .. }: History<Self>) -> Result<(), String> {
+        if self.has_jobs {
+            return Ok(());
+        }
+
         topics::check_ledger(operations.iter().filter_map(of_topics))?;
         if self.requests.is_none() {
             store::check(&operations.iter().filter_map(of_store).collect::<Vec<_>>());
@@ -218,7 +226,15 @@ impl Workload for ServerWorkload {
         let mut order: Vec<_> = operations.iter().filter(|it| it.index.is_some()).collect();
         order.sort_by_key(|it| (it.index, !matches!(it.request, Request::Command(_))));
         let mut model = Model::new(self.requests.as_ref().map(|(_, it)| requests::Model::new(*it)));
-        order.into_iter().try_for_each(|operation| self.compare(&mut model, operation))
+
+        for operation in order {
+            let reached = versions.iter().rfind(|(first, _)| Some(*first) <= operation.index);
+            if let Some((_, version)) = reached {
+                model.set_version(*version);
+            }
+            self.compare(&mut model, operation)?;
+        }
+        Ok(())
     }
 
     fn mark(

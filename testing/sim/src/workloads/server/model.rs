@@ -10,11 +10,15 @@ use quorate_auth::TOPIC_PREFIX;
 use quorate_proto::entry::Empty;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use quorate_queue::Rules;
+use quorate_replica::Version;
 use quorate_state::{Cause, Entry, Error, Operation, Principal, Reply, Response};
 
 use super::{Answer, Query};
 use crate::workloads::users::{Mode, Need};
 use crate::workloads::{requests, topics, users};
+
+const ONLY_IN_JOBS: &str = "only runs with jobs have this operation, and they have another model";
 
 /// The state after some entries.
 #[derive(Debug, Default)]
@@ -38,6 +42,11 @@ impl Model {
         Self { store, ..Self::default() }
     }
 
+    /// Sets the cluster version of the following entries.
+    pub(super) fn set_version(&mut self, version: Version) {
+        self.topics.rules = topics::rules_of(version);
+    }
+
     /// Applies an entry, and returns the reply if the model knows it.
     pub(super) fn apply(&mut self, entry: &Entry) -> Option<Reply> {
         let Entry { principal, session, operation, .. } = entry;
@@ -51,7 +60,9 @@ impl Model {
 
         let reply = match access {
             Err(error) => Err(Error::Denied(error)),
-            Ok(()) if !self.alarms.is_empty() && adds_data(operation) => Err(Error::NoSpace),
+            Ok(()) if !self.alarms.is_empty() && adds_data(operation) => {
+                Err(self.error_during_alarm(operation))
+            }
             Ok(()) => self.execute(operation)?,
         };
 
@@ -90,7 +101,9 @@ impl Model {
             Query::Store(_, query) => {
                 Some(Answer::Store(self.store.as_mut()?.answer(query).into()))
             }
-            Query::Topics(_, query) => Some(Answer::Topics(self.topics.answer(query))),
+            Query::Topics(_, query) => {
+                Some(Answer::Topics(topics::expected_answer(&self.topics, query)))
+            }
             Query::Simple(_) | Query::Status => None,
         }
     }
@@ -114,6 +127,18 @@ impl Model {
         }
     }
 
+    /// Returns the error of an operation that an alarm rejects. From cluster version 0.3, a
+    /// consumer still learns that its topic exists.
+    fn error_during_alarm(&self, operation: &Operation) -> Error {
+        if let Operation::CreateTopic(create) = operation
+            && self.topics.rules == Rules::Version0_3
+            && self.topics.has_topic(&create.topic)
+        {
+            return Error::Queue(quorate_queue::Error::Exists);
+        }
+        Error::NoSpace
+    }
+
     fn execute(&mut self, operation: &Operation) -> Option<Reply> {
         match operation {
             Operation::Put(_)
@@ -134,8 +159,15 @@ impl Model {
             | Operation::TakeWait(_)
             | Operation::Ack(_)
             | Operation::Redeliver(_) => {
-                return Some(self.topics.apply(operation).map_err(Error::Queue));
+                let reply = topics::apply(&mut self.topics, operation, true);
+                return Some(reply.map_err(Error::Queue));
             }
+            Operation::UpdateTopic(_)
+            | Operation::Extend(_)
+            | Operation::Nack(_)
+            | Operation::Redrive(_)
+            | Operation::Transact(_)
+            | Operation::Tick(_) => unreachable!("{ONLY_IN_JOBS}"),
             Operation::Auth(command) => {
                 let command = command.try_into().expect("a client has built it");
                 if let Err(error) = self.users.apply(&command) {
@@ -186,6 +218,12 @@ impl Model {
             Operation::Take(request) | Operation::TakeWait(request) => {
                 of_topic(&request.topic, &[Mode::Read, Mode::Write])
             }
+            Operation::UpdateTopic(_)
+            | Operation::Extend(_)
+            | Operation::Nack(_)
+            | Operation::Redrive(_)
+            | Operation::Transact(_)
+            | Operation::Tick(_) => unreachable!("{ONLY_IN_JOBS}"),
             Operation::Compact(_)
             | Operation::Auth(_)
             | Operation::ActivateAlarm(_)

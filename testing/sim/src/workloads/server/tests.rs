@@ -41,8 +41,11 @@ fn check(entries: &[Entry], forge: impl Fn(&mut Reply)) -> Result<(), String> {
         outcome: Outcome::Returned { at, response: Response::Reply(reply) },
         index: Some(at),
     });
-    ServerWorkload::default()
-        .check(History { operations: operations.collect(), applied: Vec::new() })
+    ServerWorkload::default().check(History {
+        operations: operations.collect(),
+        applied: Vec::new(),
+        versions: Vec::new(),
+    })
 }
 
 /// Asserts that the real history passes, and that it fails with a forged last reply.
@@ -54,11 +57,12 @@ fn is_detected(entries: &[Entry], forge: impl Fn(&mut Reply)) {
 }
 
 fn create() -> Entry {
-    Entry::new(CreateTopicRequest { topic: "t".into() })
+    Entry::new(CreateTopicRequest { topic: "t".into(), settings: None })
 }
 
 fn append() -> Entry {
-    Entry::new(AppendRequest { topic: "t".into(), messages: vec!["a".into(), "b".into()] })
+    let messages = vec!["a".into(), "b".into()];
+    Entry::new(AppendRequest { topic: "t".into(), messages, delay_ms: 0 })
 }
 
 fn take(ack_within_ms: u64) -> Entry {

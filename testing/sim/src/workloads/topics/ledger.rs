@@ -72,8 +72,8 @@ mod tests {
 
     /// Checks an append of the message `a` at time 10, and takes of a body at a time.
     fn check(takes: &[(u64, &'static str, u32)]) -> Result<(), String> {
-        let append =
-            Operation::Append(AppendRequest { topic: "t".into(), messages: vec!["a".into()] });
+        let messages = vec!["a".into()];
+        let append = Operation::Append(AppendRequest { topic: "t".into(), messages, delay_ms: 0 });
         let take = Operation::Take(TakeRequest::default());
 
         let response = |&(at, body, delivery_count): &(u64, &'static str, u32)| {

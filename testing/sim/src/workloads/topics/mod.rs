@@ -1,25 +1,28 @@
 //! Producers and consumers of topics, with and without acknowledgements.
 //!
 //! Two independent checks show that topics lose no message, deliver none twice, and preserve the
-//! order: the [`ledger`] and the [`Model`].
+//! order: the [`ledger`] and the [`Model`]. The operations that need timers or keys have their own
+//! clients, in `coordination/jobs`.
 
 mod ledger;
 mod model;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_proto::entry::Empty;
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, Message, Redelivery,
-    TakeRequest, Topic,
+    TakeRequest, Topic, TransactResponse,
 };
-use quorate_queue::{Error, Topics};
-use quorate_state::{Operation, Response};
+use quorate_queue::{Error, Rules, Topics};
+use quorate_replica::Version;
+use quorate_state::{Operation, RELEASE_WITH_JOBS, Response};
 
 use crate::runner::Mark;
 use crate::schedule::Random;
 use crate::workload::{Request, Turn};
 
 pub(super) use ledger::{Call, check_ledger};
-pub(super) use model::Model;
+pub(crate) use model::{Model, Wait, WaitKind, all_messages};
 
 /// A query about topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,13 +81,13 @@ impl Generator {
         let ack_within_ms = random.below(2) * random.between(1, 1000);
 
         Request::Command(match random.below(100) {
-            0..7 => Operation::CreateTopic(CreateTopicRequest { topic }),
+            0..7 => Operation::CreateTopic(CreateTopicRequest { topic, settings: None }),
             7..9 => Operation::DeleteTopic(DeleteTopicRequest { topic }),
             9..38 => {
                 let message =
                     |position| message(turn.operation, position, turn.settings.value_bytes);
                 let messages = (0..random.between(1, BATCH_MAX)).map(message).collect();
-                Operation::Append(AppendRequest { topic, messages })
+                Operation::Append(AppendRequest { topic, messages, delay_ms: 0 })
             }
             38..62 => Operation::Take(TakeRequest { topic, max, ack_within_ms }),
             62..71 => Operation::TakeWait(TakeRequest { topic, max, ack_within_ms }),
@@ -143,6 +146,55 @@ pub(super) fn answer(topics: &Topics, query: &Query) -> Answer {
         Query::Length { topic } => Answer::Length(reader.length(topic)),
         Query::Peek { topic, max } => Answer::Peek(reader.peek(topic, *max)),
     }
+}
+
+/// Returns the model's answer to a query.
+pub(super) fn expected_answer(model: &Model, query: &Query) -> Answer {
+    match query {
+        Query::Topics => Answer::Topics(model.topics()),
+        Query::Length { topic } => Answer::Length(model.length(topic)),
+        Query::Peek { topic, max } => Answer::Peek(model.peek(topic, *max)),
+    }
+}
+
+/// Applies an operation to the model. `has_succeeded` is the result of the comparisons of a
+/// transaction, whose response lacks the part about keys.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no topic")]
+pub(crate) fn apply(
+    model: &mut Model,
+    operation: &Operation,
+    has_succeeded: bool,
+) -> Result<Response, Error> {
+    Ok(match operation {
+        Operation::CreateTopic(request) => Response::CreateTopic(model.create(request)?),
+        Operation::UpdateTopic(request) => Response::UpdateTopic(model.update(request)?),
+        Operation::DeleteTopic(request) => Response::DeleteTopic(model.delete(&request.topic)?),
+        Operation::Append(request) => Response::Append(model.append(request)?),
+        Operation::Take(request) => Response::Take(model.take(request)?),
+        Operation::TakeWait(request) => Response::TakeWait(model.take(request)?),
+        Operation::Ack(request) => Response::Ack(model.ack(request)?),
+        Operation::Extend(request) => Response::Extend(model.extend(request)?),
+        Operation::Nack(request) => Response::Nack(model.nack(request)?),
+        Operation::Redrive(request) => Response::Redrive(model.redrive(request)?),
+        Operation::Transact(request) => {
+            let appends = model.transact(request, has_succeeded)?;
+            Response::Transact(TransactResponse { txn: None, appends })
+        }
+        Operation::Redeliver(request) => {
+            model.redeliver(&request.deliveries);
+            Response::Done(Empty {})
+        }
+        Operation::Tick(tick) => {
+            model.tick(*tick);
+            Response::Done(Empty {})
+        }
+        _ => unreachable!("{operation:?} concerns no topic"),
+    })
+}
+
+/// Returns the rules of the topics in a cluster version.
+pub(crate) fn rules_of(version: Version) -> Rules {
+    if version.release < RELEASE_WITH_JOBS { Rules::Version0_2 } else { Rules::Version0_3 }
 }
 
 /// Returns the coverage mark for a response.

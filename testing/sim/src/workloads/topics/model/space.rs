@@ -1,0 +1,88 @@
+//! The limits on the space of topics.
+
+use quorate_proto::v1::AppendRequest;
+use quorate_queue::Error;
+
+use super::{Key, Model, number};
+
+/// The usage of an empty topic, and that of an empty message.
+const TOPIC_BYTES: u64 = 1024;
+const MESSAGE_BYTES: u64 = 192;
+
+/// The factor by which a topic without its own limit may exceed the free space.
+const FREE_SPACE_FACTOR: u64 = 7;
+
+/// The size of a topic.
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub(super) bytes: u64,
+    pub(super) usage: u64,
+}
+
+/// The effect of a command on one topic.
+struct Change {
+    before: Size,
+    after: Size,
+    max_bytes: Option<u64>,
+}
+
+impl Size {
+    /// Returns the size of a topic whose messages have these lengths.
+    pub(super) fn of(lengths: impl Iterator<Item = u64>) -> Self {
+        let mut size = Self { bytes: 0, usage: TOPIC_BYTES };
+        for length in lengths {
+            size.bytes += length;
+            size.usage += MESSAGE_BYTES + length;
+        }
+        size
+    }
+}
+
+impl Model {
+    /// Fails unless the topics have space for `appends` once `acknowledged` is gone.
+    pub(super) fn check_space(
+        &self,
+        appends: &[AppendRequest],
+        acknowledged: &[Key],
+    ) -> Result<(), Error> {
+        if !appends.iter().all(|append| self.has_topic(&append.topic)) {
+            return Err(Error::NotFound);
+        }
+
+        let change_of = |topic: &u64| self.change_of(*topic, appends, acknowledged);
+        let changes: Vec<_> = self.topics.keys().map(change_of).collect();
+        for Change { before, after, max_bytes } in &changes {
+            if before.bytes < after.bytes && max_bytes.is_some_and(|max| max < after.bytes) {
+                return Err(Error::TopicFull);
+            }
+        }
+
+        let usage_before: u64 = changes.iter().map(|change| change.before.usage).sum();
+        let usage_after: u64 = changes.iter().map(|change| change.after.usage).sum();
+        let usage_max = self.proposal.usage_max.filter(|_| usage_before < usage_after);
+        let Some(usage_max) = usage_max else { return Ok(()) };
+
+        let free = usage_max.checked_sub(usage_after).ok_or(Error::TopicsFull)?;
+        for Change { before, after, max_bytes } in &changes {
+            let is_greedy = before.usage < after.usage && free * FREE_SPACE_FACTOR < after.usage;
+            if is_greedy && max_bytes.is_none() {
+                return Err(Error::TopicsFull);
+            }
+        }
+        Ok(())
+    }
+
+    fn change_of(&self, created: u64, appends: &[AppendRequest], acknowledged: &[Key]) -> Change {
+        let topic = &self.topics[&created];
+        let kept = self.items_of(created).filter(|(key, _)| !acknowledged.contains(key));
+
+        let own = appends.iter().filter(|append| append.topic == topic.name);
+        let added = own.flat_map(|append| &append.messages).map(|body| number(body.len()));
+
+        Change {
+            before: Size::of(self.items_of(created).map(|(_, item)| item.bytes())),
+            after: Size::of(kept.map(|(_, item)| item.bytes()).chain(added)),
+            max_bytes: topic.settings.max_bytes,
+        }
+    }
+}
