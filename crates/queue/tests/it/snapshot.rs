@@ -1,19 +1,28 @@
-//! Tests of the snapshot format and of damaged snapshots.
+//! Tests of snapshot format 3, which is that of cluster version 0.2.
 
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, Redelivery, TakeRequest};
-use quorate_queue::{MAGIC, ReplyMode, RestoreError, Topics, load};
+use quorate_proto::v1::{
+    AppendRequest, CreateTopicRequest, Redelivery, TakeRequest, TopicSettings,
+};
+use quorate_queue::{Proposal, ReplyMode, RestoreError, Topics};
 
-use crate::command::Command;
+use crate::command::{Command, bytes_of as bytes, load_whole as restored};
 
 fn small() -> Topics {
     let mut topics = Topics::new();
     let append = |topic: &str, messages: &[&'static str]| {
         let messages = messages.iter().map(|message| (*message).into()).collect();
-        Command::Append(AppendRequest { topic: topic.into(), messages })
+        Command::Append(
+            AppendRequest { topic: topic.into(), messages, delay_ms: 0 },
+            Proposal::default(),
+        )
     };
     for command in [
-        Command::CreateTopic(CreateTopicRequest { topic: "later".into() }),
-        Command::CreateTopic(CreateTopicRequest { topic: "early".into() }),
+        Command::CreateTopic(CreateTopicRequest { topic: "later".into(), settings: None }),
+        // Empty settings need no newer format.
+        Command::CreateTopic(CreateTopicRequest {
+            topic: "early".into(),
+            settings: Some(TopicSettings::default()),
+        }),
         append("early", &["one", "", "three"]),
         append("later", &["x"]),
         Command::Take(TakeRequest { topic: "early".into(), max: 1, ack_within_ms: 0 }),
@@ -33,19 +42,6 @@ fn with_acks() -> Topics {
         command.apply(&mut topics, ReplyMode::NoReply);
     }
     topics
-}
-
-fn bytes(topics: &Topics) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    topics.snapshot().write_to(&mut bytes).unwrap();
-    bytes
-}
-
-fn restored(bytes: &[u8]) -> Result<Topics, RestoreError> {
-    let mut topics = Topics::new();
-    let mut rest = bytes.strip_prefix(&MAGIC).ok_or(RestoreError::Truncated)?;
-    topics.replace(load(&mut rest)?);
-    Ok(topics)
 }
 
 #[test]
@@ -136,7 +132,7 @@ fn declared_lengths_allocate_no_memory() {
 #[test]
 fn another_format_is_distinguished_from_damage() {
     let mut other = bytes(&small());
-    for version in [1, 2, 4] {
+    for version in [1, 2, 5] {
         other[8] = version;
         let error = restored(&other).unwrap_err();
         assert!(matches!(error, RestoreError::Incompatible { .. }), "{error}");

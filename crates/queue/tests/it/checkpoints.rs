@@ -1,0 +1,195 @@
+//! Tests of snapshot format 4: its bytes, its deltas and its damage.
+
+use quorate_proto::v1::{AppendRequest, RedriveRequest, TopicSettings};
+use quorate_queue::check::MESSAGES_MAX;
+use quorate_queue::{MAGIC, Proposal, RestoreError, Rules, Topics, load};
+
+use crate::command::{
+    batch, bytes_of, deliver, delta_of, head_of, load_checkpoint, load_whole, send, tick,
+    with_dead_letters, with_topic,
+};
+
+/// The head of [`sample`], after the hash. Later releases must read it, so it must never change.
+const HEAD: &[&[u8]] = &[
+    // The term of the last tick.
+    &[2, 0, 0, 0, 0, 0, 0, 0],
+    // The next topic, the last delivery, the revision, the clock and the number of topics.
+    &[3, 2, 5, 10, 2],
+    // The first topic: its name, its next ID and place, its settings, and its ages with one mark.
+    b"\x01\x01\0t",
+    &[5, 4, 1, 2, 0xe8, 7, 100],
+    &[0, 0, 1, 5, 10],
+    // Its runs: one message in flight, a waiting one and a delayed one.
+    &[1, 2, 3, 2, 9, 2, 1, 2],
+    &[1, 0, 0, 0, 0, 3, 0, 0],
+    &[1, 0, 2, 16, 0, 0, 0, 0],
+    &[0],
+    // The dead-letter topic, whose message still has a valid delivery.
+    b"\x02\x01\0d",
+    &[2, 2, 0, 0, 0, 0],
+    &[0, 0, 0],
+    &[1, 1, 0, 0, 0, 1, 0, 1],
+    &[0],
+];
+
+/// The contents of [`sample`]. Each has its ID, revision, time, origin and body.
+const CONTENTS: &[&[u8]] = &[
+    &[1],
+    &[2, 3, 7, 0, 1, b'b'],
+    &[3, 3, 7, 0, 1, b'c'],
+    &[4, 4, 7, 0, 1, b'e'],
+    &[0, 2],
+    &[1, 5, 7, 1, 1, 1, 0, 1, b'a'],
+    &[0, 0],
+];
+
+/// Returns topics with all settings, and with messages in all states.
+fn sample() -> Topics {
+    let settings =
+        TopicSettings { max_bytes: Some(100), max_age_ms: Some(1000), ..with_dead_letters(1) };
+    let mut topics = with_topic(settings);
+
+    for (bodies, delay_ms) in [(&["a", "b", "c"][..], 0), (&["e"][..], 5)] {
+        let messages = bodies.iter().map(|body| (*body).into()).collect();
+        let request = AppendRequest { topic: "t".into(), messages, delay_ms };
+        topics.append(&request, Proposal { time: Some(7), usage_max: None }).unwrap();
+    }
+
+    tick(&mut topics, 10);
+    deliver(&mut topics, 2);
+    topics.redeliver(&[1]);
+    topics
+}
+
+/// Returns the frozen head with its frame. `rest` precedes the end marker.
+fn framed(hash: u64, rest: &[u8]) -> Vec<u8> {
+    let content = [&hash.to_le_bytes()[..], &HEAD.concat(), rest, b"\nquoend\n"].concat();
+    let length = u64::try_from(content.len()).unwrap().to_le_bytes();
+    [&b"quorqu\r\n"[..], &4_u32.to_le_bytes(), &length, &content].concat()
+}
+
+/// Returns copies of `valid` in which one byte from `start` on is wrong.
+fn damaged_copies(valid: &[u8], start: usize) -> Vec<Vec<u8>> {
+    let mut copies = Vec::new();
+    for (at, was) in valid.iter().enumerate().skip(start) {
+        let flipped = (0..8).map(|bit| was ^ (1_u8 << bit));
+        for byte in flipped.chain([0, 0xff]).filter(|byte| byte != was) {
+            let mut copy = valid.to_vec();
+            copy[at] = byte;
+            copies.push(copy);
+        }
+    }
+    copies
+}
+
+/// Checks that topics with undetected damage still apply commands, and survive a snapshot.
+fn exercise(mut topics: Topics) {
+    topics.set_rules(Rules::Version0_3);
+    topics.redeliver(&[1, 2]);
+    for clock in [200, 5000] {
+        tick(&mut topics, clock);
+    }
+
+    for topic in topics.reader().topics() {
+        topics.redrive(&RedriveRequest { topic: topic.name, max: 0 }).unwrap();
+    }
+    assert_eq!(bytes_of(&load_whole(&bytes_of(&topics)).unwrap()), bytes_of(&topics));
+}
+
+#[test]
+fn the_bytes_are_those_that_are_described() {
+    let topics = sample();
+    let hash = topics.state_hash();
+    let whole = framed(hash, &[&[1][..], &CONTENTS.concat()].concat());
+    let head = framed(hash, &[0]);
+
+    assert_eq!(bytes_of(&topics), whole);
+    assert_eq!(head_of(&topics), head);
+    assert_eq!(delta_of(&topics, 0), CONTENTS.concat());
+
+    assert_eq!(bytes_of(&load_whole(&whole).unwrap()), whole);
+    assert_eq!(bytes_of(&load_checkpoint(&head, &[CONTENTS.concat()]).unwrap()), whole);
+}
+
+#[test]
+fn data_after_a_snapshot_is_left_unread() {
+    for topics in [Topics::new(), sample()] {
+        let bytes = [bytes_of(&topics), b"more".to_vec()].concat();
+        let mut rest = bytes.strip_prefix(&MAGIC).unwrap();
+
+        assert_eq!(load(&mut rest, Vec::new()).unwrap().status(), topics.status());
+        assert_eq!(rest, b"more");
+    }
+}
+
+#[test]
+fn every_damaged_byte_is_an_error_or_makes_other_topics() {
+    let head = head_of(&sample());
+    let delta = delta_of(&sample(), 0);
+
+    let wholes = damaged_copies(&bytes_of(&sample()), MAGIC.len());
+    let mut outcomes: Vec<_> = wholes.iter().map(|whole| load_whole(whole)).collect();
+    for delta in damaged_copies(&delta, 0) {
+        outcomes.push(load_checkpoint(&head, &[delta]));
+    }
+
+    let rejected = outcomes.iter().filter(|outcome| outcome.is_err()).count();
+    let accepted = outcomes.len() - rejected;
+    assert!(500 < rejected && 200 < accepted, "{rejected} {accepted}");
+    outcomes.into_iter().flatten().for_each(exercise);
+}
+
+#[test]
+fn truncation_is_an_error() {
+    let whole = bytes_of(&sample());
+    for length in 0..whole.len() {
+        let error = load_whole(&whole[..length]).unwrap_err();
+        assert!(matches!(error, RestoreError::Truncated), "{length}: {error}");
+    }
+
+    let head = head_of(&sample());
+    let delta = delta_of(&sample(), 0);
+    for length in 0..delta.len() {
+        let error = load_checkpoint(&head, &[delta[..length].to_vec()]).unwrap_err();
+        assert!(matches!(error, RestoreError::Truncated), "{length}: {error}");
+    }
+}
+
+#[test]
+fn a_missing_or_misplaced_delta_is_an_error() {
+    let mut topics = with_topic(TopicSettings::default());
+    send(&mut topics, 2, 0);
+    let first = delta_of(&topics, 0);
+    let revision = topics.snapshot().revision().unwrap();
+
+    send(&mut topics, 2, 0);
+    let second = delta_of(&topics, revision);
+    let head = head_of(&topics);
+    load_checkpoint(&head, &[first.clone(), second.clone()]).unwrap();
+
+    for deltas in [vec![], vec![first.clone()], vec![second.clone()], vec![second, first]] {
+        let error = load_checkpoint(&head, &deltas).unwrap_err().to_string();
+        assert!(error.contains("the content of a message is missing"), "{error}");
+    }
+}
+
+#[test]
+fn a_backlog_adds_only_a_few_bytes_to_each_checkpoint() {
+    for delay_ms in [0, 60_000] {
+        let mut topics = with_topic(TopicSettings::default());
+        send(&mut topics, 1, delay_ms);
+        tick(&mut topics, 1);
+        let small_head = head_of(&topics).len();
+
+        for _ in 0..3 {
+            let request = AppendRequest { delay_ms, ..batch("t", MESSAGES_MAX, 100) };
+            topics.append(&request, Proposal::default()).unwrap();
+        }
+        (2..=4).for_each(|clock| tick(&mut topics, clock));
+        assert!(head_of(&topics).len() < small_head + 50);
+
+        let revision = topics.snapshot().revision().unwrap();
+        send(&mut topics, 1, 0);
+        assert!(delta_of(&topics, revision).len() < 20);
+    }
+}
