@@ -25,6 +25,8 @@ pub(crate) struct Report {
     pub(crate) skipped: Vec<Skipped>,
     pub(crate) totals: Totals,
     pub(crate) services: Option<Counts>,
+    /// The number of transfers that were sent. It is 0 below cluster version 0.3.
+    pub(crate) transfers: u32,
     pub(crate) failures: Vec<String>,
     /// The directory with the logs and the history, which remains after a failure.
     pub(crate) directory: Option<PathBuf>,
@@ -105,6 +107,7 @@ impl fmt::Display for Report {
         )?;
         let Totals { watch_events, watch_streams, .. } = totals;
         writeln!(f, "  watches: {watch_events} events on {watch_streams} streams")?;
+        writeln!(f, "  transfers: {}", self.transfers)?;
         if let Some(Counts { expired_leases, messages, users, .. }) = self.services {
             writeln!(
                 f,

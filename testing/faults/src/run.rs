@@ -16,6 +16,7 @@ use crate::check::archive;
 use crate::cluster::{Cluster, name};
 use crate::load::history::Ack;
 use crate::load::services::{Counts, Topics};
+use crate::load::transfers::Phase;
 use crate::load::{Credentials, Load};
 use crate::report::{Completed, Report, Verdict, progress};
 use crate::schedule::Step;
@@ -58,6 +59,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         skipped: plan.skipped.clone(),
         totals: run.load.history.borrow().totals(),
         services: plan.options.upgrade.then(|| *run.load.services.counts.borrow()),
+        transfers: run.load.transfers.sent.get(),
         failures: failures.iter().map(|error| format!("{error:#}")).collect(),
         directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
     };
@@ -118,18 +120,51 @@ impl Run<'_> {
         (0..self.load.members()).try_for_each(|member| self.cluster.start(member))?;
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
+        self.load.start_transfers(&mut clients);
         if plan.options.upgrade {
             self.load.start_services(&mut clients, Topics::Used);
+            self.load.start_deliveries(&mut clients);
         }
         self.recover().await.context("the cluster did not start")?;
         self.run_steps(steps).await?;
         self.wait_for_services("a lease to expire", |counts| counts.expired_leases).await?;
+        self.finish_transfers().await.context("the transfers")?;
+        if plan.options.upgrade {
+            let check = async |run: &mut Self| run.load.check_held_messages().await.map(Some);
+            self.wait_for("the held messages", check).await.context("the held messages")?;
+        }
         clients.shutdown().await;
         let converge = async |run: &mut Self| Ok(run.load.common_revision().await);
         let revision = self.wait_for("all members to reach the same revision", converge).await?;
         self.wait_for_watchers(revision).await?;
         watchers.shutdown().await;
         self.cluster.check_running()
+    }
+
+    /// Stops the producer, lets the workers finish, and checks the accounts.
+    async fn finish_transfers(&mut self) -> Result<()> {
+        let has_transact = async |run: &mut Self| Ok(run.load.has_transact().await);
+        if !self.wait_for("the cluster version", has_transact).await? {
+            return Ok(());
+        }
+
+        // The check must not pass only because the transfers have not begun.
+        self.wait_for_transfer().await?;
+        self.load.transfers.phase.set(Phase::Stopping);
+        let has_finished =
+            async |run: &mut Self| Ok(run.load.has_finished_transfers().await?.then_some(()));
+        self.wait_for("the workers to finish all jobs", has_finished).await?;
+
+        let check = async |run: &mut Self| run.load.check_transfers().await.map(Some);
+        self.wait_for("the accounts", check).await
+    }
+
+    /// Waits until a member confirms a further transfer.
+    async fn wait_for_transfer(&mut self) -> Result<()> {
+        let before = self.load.transfers.confirmed.get();
+        let has_risen =
+            async |run: &mut Self| Ok((before < run.load.transfers.confirmed.get()).then_some(()));
+        self.wait_for("a worker to apply a transfer", has_risen).await
     }
 
     async fn run_steps(&mut self, steps: &[Step]) -> Result<()> {
@@ -166,6 +201,10 @@ impl Run<'_> {
         let resolve = async |run: &mut Self| Ok(run.load.resolve(0).await);
         let revision = self.wait_for("n1 to serve historical reads", resolve).await?;
         self.wait_for_watchers(revision).await?;
+        if self.load.transfers.phase.get() == Phase::Sending {
+            self.wait_for_transfer().await?;
+        }
+        self.wait_for_services("each message to return", |counts| counts.delivery_rounds).await?;
         self.wait_for_services("the check of a lease", |counts| counts.lease_checks).await?;
         self.wait_for_services("a message in the topic", |counts| counts.messages).await?;
         self.wait_for_services("a user to log in and read", |counts| counts.users).await

@@ -8,6 +8,7 @@ pub(crate) mod archive;
 pub(crate) mod failover;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transfers;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -10,6 +10,8 @@ use quorate_proto::etcdserverpb::{
     ResponseHeader, TxnRequest, request_op, response_op,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v1::TransactRequest;
+use quorate_proto::v1::queue_client::QueueClient;
 use quorate_sim::history::{Key, Pair, Request, Response, Value};
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
@@ -95,6 +97,11 @@ impl From<Status> for Failure {
     }
 }
 
+/// Returns the failure of a request that its client has abandoned.
+pub(super) fn timed_out() -> Failure {
+    Failure::Unknown("the client timed out".to_owned())
+}
+
 /// Sends a request once.
 pub(super) async fn send(to: Connection, request: &Request) -> Result<Response, Failure> {
     match call(KvClient::new(to), request).await {
@@ -147,6 +154,38 @@ async fn call(mut client: KvClient<Connection>, request: &Request) -> Result<Res
     })
 }
 
+/// Adds a put to a transaction with topics, and sends it once. Returns the response of that put.
+pub(super) async fn transact(
+    to: Connection,
+    mut request: TransactRequest,
+    key: Key,
+    value: Value,
+) -> Result<Response, Failure> {
+    let added = PutRequest { prev_kv: true, ..put(key, value_bytes(value)) };
+    let operation = RequestOp { request: Some(request_op::Request::RequestPut(added)) };
+    request.txn.get_or_insert_default().success.push(operation);
+
+    let answer = match QueueClient::new(to).transact(request).await {
+        Ok(answer) => answer.into_inner(),
+        // The delivery is lost, or the member does not know the cluster version yet.
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            return Err(Failure::Rejected(status.message().to_owned()));
+        }
+        Err(status) => return Err(status.into()),
+    };
+
+    let incomplete = || Failure::Malformed("a transaction lacks a response".to_owned());
+    let mut txn = answer.txn.ok_or_else(incomplete)?;
+    if !txn.succeeded {
+        return Err(Failure::Rejected("a comparison failed".to_owned()));
+    }
+
+    let last = txn.responses.pop().and_then(|operation| operation.response);
+    let Some(response_op::Response::ResponsePut(stored)) = last else { return Err(incomplete()) };
+    let previous = stored.prev_kv.as_ref().map(pair).transpose()?;
+    Ok(Response::Put { revision: revision(txn.header)?, previous })
+}
+
 /// Sends a large transaction that fills the Raft log, but does not change the store.
 pub(super) async fn pad(to: Connection) -> Result<(), Status> {
     // No key is ever modified at revision 1.
@@ -188,7 +227,7 @@ fn value_bytes(value: Value) -> Bytes {
     format!("{value:0width$}").into()
 }
 
-fn number<T: std::str::FromStr>(bytes: &[u8]) -> Option<T> {
+pub(super) fn number<T: std::str::FromStr>(bytes: &[u8]) -> Option<T> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 

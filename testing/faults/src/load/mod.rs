@@ -4,8 +4,11 @@
 //! **Invariant:** no client compacts a revision before [`Load::resolve`] has passed it.
 
 mod api;
+mod deliveries;
 pub(crate) mod history;
 pub(crate) mod services;
+mod topics;
+pub(crate) mod transfers;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -19,16 +22,17 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
 use quorate_proto::v1::FinalizeRequest;
 use quorate_proto::v1::upgrade_client::UpgradeClient;
-use quorate_sim::history::{Key, Request, Response};
+use quorate_sim::history::{Key, Request, Response, Value};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use self::api::{Connection, Failure};
+use self::api::Connection;
 pub(crate) use self::api::{Credentials, ROOT_PASSWORD};
 use self::history::{Ack, History};
 use self::services::{Services, Topics};
+use self::transfers::Transfers;
 use crate::check::{self, DELETED_KEYS, KEYS, Stream};
 
 /// The time after which a client abandons a request.
@@ -44,10 +48,15 @@ const BURST: u32 = 3;
 const ROAMING_WATCHERS: usize = 3;
 
 /// The state that all clients share.
+///
+/// Further methods are in `services.rs`, `topics.rs`, `transfers.rs` and `deliveries.rs`.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub(crate) history: RefCell<History>,
     pub(crate) services: Services,
+    pub(crate) transfers: Transfers,
+    /// The deliveries that stay in flight during an upgrade.
+    held_deliveries: RefCell<Vec<u64>>,
     connections: Vec<Connection>,
     begun: Instant,
     /// The revision up to which the history shows the change of every revision.
@@ -71,6 +80,8 @@ impl Load {
         Rc::new(Self {
             history: RefCell::new(History::new(connections.len())),
             services: Services::default(),
+            transfers: Transfers::default(),
+            held_deliveries: RefCell::default(),
             connections,
             begun: Instant::now(),
             resolved: Cell::new(1),
@@ -104,6 +115,16 @@ impl Load {
     /// Adds the clients of leases, topics, sessions and users to `tasks`.
     pub(crate) fn start_services(self: &Rc<Self>, tasks: &mut JoinSet<()>, topics: Topics) {
         tasks.spawn_local(self.clone().use_services(topics));
+    }
+
+    /// Adds the producer and the workers of the transfers to `tasks`.
+    pub(crate) fn start_transfers(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(self.clone().use_transfers());
+    }
+
+    /// Adds the client whose messages stay unacknowledged to `tasks`.
+    pub(crate) fn start_deliveries(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(self.clone().use_deliveries());
     }
 
     pub(crate) const fn members(&self) -> usize {
@@ -208,8 +229,7 @@ impl Load {
         let index = self.history.borrow_mut().on_invoked(member, self.now(), request.clone());
         let result =
             timeout(REQUEST_TIMEOUT, api::send(self.connections[member].clone(), &request));
-        let timed_out = |_| Err(Failure::Unknown("the client timed out".to_owned()));
-        let result = result.await.unwrap_or_else(timed_out);
+        let result = result.await.unwrap_or_else(|_| Err(api::timed_out()));
         let response = result.as_ref().ok().cloned();
         self.history.borrow_mut().on_returned(index, self.now(), result);
         if let Some(Response::Range { pairs, .. }) = &response {
@@ -239,10 +259,15 @@ impl Load {
         }
     }
 
-    /// Returns a random request. The caller must send it before any other request is invoked,
-    /// because its unique value is its index in the history.
+    /// Returns the value for the next request, which is its index in the history.
+    fn unique_value(&self) -> Value {
+        self.history.borrow().operations.len().try_into().unwrap_or(u64::MAX)
+    }
+
+    /// Returns a random request. The caller must send it before any other request is invoked, so
+    /// that its value is unique.
     fn request(&self, random: &mut Rng) -> Request {
-        let value = self.history.borrow().operations.len().try_into().unwrap_or(u64::MAX);
+        let value = self.unique_value();
         let key: Key = random.u16(..KEYS);
         let end = random.u16(key + 1..=KEYS);
         let read = |at, serializable| Request::Range { first: key, end, at, serializable };

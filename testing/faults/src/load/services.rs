@@ -70,12 +70,21 @@ pub(crate) struct Counts {
     pub(crate) expired_leases: u64,
     pub(crate) messages: u64,
     pub(crate) users: u64,
+    /// The number of times that all expiring messages were delivered.
+    pub(crate) delivery_rounds: u64,
 }
 
 impl Services {
     /// Fails if a client has received a wrong response.
     pub(crate) fn check(&self) -> Result<()> {
         self.failure.borrow().as_ref().map_or(Ok(()), |failure| bail!("{failure}"))
+    }
+
+    /// Keeps the first error with which a client has ended.
+    pub(super) fn record<T>(&self, result: Result<T>) {
+        if let Err(error) = result {
+            self.failure.borrow_mut().get_or_insert_with(|| format!("{error:#}"));
+        }
     }
 }
 
@@ -93,7 +102,7 @@ impl Load {
             },
             async { self.use_users().await.context("the check of the users failed") },
         );
-        self.services.failure.replace(result.err().map(|error| format!("{error:#}")));
+        self.services.record(result);
     }
 
     /// Grants one lease after another, renews it for a while, and observes its end.
@@ -131,7 +140,7 @@ impl Load {
     async fn use_topic(&self) -> Result<()> {
         let topic = || NAME.to_owned();
         let create = async |to| {
-            let request = in_session(CreateTopicRequest { topic: topic() }, 1, 0);
+            let request = in_session(CreateTopicRequest { topic: topic(), settings: None }, 1, 0);
             QueueClient::new(to).create_topic(request).await
         };
         self.call(create).await?;
@@ -141,7 +150,7 @@ impl Load {
             for number in [newest, fastrand::u64(oldest..=newest)] {
                 let append = async |to| {
                     let messages = vec![number.to_string().into()];
-                    let request = AppendRequest { topic: topic(), messages };
+                    let request = AppendRequest { topic: topic(), messages, delay_ms: 0 };
                     QueueClient::new(to).append(in_session(request, 2 * number, acknowledged)).await
                 };
                 let id = self.call(append).await?.into_inner().first_id;
@@ -200,7 +209,7 @@ impl Load {
     }
 
     /// Repeats a call until it succeeds, or fails for a reason that no fault explains.
-    async fn call<T>(
+    pub(super) async fn call<T>(
         &self,
         call: impl AsyncFn(Connection) -> Result<T, Status>,
     ) -> Result<T, Status> {
@@ -247,7 +256,7 @@ fn in_session<T>(message: T, sequence: u64, acknowledged: u64) -> Request<T> {
     with(message, "quorate-request", &format!("1-{sequence}-{acknowledged}"))
 }
 
-fn with<T>(message: T, key: &'static str, value: &str) -> Request<T> {
+pub(super) fn with<T>(message: T, key: &'static str, value: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(key, value.parse().expect("tokens and numbers are ASCII"));
     request
