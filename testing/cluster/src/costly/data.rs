@@ -239,7 +239,7 @@ impl DataSet {
         }
 
         let messages = vec![Bytes::from("1"); self.scale.messages];
-        let request = AppendRequest { topic: TOPIC.into(), messages };
+        let request = AppendRequest { topic: TOPIC.into(), messages, delay_ms: 0 };
         QueueClient::new(anonymous.channel.clone()).append(request).await.unwrap();
 
         for number in 0..self.scale.messages / 100 {

@@ -33,7 +33,8 @@ async fn long_lists_are_rejected_before_they_are_decoded() {
     let txn = TxnRequest { success: vec![RequestOp::default(); 500_000], ..Default::default() };
     let status = KvClient::new(member.channel()).txn(txn).await.unwrap_err();
     assert_eq!(status.message(), "etcdserver: too many operations in txn request");
-    let append = AppendRequest { topic: "t".into(), messages: vec![Bytes::new(); 1_000_000] };
+    let messages = vec![Bytes::new(); 1_000_000];
+    let append = AppendRequest { topic: "t".into(), messages, delay_ms: 0 };
     let status = QueueClient::new(member.channel()).append(append).await.unwrap_err();
     assert!(status.message().contains("too many messages"), "{status}");
     let add = MemberAddRequest { peer_ur_ls: vec![String::new(); 100_000], is_learner: true };

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, Error, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{Client, Error, ErrorKind, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 use quorate_cluster::{Cluster, Member, Timing};
@@ -49,6 +49,16 @@ impl Load {
         }
     }
 
+    /// Writes until the members are full.
+    async fn fill(self, members: &[Member]) {
+        self.flood(members).await;
+
+        // Topics may use only about half of the quota, so keys must fill the rest.
+        if matches!(self, Self::Messages) {
+            Self::LargeValues.flood(members).await;
+        }
+    }
+
     /// Writes on many connections until the quota has rejected every writer.
     async fn flood(self, members: &[Member]) {
         let next = AtomicU64::new(0);
@@ -57,7 +67,9 @@ impl Load {
             let mut rejections = 0;
             while rejections < REJECTIONS {
                 let result = self.write(&client, next.fetch_add(1, Ordering::Relaxed)).await;
-                rejections += u32::from(is_no_space(&result));
+                let kind = result.as_ref().err().and_then(Error::kind);
+                rejections +=
+                    u32::from(is_no_space(&result) || kind == Some(ErrorKind::TopicsFull));
                 checked_peak(member);
                 if result.is_err() {
                     sleep(Duration::from_millis(200)).await;
@@ -124,7 +136,7 @@ async fn survives(load: Load) {
     let rounds = if matches!(load, Load::TinyKeys) { 8 } else { 2 };
     for _ in 0..rounds {
         clear(&members[0]).await;
-        load.flood(members).await;
+        load.fill(members).await;
         settle(members, true, "filled").await;
     }
 
@@ -136,7 +148,7 @@ async fn survives(load: Load) {
     members[2].kill();
     for load in [Load::LargeValues, load] {
         clear(&members[0]).await;
-        load.flood(&members[..2]).await;
+        load.fill(&members[..2]).await;
     }
     spawn(&mut members[2]);
     settle(members, true, "caught up").await;
