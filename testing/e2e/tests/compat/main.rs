@@ -1,4 +1,4 @@
-//! Compatibility tests against external programs: etcd, etcdctl and helm.
+//! Compatibility tests against external programs: etcd, etcdctl, helm and Python.
 
 #![cfg(test)]
 
@@ -7,6 +7,7 @@ mod deployments;
 mod differential;
 mod etcdctl;
 mod gateway;
+mod message_bytes;
 mod migration;
 mod monitoring;
 mod servers;
