@@ -9,15 +9,13 @@ use crate::Scale;
 use crate::report::{print_at_most, print_header};
 use crate::support::fill::Fill;
 use crate::support::load::{KEYS, Work, measure_until};
-use crate::support::metrics::Metrics;
-use crate::support::{Cluster, Outcome, Server};
+use crate::support::metrics::snapshots;
+use crate::support::{Outcome, Server};
 
 /// The workloads, each with its limit in bytes per operation.
 const WORKLOADS: [(Work, f64); 2] = [(Work::Put, 2000.0), (Work::Txn, 2600.0)];
 const CLIENTS: usize = 256;
 const SNAPSHOTS_MIN: f64 = 4.0;
-const POLL_PAUSE: Duration = Duration::from_millis(250);
-const DURATION_MAX: Duration = Duration::from_secs(900);
 
 pub(crate) async fn run(scale: Scale) -> Outcome<()> {
     print_header("workload | seconds | ops/s | fewest snapshots | bytes/op")?;
@@ -35,27 +33,4 @@ pub(crate) async fn run(scale: Scale) -> Outcome<()> {
         print_at_most(&cells, Some(figure.written_bytes), limit)?;
     }
     Ok(())
-}
-
-/// Waits until each member has taken `count` more snapshots.
-async fn snapshots(cluster: &Cluster, count: f64) -> Outcome<()> {
-    let before = snapshots_taken(cluster).await?;
-    let begun = Instant::now();
-    while begun.elapsed() < DURATION_MAX {
-        tokio::time::sleep(POLL_PAUSE).await;
-        let taken = snapshots_taken(cluster).await?;
-        if taken.iter().zip(&before).all(|(now, before)| count <= now - before) {
-            return Ok(());
-        }
-    }
-    Err(format!("a member did not take {count} snapshots in time").into())
-}
-
-async fn snapshots_taken(cluster: &Cluster) -> Outcome<Vec<f64>> {
-    let mut counts = Vec::new();
-    for member in 0..cluster.urls.len() {
-        let metrics = Metrics::fetch(cluster, member).await?;
-        counts.push(metrics.require("quorate_snapshots_taken_total")?);
-    }
-    Ok(counts)
 }

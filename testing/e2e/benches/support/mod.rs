@@ -57,7 +57,7 @@ fn connector(url: &str) -> Connector {
 }
 
 /// Connects to a member.
-async fn open_channel(url: &str) -> Outcome<Channel> {
+pub(crate) async fn open_channel(url: &str) -> Outcome<Channel> {
     Ok(Endpoint::from_shared(url.to_owned())?.connect_with_connector(connector(url)).await?)
 }
 
@@ -202,7 +202,7 @@ impl Cluster {
     }
 
     /// Returns the processes of the running members.
-    fn processes(&self) -> impl Iterator<Item = &Process> {
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
         self.members().iter().filter_map(|member| member.process.as_ref())
     }
 
@@ -265,16 +265,7 @@ impl Cluster {
 
     /// Returns the total CPU time of all members.
     pub(crate) fn cpu_seconds(&self) -> Outcome<f64> {
-        let mut ticks = 0;
-        for member in self.processes() {
-            let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.id()))?;
-            // Skip the process name, which is in parentheses and may contain any character.
-            let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-            for field in fields.skip(11).take(2) {
-                ticks += field.parse::<u64>()?;
-            }
-        }
-        Ok(ticks as f64 / TICKS)
+        cpu_seconds(self.processes())
     }
 
     /// Returns the processor time of all members for each of the [`THREADS`], in seconds.
@@ -327,6 +318,20 @@ impl Cluster {
     pub(crate) fn disk(&self) -> Outcome<u64> {
         occupied(&self.members()[0].data_dir)
     }
+}
+
+/// Returns the total CPU time of these processes.
+pub(crate) fn cpu_seconds<'a>(processes: impl IntoIterator<Item = &'a Process>) -> Outcome<f64> {
+    let mut ticks = 0;
+    for process in processes {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
+        // Skip the process name, which is in parentheses and may contain any character.
+        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+        for field in fields.skip(11).take(2) {
+            ticks += field.parse::<u64>()?;
+        }
+    }
+    Ok(ticks as f64 / TICKS)
 }
 
 /// Returns the allocated bytes of all files below a directory.
