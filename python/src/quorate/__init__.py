@@ -6,9 +6,11 @@
 """
 
 from ._cluster import Cluster
-from ._dict import DistDict, Entry
+from ._dict import DistDict
+from ._dict.store import Entry
 from ._locks import Election, Holder, Lease, Lock
-from ._queue import Delivery, Queue
+from ._queue.blocking import Queue
+from ._queue.messages import DeadLetter, Delivery, Message, Send, TopicSettings, TopicStats
 from ._watch import Change, Watch
 from .codecs import Codec
 from .errors import (
@@ -16,6 +18,7 @@ from .errors import (
     AuthenticationFailed,
     CodecError,
     Compacted,
+    DeliveryLost,
     LockLost,
     OutcomeUnknown,
     PermissionDenied,
@@ -23,8 +26,10 @@ from .errors import (
     Refused,
     Timeout,
     TlsError,
+    TopicFull,
     TopicNotFound,
     Unavailable,
+    Unsupported,
 )
 
 __version__ = "0.3.0"
@@ -37,7 +42,9 @@ __all__ = [
     "Codec",
     "CodecError",
     "Compacted",
+    "DeadLetter",
     "Delivery",
+    "DeliveryLost",
     "DistDict",
     "Election",
     "Entry",
@@ -45,14 +52,20 @@ __all__ = [
     "Lease",
     "Lock",
     "LockLost",
+    "Message",
     "OutcomeUnknown",
     "PermissionDenied",
     "Queue",
     "QuorateError",
     "Refused",
+    "Send",
     "Timeout",
     "TlsError",
+    "TopicFull",
     "TopicNotFound",
+    "TopicSettings",
+    "TopicStats",
     "Unavailable",
+    "Unsupported",
     "Watch",
 ]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import Any, Dict, Iterator, Mapping, NamedTuple, Optional, Tuple
+from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
 
-from ._cluster import Answer, Cluster
-from .errors import Compacted, QuorateError
+from ._client import Answer, Client
+from .errors import Compacted, QuorateError, Unsupported
 
 #: The number of pairs requested per page. A member returns fewer if they are large.
 PAGE = 1000
@@ -65,22 +65,56 @@ def all_encoded(values: Mapping[str, bytes]) -> Tuple[Dict[str, str], str]:
         return in_base64, "base64"
 
 
-def page(
-    cluster: Cluster,
-    prefix: str,
-    *,
-    after: Optional[str] = None,
-    limit: int = PAGE,
-    values: bool = True,
-    timeout: Optional[float] = None,
-) -> Page:
-    """Returns the first page under a prefix, or the page for the token ``after``."""
-    query: Dict[str, str] = {"prefix": prefix, "limit": str(limit), "encoding": "text"}
-    if not values:
-        query["keys_only"] = "true"
-    if after is not None:
-        query["page"] = after
-    answer = cluster.call("GET", "/kv", query=query, timeout=timeout)
+class Listing:
+    """The pages under a prefix in key order, at ``revision`` or at that of the first page."""
+
+    def __init__(
+        self,
+        client: Client,
+        prefix: str,
+        *,
+        values: bool = True,
+        revision: Optional[int] = None,
+        limit: int = PAGE,
+    ) -> None:
+        self._client = client
+        self._has_values = values
+        self._revision = revision
+        self._query = {"prefix": prefix, "limit": str(limit), "encoding": "text", **past(revision)}
+        if not values:
+            self._query["keys_only"] = "true"
+        self.has_more = True
+
+    async def next(self) -> Page:
+        """Returns the next page."""
+        answer = await self._client.call("GET", "/kv", query=self._query)
+        page = _page(answer, self._has_values)
+        check_past(page.revision, self._revision)
+
+        self.has_more = page.next is not None
+        if page.next is not None:
+            # The token contains the revision.
+            self._query.pop("revision", None)
+            self._query["page"] = page.next
+        return page
+
+
+def past(revision: Optional[int]) -> Dict[str, str]:
+    """Returns the query that selects a revision, if there is one."""
+    if revision is None:
+        return {}
+    if revision < 1:
+        raise ValueError(f"revision {revision}: must be at least 1")
+    return {"revision": str(revision)}
+
+
+def check_past(found: int, requested: Optional[int]) -> None:
+    """Rejects the answer of an old member, which ignores the requested revision."""
+    if requested is not None and found > requested:
+        raise Unsupported("the member cannot read a past revision; upgrade it to 0.3", status=200)
+
+
+def _page(answer: Answer, values: bool) -> Page:
     if answer.status == 410:
         raise compacted(answer)
     if answer.status != 200:
@@ -91,15 +125,6 @@ def page(
         for pair in body["pairs"]
     )
     return Page(pairs, body["revision"], body.get("next"))
-
-
-def pages(cluster: Cluster, prefix: str, *, values: bool = True) -> Iterator[Page]:
-    """Yields all pages under a prefix in key order, at the revision of the first page."""
-    part = page(cluster, prefix, values=values)
-    yield part
-    while part.next is not None:
-        part = page(cluster, prefix, after=part.next, values=values)
-        yield part
 
 
 def compacted(answer: Answer) -> Compacted:

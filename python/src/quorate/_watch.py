@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
+import collections
 import json
-import math
-import queue
 import threading
 import time
 from dataclasses import dataclass
-from typing import Any, Dict, Generic, Iterator, Optional, TypeVar, Union
+from typing import Any, Deque, Dict, Generic, Iterator, Optional, TypeVar
 
-import urllib3
-
-from . import _cancel, _pairs
-from ._cluster import Answer, Cluster, Deadline, target
+from . import _pairs
+from ._client import Answer, Client, target
 from ._endpoint import Endpoint
+from ._runtime import Deadline, Job, Request, Response, Stream
+from ._runtime.blocking import run
 from .codecs import Codec
 from .errors import QuorateError, Timeout, TlsError, Unavailable
 
@@ -59,24 +57,8 @@ class Watch(Generic[V]):
     loses its access.
     """
 
-    def __init__(
-        self, cluster: Cluster, base: str, prefix: str, codec: Codec[V], since: Optional[int]
-    ) -> None:
-        self._codec = codec
-        self._cut = len(base)
-        self._items: queue.Queue[Union[_Pair, QuorateError]] = queue.Queue(_AHEAD_MAX)
-        self._end: Optional[QuorateError] = None
-        self._is_closed = False
-        self._reader = _Reader(cluster, base + prefix, since, self._items)
-        self._reader.start()
-        # The reader has its own timeout. Allow extra time for its last attempt.
-        if not self._reader.begun.wait(cluster.timeout + 2 * _SILENCE_SECONDS):
-            self.close()
-            raise Timeout(f"the watch did not begin within {cluster.timeout:g} s")
-        if self._reader.failure is not None:
-            failure = self._reader.failure
-            self.close()
-            raise failure
+    def __init__(self, core: WatchCore[V]) -> None:
+        self._core = core
 
     def __iter__(self) -> Iterator[Change[V]]:
         while True:
@@ -88,37 +70,7 @@ class Watch(Generic[V]):
     def poll(self, timeout: Optional[float] = 0.0) -> Optional[Change[V]]:
         """Returns the next change, or ``None`` after ``timeout`` seconds or if the watch is closed.
         """
-        deadline = Deadline(math.inf if timeout is None else timeout)
-        while (change := self._next()) is None and self._wait(deadline):
-            pass
-        return change
-
-    def _next(self) -> Optional[Change[V]]:
-        """Removes and returns a buffered change, without waiting."""
-        if self._end is not None:
-            raise self._end
-        if self._is_closed:
-            return None
-        try:
-            item = self._items.get_nowait()
-        except queue.Empty:
-            return None
-        if isinstance(item, QuorateError):
-            self._end = item
-            self._wake()
-            raise item
-        value = None if item.value is None else self._codec.read(item.value)
-        return Change(item.key[self._cut :], value, item.revision, item.value is None)
-
-    def _wait(self, deadline: Deadline) -> bool:
-        """Waits until :meth:`_next` has a result. It removes nothing, so it is safe to cancel."""
-        with _cancel.waiting(self._items.not_empty) as wait:
-            while not (self._items.queue or self._end or self._is_closed) and deadline.left() > 0:
-                wait(deadline.left())
-            # The queue wakes only one thread, whose call may be cancelled before it takes the item.
-            if self._items.queue:
-                self._items.not_empty.notify_all()
-            return not self._is_closed and bool(self._items.queue or self._end)
+        return run(self._core.poll(timeout))
 
     @property
     def revision(self) -> int:
@@ -126,23 +78,83 @@ class Watch(Generic[V]):
 
         To resume after a restart, save the :attr:`Change.revision` of the last processed change.
         """
-        return self._reader.position.revision - 1
+        return self._core.revision
 
     def close(self) -> None:
         """Closes the watch and wakes all waiting threads."""
-        self._is_closed = True
-        self._reader.stop()
-        self._wake()
-
-    def _wake(self) -> None:
-        with self._items.not_empty:
-            self._items.not_empty.notify_all()
+        run(self._core.close())
 
     def __enter__(self) -> Watch[V]:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class WatchCore(Generic[V]):
+    """The logic of both watch classes."""
+
+    def __init__(
+        self, client: Client, base: str, prefix: str, codec: Codec[V], since: Optional[int]
+    ) -> None:
+        self._client = client
+        self._codec = codec
+        self._cut = len(base)
+        self._reader = _Reader(client, base + prefix, since)
+        self._job: Optional[Job[None]] = None
+
+    async def begin(self) -> WatchCore[V]:
+        """Starts the watch, and waits until a member serves it."""
+        reader = self._reader
+        self._job = self._client.runtime.spawn(reader.run, "quorate-watch")
+
+        # The reader has its own timeout. Allow extra time for its last attempt.
+        timeout = self._client.timeout
+        try:
+            await reader.changed.wait(
+                lambda: reader.has_begun or reader.failure is not None,
+                timeout + 2 * _SILENCE_SECONDS,
+            )
+            if not reader.has_begun:
+                raise reader.failure or Timeout(f"the watch did not begin within {timeout:g} s")
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    @property
+    def revision(self) -> int:
+        return self._reader.position.revision - 1
+
+    async def poll(self, timeout: Optional[float]) -> Optional[Change[V]]:
+        reader = self._reader
+        pair: Optional[_Pair] = None
+
+        def try_take() -> bool:
+            nonlocal pair
+            if reader.pairs and not reader.is_stopped:
+                pair = reader.pairs.popleft()
+            return pair is not None or reader.is_stopped or reader.failure is not None
+
+        is_ready = await reader.changed.wait(try_take, Deadline(timeout).seconds)
+        if pair is None:
+            if is_ready and reader.failure is not None and not reader.is_stopped:
+                raise reader.failure
+            return None
+
+        reader.drained.notify()
+        value = None if pair.value is None else self._codec.read(pair.value)
+        return Change(pair.key[self._cut :], value, pair.revision, pair.value is None)
+
+    def stop(self) -> None:
+        """Ends the watch and wakes all waiting calls."""
+        self._reader.stop()
+
+    async def close(self) -> None:
+        """Ends the watch, and waits until its connection is closed."""
+        self.stop()
+        if self._job is not None:
+            await self._job.result()
 
 
 @dataclass(frozen=True)
@@ -172,79 +184,72 @@ class _Position:
             self.revision, self.seen = revision + 1, 0
 
 
-class _Reader(threading.Thread):
-    """A thread that reads the stream and switches members after a failure."""
+class _Reader:
+    """The job that reads the stream and switches members after a failure."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        prefix: str,
-        since: Optional[int],
-        items: queue.Queue[Union[_Pair, QuorateError]],
-    ) -> None:
-        super().__init__(name="quorate-watch", daemon=True)
-        self.begun = threading.Event()
+    def __init__(self, client: Client, prefix: str, since: Optional[int]) -> None:
+        self.pairs: Deque[_Pair] = collections.deque()
+        self.has_begun = False
+        self.is_stopped = False
+        #: The error that follows the buffered changes.
         self.failure: Optional[QuorateError] = None
+        #: The signal for the consumers.
+        self.changed = client.runtime.signal()
+        #: The signal for the reader.
+        self.drained = client.runtime.signal()
         self.position = _Position(0 if since is None else since)
         self._is_fresh = since is None
-        self._cluster = cluster
+        self._client = client
         self._prefix = prefix
-        self._items = items
-        self._stopped = threading.Event()
         self._lock = threading.Lock()
-        self._response: Optional[urllib3.BaseHTTPResponse] = None
+        self._stream: Optional[Stream] = None
         self._heard_at = time.monotonic()
 
     def stop(self) -> None:
-        """Stops the thread and waits for it to exit."""
-        self._stopped.set()
+        """Makes the job end."""
+        self.is_stopped = True
         with self._lock:
-            if self._response is not None:
-                # Interrupt a read in progress.
-                self._response.shutdown()
-        while self.is_alive() and threading.current_thread() is not self:
-            # The thread may be blocked on a full buffer, so discard an item.
-            with contextlib.suppress(queue.Empty):
-                self._items.get_nowait()
-            self.join(0.01)
+            if self._stream is not None:
+                self._stream.interrupt()
+        self.changed.notify()
+        self.drained.notify()
 
-    def run(self) -> None:
+    async def run(self) -> None:
         try:
-            self._read()
+            await self._read()
         except QuorateError as error:
-            self._fail(error)
+            self.failure = error
+        finally:
+            # After a cancellation or a bug, the consumers must not wait for ever.
+            self.failure = self.failure or QuorateError("the watch has ended unexpectedly")
+            self.changed.notify()
 
-    def _fail(self, error: QuorateError) -> None:
-        self.failure = error
-        self.begun.set()
-        if not self._stopped.is_set():
-            self._items.put(error)
-
-    def _read(self) -> None:
+    async def _read(self) -> None:
         problem = "no member was contacted"
-        while not self._stopped.is_set():
-            endpoints, refusals = self._cluster.order(), 0
+        while not self.is_stopped:
+            endpoints = await self._client.order()
+            refusals = 0
             for endpoint in endpoints:
-                if self._stopped.is_set():
+                if self.is_stopped:
                     return
                 try:
-                    problem = self._read_from(endpoint)
+                    problem = await self._read_from(endpoint)
                 except TlsError as error:
                     problem, refusals = str(error), refusals + 1
                     if refusals == len(endpoints):
                         raise
-                except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
+                except (OSError, ValueError) as error:
                     # ValueError: a line that is cut off, or a response that was closed.
                     problem = f"{endpoint.text}: {error}"
-                if not self._stopped.is_set():
-                    self._cluster.fail(endpoint)
-                if self._cluster.timeout < time.monotonic() - self._heard_at:
+                if not self.is_stopped:
+                    self._client.fail(endpoint)
+                if self._client.timeout < time.monotonic() - self._heard_at:
                     raise Unavailable(
-                        f"no member has served the watch for {self._cluster.timeout:g} s; {problem}"
+                        f"no member has served the watch for {self._client.timeout:g} s; {problem}"
                     )
-            self._stopped.wait(_PAUSE_SECONDS)
+            await self.drained.wait(lambda: self.is_stopped, _PAUSE_SECONDS)
 
-    def _read_from(self, endpoint: Endpoint) -> str:
+    async def _read_from(self, endpoint: Endpoint) -> str:
         """Reads until the stream ends, and returns the reason."""
         query = {
             "prefix": self._prefix,
@@ -253,32 +258,34 @@ class _Reader(threading.Thread):
         }
         if not self._is_fresh:
             query["revision"] = str(self.position.revision)
-        response = endpoint.send(
-            "GET", target("/watch", query), seconds=_SILENCE_SECONDS, streams=True
-        )
+
+        request = Request("GET", target("/watch", query), _SILENCE_SECONDS, {}, is_streamed=True)
+        response = await endpoint.send(request)
+        stream = response.stream
+        if stream is None:
+            return self._refused(response, endpoint)
+
         with self._lock:
-            self._response = response
+            self._stream = stream
         try:
-            if response.status != 200:
-                return self._refused(response, endpoint)
             rest = b""
             # A change's position within its revision is derived from the preceding lines.
             number = _ChangeCounter()
-            while not self._stopped.is_set():
-                part = response.read1()
+            while not self.is_stopped:
+                part = await stream.read()
                 if not part:
                     return f"{endpoint.text}: the stream ended"
                 *lines, rest = (rest + part).split(b"\n")
                 for line in lines:
-                    self._take(json.loads(line), number)
+                    await self._take(json.loads(line), number)
             return "stopped"
         finally:
             with self._lock:
-                self._response = None
-            response.close()
+                self._stream = None
+            stream.close()
 
-    def _refused(self, response: urllib3.BaseHTTPResponse, endpoint: Endpoint) -> str:
-        body = json.loads(response.read())
+    def _refused(self, response: Response, endpoint: Endpoint) -> str:
+        body = json.loads(response.data)
         answer = Answer(response.status, response.headers, body if isinstance(body, dict) else {})
         if response.status == 410:
             raise _pairs.compacted(answer)
@@ -286,13 +293,13 @@ class _Reader(threading.Thread):
             raise answer.refusal()
         return f"{endpoint.text}: {answer.refusal()}"
 
-    def _take(self, line: Dict[str, Any], number: _ChangeCounter) -> None:
+    async def _take(self, line: Dict[str, Any], number: _ChangeCounter) -> None:
         kind, revision = line["type"], line.get("revision", 0)
         if kind in ("put", "delete"):
             at = number.of(revision)
             if self.position.is_new(revision, at):
                 value = _pairs.raw(line, "value") if kind == "put" else None
-                self._put(_Pair(_pairs.key_of(line), value, revision))
+                await self._put(_Pair(_pairs.key_of(line), value, revision))
         elif kind == "progress":
             self.position.advance_past(revision)
         elif kind == "compacted":
@@ -302,16 +309,15 @@ class _Reader(threading.Thread):
         # Unknown types are ignored for forward compatibility.
         self._heard_at = time.monotonic()
         self._is_fresh = False
-        self.begun.set()
+        self.has_begun = True
+        self.changed.notify()
 
-    def _put(self, pair: _Pair) -> None:
-        while not self._stopped.is_set():
-            try:
-                self._items.put(pair, timeout=1.0)
-                return
-            except queue.Full:
-                # Time spent waiting for the consumer must not cause a member timeout.
-                self._heard_at = time.monotonic()
+    async def _put(self, pair: _Pair) -> None:
+        def can_buffer() -> bool:
+            return len(self.pairs) < _AHEAD_MAX or self.is_stopped
+
+        await self.drained.wait(can_buffer, float("inf"))
+        self.pairs.append(pair)
 
 
 class _ChangeCounter:

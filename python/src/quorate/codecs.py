@@ -42,7 +42,7 @@ class Codec(Generic[V]):
             return self.load(stored)
         except (ValueError, TypeError, KeyError, IndexError) as error:
             text = f"cannot decode the value: {error}; choose the codec it was written with"
-            raise CodecError(text) from error
+            raise CodecError(text, data=stored) from error
 
 
 def _dump_text(value: str) -> bytes:

@@ -6,6 +6,7 @@ failures raise a :class:`QuorateError`.
 
 from __future__ import annotations
 
+import queue
 from typing import Optional
 
 
@@ -38,11 +39,27 @@ class OutcomeUnknown(QuorateError):
 
 
 class Refused(QuorateError, ValueError):
-    """The cluster rejected the request, for example because of its size or an invalid name."""
+    """The cluster rejected the request, for example because of its size or an invalid name.
 
-    def __init__(self, text: str, *, status: int) -> None:
+    ``kind`` is the cluster's name for the error, such as ``"TooManyInFlight"``, if it has one.
+    """
+
+    def __init__(self, text: str, *, status: int, kind: Optional[str] = None) -> None:
         super().__init__(text)
         self.status = status
+        self.kind = kind
+
+
+class Unsupported(Refused):
+    """The request needs a newer member, or an upgrade that is not finalized yet."""
+
+
+class TopicFull(Refused, queue.Full):
+    """The topic or the cluster has no space for the messages, so none was sent."""
+
+
+class DeliveryLost(QuorateError):
+    """A transaction changed nothing, because a delivery that it acknowledges is no longer valid."""
 
 
 class AccessDenied(QuorateError):
@@ -77,7 +94,11 @@ class LockLost(QuorateError):
 
 
 class CodecError(QuorateError, ValueError):
-    """The codec cannot decode a stored value."""
+    """The codec cannot decode a stored value or a message. ``data`` has its bytes."""
+
+    def __init__(self, text: str, *, data: Optional[bytes] = None) -> None:
+        super().__init__(text)
+        self.data = data
 
 
 class TopicNotFound(QuorateError, LookupError):

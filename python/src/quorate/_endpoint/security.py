@@ -6,10 +6,7 @@ import os
 import re
 import ssl
 from dataclasses import dataclass, field
-from typing import NoReturn, Optional, Type, Union
-
-import urllib3
-from urllib3.connection import HTTPSConnection
+from typing import NoReturn, Optional, Union
 
 File = Union[str, "os.PathLike[str]"]
 
@@ -52,18 +49,8 @@ class Tls:
             )
         return Tls(cacert, cert, key, None) if cacert or cert or key else None
 
-    def connection_class(self) -> Type[HTTPSConnection]:
-        """Returns a class whose connections use the latest files."""
-        context = self._context
-
-        class Connection(HTTPSConnection):
-            def connect(self) -> None:
-                self.ssl_context = context()
-                super().connect()
-
-        return Connection
-
-    def _context(self) -> ssl.SSLContext:
+    def context(self) -> ssl.SSLContext:
+        """Returns the settings in the latest files."""
         try:
             if (version := self._version()) != self._loaded[0]:
                 self._loaded = version, self._load()
@@ -118,10 +105,16 @@ class Login:
         return Login(user, password, token)
 
 
-def is_refusal(error: urllib3.exceptions.SSLError) -> bool:
-    """Returns whether either side refused the other's certificate or protocol."""
-    reason = str(getattr(error.args[0], "reason", ""))
-    return _REFUSALS.search(reason) is not None
+def refusal_in(error: BaseException) -> Optional[ssl.SSLError]:
+    """Returns the cause that shows that either side refused the other's certificate or protocol."""
+    cause: Optional[BaseException] = error
+    while cause is not None:
+        if _REFUSALS.search(str(getattr(cause, "reason", ""))) and isinstance(cause, ssl.SSLError):
+            return cause
+        # urllib3 keeps some causes only as an argument.
+        wrapped = (part for part in cause.args if isinstance(part, BaseException))
+        cause = cause.__cause__ or next(wrapped, None)
+    return None
 
 
 def _reject_encrypted_key() -> NoReturn:

@@ -1,4 +1,4 @@
-"""A lease that a thread keeps alive.
+"""A lease that a thread or a task keeps alive.
 
 The cluster restarts a lease's time only after the request was sent. The local deadline counts from
 the sending, so the client notices an expiry before the cluster deletes any key. A loss is final.
@@ -7,13 +7,14 @@ the sending, so the client notices an expiry before the cluster deletes any key.
 from __future__ import annotations
 
 import contextlib
-import math
 import threading
 import time
 from typing import Optional
 
-from .. import _cancel
-from .._cluster import Cluster, Deadline, Endpoints, path
+from .._client import Answer, Client, path
+from .._cluster import Endpoints, connect
+from .._runtime import Deadline
+from .._runtime.blocking import run
 from ..errors import QuorateError
 
 #: The interval between keep-alives, as a fraction of the time to live.
@@ -32,21 +33,12 @@ class Lease:
     """
 
     def __init__(self, endpoints: Endpoints = None, *, ttl: int = 10) -> None:
-        if ttl < 1:
-            raise ValueError(f"ttl {ttl}: must be at least 1 second")
-        self._cluster = endpoints if isinstance(endpoints, Cluster) else Cluster(endpoints)
-        # In a session, a retry could return a lease that has almost expired. Without one, each
-        # attempt grants a new lease, and unused leases expire.
-        answer = self._cluster.call("POST", "/lease", body={"ttl": ttl}, attempt_timeout=ttl / 2)
-        if answer.status != 200:
-            raise answer.refusal()
+        self._cluster = connect(endpoints)
+        self._core = run(LeaseCore.grant(self._cluster._client, ttl))
         #: The hexadecimal id.
-        self.id: str = answer.body["lease"]
+        self.id = self._core.id
         #: The granted time to live, which may be longer than requested.
-        self.ttl: int = answer.body["ttl"]
-        self._changed = threading.Condition()
-        self._expires_at: float = answer.sent_at + self.ttl
-        threading.Thread(target=self._keep_alive, name="quorate-lease", daemon=True).start()
+        self.ttl = self._core.ttl
 
     def __repr__(self) -> str:
         return f"<Lease {self.id} of {self._cluster!r}>"
@@ -59,49 +51,91 @@ class Lease:
 
     def is_alive(self) -> bool:
         """Returns whether the lease is still valid by the local clock."""
-        return self._left() > 0
+        return self._core.is_alive()
 
     def wait_lost(self, timeout: Optional[float] = None) -> bool:
         """Waits until the lease is lost or revoked. Returns ``False`` after ``timeout`` seconds."""
-        deadline = Deadline(math.inf if timeout is None else timeout)
-        with _cancel.waiting(self._changed) as wait:
-            while self.is_alive() and deadline.left() > 0:
-                wait(min(self._left(), deadline.left()))
-            return not self.is_alive()
+        return run(self._core.wait_lost(timeout))
 
     def revoke(self) -> bool:
         """Ends the lease and deletes its keys. Returns ``False`` if it had already ended.
 
         If no member responds, the lease expires instead, and the local clock decides the result.
         """
+        return run(self._core.revoke())
+
+
+class LeaseCore:
+    """The logic of both lease classes."""
+
+    def __init__(self, client: Client, granted: Answer) -> None:
+        self.id: str = granted.body["lease"]
+        self.ttl: int = granted.body["ttl"]
+        self._client = client
+        self._lock = threading.RLock()
+        self._ended = client.runtime.signal()
+        self._expires_at: float = granted.sent_at + self.ttl
+        self._keeper = client.runtime.spawn(self._keep_alive, "quorate-lease")
+
+    @staticmethod
+    async def grant(client: Client, ttl: int) -> LeaseCore:
+        if ttl < 1:
+            raise ValueError(f"ttl {ttl}: must be at least 1 second")
+
+        # In a session, a retry could return a lease that has almost expired. Without one, each
+        # attempt grants a new lease, and unused leases expire.
+        answer = await client.call("POST", "/lease", body={"ttl": ttl}, attempt_timeout=ttl / 2)
+        if answer.status != 200:
+            raise answer.refusal()
+        return LeaseCore(client, answer)
+
+    def is_alive(self) -> bool:
+        return self._left() > 0
+
+    async def wait_lost(self, timeout: Optional[float]) -> bool:
+        deadline = Deadline(timeout)
+        while self.is_alive() and deadline.left() > 0:
+            seconds = min(self._left(), deadline.left())
+            await self._ended.wait(lambda: not self.is_alive(), seconds)
+        return not self.is_alive()
+
+    async def revoke(self) -> bool:
         was_alive = self.is_alive()
         self._end()
-        target, timeout = path("lease", self.id), min(self.ttl, self._cluster.timeout)
+        self._keeper.cancel()
+
+        target = path("lease", self.id)
+        timeout = min(self.ttl, self._client.timeout)
         try:
             # Without a session, the retry of a successful request would return 404.
-            answer = self._cluster.call("DELETE", target, changes=True, timeout=timeout)
+            answer = await self._client.call("DELETE", target, changes=True, timeout=timeout)
         except QuorateError:
             return was_alive
         return was_alive and answer.status != 404
 
     def _left(self) -> float:
-        with self._changed:
+        with self._lock:
             return self._expires_at - time.monotonic()
 
     def _end(self) -> None:
-        with self._changed:
+        with self._lock:
             self._expires_at = min(self._expires_at, time.monotonic())
-            self._changed.notify_all()
+        self._ended.notify()
 
-    def _keep_alive(self) -> None:
+    async def _keep_alive(self) -> None:
+        try:
+            await self._renew_until_lost()
+        finally:
+            self._end()
+
+    async def _renew_until_lost(self) -> None:
         target = path("lease", self.id, "keep-alive")
         with contextlib.suppress(QuorateError):
-            while not self.wait_lost(self._left() - (1 - _INTERVAL) * self.ttl):
-                answer = self._cluster.call(
+            while not await self.wait_lost(self._left() - (1 - _INTERVAL) * self.ttl):
+                answer = await self._client.call(
                     "POST", target, timeout=self._left(), attempt_timeout=_ATTEMPT * self.ttl
                 )
-                with self._changed:
+                with self._lock:
                     if answer.status != 200 or not self.is_alive():
                         break
                     self._expires_at = answer.sent_at + self.ttl
-        self._end()

@@ -6,7 +6,7 @@ from collections.abc import ItemsView, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any, Iterator, Tuple, TypeVar
 
 if TYPE_CHECKING:
-    from ._dict import DistDict
+    from . import DistDict
 
 V = TypeVar("V")
 

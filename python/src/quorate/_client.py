@@ -1,0 +1,379 @@
+"""Leader discovery, retries and failover, for both runtimes."""
+
+from __future__ import annotations
+
+import json
+import random
+import threading
+import time
+from dataclasses import dataclass
+from typing import Any, Dict, Iterable, List, Mapping, Optional, Union
+from urllib.parse import quote, urlencode
+
+from ._endpoint import KIND, RETRYABLE, Endpoint
+from ._endpoint.security import Login, Tls, variable
+from ._runtime import Deadline, Request, Response, Runtime, Unsent
+from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
+from .errors import (
+    AccessDenied,
+    AuthenticationFailed,
+    OutcomeUnknown,
+    QuorateError,
+    Refused,
+    Timeout,
+    TlsError,
+    Unavailable,
+    Unsupported,
+)
+
+#: The timeout of one attempt on one member.
+_ATTEMPT_SECONDS = 5.0
+#: The timeout of a status request.
+_STATUS_SECONDS = 1.0
+#: The minimum interval between leader lookups.
+_LOOKUP_SECONDS = 0.5
+#: The initial and maximum backoff after all members have failed.
+_PAUSE_SECONDS = (0.05, 0.5)
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A member's response."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: Dict[str, Any]
+    #: The monotonic time at which the answered attempt was sent.
+    sent_at: float = 0.0
+
+    @property
+    def revision(self) -> int:
+        """The revision in the entity tag."""
+        tag = self.headers.get("etag", "").strip('"')
+        if not tag.isdigit():
+            raise QuorateError("the response has no revision; the member may run an older version")
+        return int(tag)
+
+    @property
+    def kind(self) -> Optional[str]:
+        """The cluster's name for the error, if it has one."""
+        return self.headers.get(KIND)
+
+    def refusal(self) -> Refused:
+        """Returns the generic error for this response."""
+        text = str(self.body.get("error", f"status {self.status}"))
+        return Refused(text, status=self.status, kind=self.kind)
+
+
+def path(*parts: str) -> str:
+    """Returns a URL path with each part percent-encoded."""
+    return "".join("/" + quote(part, safe="", errors="surrogateescape") for part in parts)
+
+
+class Client:
+    """The logic of both cluster classes."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        endpoints: Union[str, Iterable[str], None],
+        timeout: float,
+        tls: Optional[Tls],
+        login: Login,
+    ) -> None:
+        if endpoints is None:
+            endpoints = variable("ENDPOINTS") or "127.0.0.1:2379"
+        texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+        if not texts:
+            raise ValueError("no endpoints: pass the client addresses of the members")
+        if not timeout > 0:
+            raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
+        self.timeout = timeout
+        self.runtime = runtime
+
+        if tls is None and any("https://" in text.lower() for text in texts):
+            tls = Tls(None, None, None, None)
+        self._endpoints = [Endpoint(runtime, text.strip(), tls, login) for text in texts]
+        if tls and not any(endpoint.tls for endpoint in self._endpoints):
+            raise ValueError("TLS is configured, but all endpoints have http://; use https://")
+        self._sessions = Sessions()
+        self._lock = threading.Lock()
+        self._preferred: Optional[Endpoint] = None
+        self._last_lookup: Optional[float] = None
+
+    def __repr__(self) -> str:
+        return f"Cluster({[endpoint.text for endpoint in self._endpoints]!r})"
+
+    async def leader(self) -> Optional[str]:
+        """Returns the configured endpoint that reports being the leader, or ``None``."""
+        await self._find_leader()
+        preferred = self._preferred
+        return preferred.text if preferred is not None else None
+
+    async def call(self, method: str, path: str, **options: Any) -> Answer:
+        """Sends a request with retries. The options are those of :meth:`prepare`."""
+        with self.prepare(method, path, **options) as call:
+            return await self.execute(call)
+
+    def prepare(
+        self,
+        method: str,
+        path: str,
+        *,
+        query: Optional[Mapping[str, str]] = None,
+        body: Optional[object] = None,
+        headers: Optional[Mapping[str, str]] = None,
+        changes: bool = False,
+        waits: float = 0.0,
+        timeout: Optional[float] = None,
+        attempt_timeout: Optional[float] = None,
+        is_new: bool = False,
+    ) -> Call:
+        """Returns a call. If ``changes`` is true, it is applied at most once.
+
+        ``waits`` is the time in seconds that the member may block. It extends the timeouts.
+        ``attempt_timeout`` makes a call urgent: it leaves a silent member after that many seconds,
+        and does not look up the leader. ``is_new`` marks a route that version 0.2 lacks.
+        """
+        return Call(
+            method=method,
+            target=target(path, query),
+            body=body,
+            headers=dict(headers or {}),
+            ticket=self._sessions.ticket() if changes else None,
+            seconds=waits + min(attempt_timeout or _ATTEMPT_SECONDS, _ATTEMPT_SECONDS),
+            is_urgent=attempt_timeout is not None,
+            is_new=is_new,
+            deadline=Deadline((self.timeout if timeout is None else timeout) + waits),
+        )
+
+    async def execute(self, call: Call) -> Answer:
+        """Sends a call with retries. After a cancellation, the same call can be sent again."""
+        try:
+            return await self._answer(call)
+        except AccessDenied as error:
+            if call.ticket is not None and call.sent > 0:
+                text = f"the change may or may not have been applied; its retry failed: {error}"
+                raise OutcomeUnknown(text) from error
+            raise
+
+    async def order(self, is_urgent: bool = False) -> List[Endpoint]:
+        """Returns the members in the order in which to try them."""
+        if not is_urgent and self._is_lookup_due():
+            await self._find_leader()
+        preferred = self._preferred
+
+        def rank(endpoint: Endpoint) -> int:
+            return 2 * endpoint.is_suspect() + (endpoint is not preferred)
+
+        endpoints = list(self._endpoints)
+        # Without a leader, the load is shared.
+        random.shuffle(endpoints)
+        return sorted(endpoints, key=rank)
+
+    def fail(self, endpoint: Endpoint) -> None:
+        """Records that a member has failed."""
+        endpoint.fail()
+        with self._lock:
+            if self._preferred is endpoint:
+                self._preferred = None
+
+    async def _answer(self, call: Call) -> Answer:
+        pause = _PAUSE_SECONDS[0]
+        while True:
+            call.refusals = 0
+            call.old_members = 0
+            for endpoint in await self.order(call.is_urgent):
+                if call.deadline.left() <= 0:
+                    raise call.timeout_error()
+                answer = await self._attempt(call, endpoint)
+                if answer is not None:
+                    return answer
+            # All members failed, perhaps because of an election. Back off and retry.
+            await self.runtime.sleep(min(pause * random.uniform(0.5, 1.0), call.deadline.left()))
+            pause = min(2 * pause, _PAUSE_SECONDS[1])
+
+    async def _attempt(self, call: Call, endpoint: Endpoint) -> Optional[Answer]:
+        """Makes one attempt. Returns ``None`` if the call should be retried."""
+        sent_at = time.monotonic()
+        try:
+            response = await endpoint.send(call.next_request())
+        except (OSError, TlsError) as error:
+            call.sent -= isinstance(error, (Unsent, TlsError))
+            call.problem = f"{endpoint.text}: {error}"
+            self.fail(endpoint)
+            call.refusals += isinstance(error, TlsError)
+            if call.refusals == len(self._endpoints):
+                raise
+            return None
+        except AccessDenied:
+            call.sent -= 1
+            raise
+
+        self._sessions.learn(response.headers.get(INDEX))
+        if call.is_new and response.status in (404, 405) and KIND not in response.headers:
+            self._skip_old_member(call, endpoint, response.status)
+            return None
+
+        answer = Answer(response.status, response.headers, _body(response, endpoint), sent_at)
+        outcome = response.headers.get(OUTCOME)
+        if outcome == "expired" and call.ticket is not None:
+            if call.sent > 1:
+                raise OutcomeUnknown(answer.refusal().args[0])
+            call.sent = 0
+            call.ticket.renew()
+        elif outcome == "reply-too-large":
+            raise OutcomeUnknown(answer.refusal().args[0])
+        elif outcome == "full" and call.ticket is not None:
+            # A slow write prevents the cluster from discarding the replies to later writes.
+            call.ticket.rotate_client()
+            if call.sent == 1:
+                call.sent = 0
+                call.ticket.move_to_new_client()
+        elif answer.status not in RETRYABLE:
+            return answer
+        call.problem = f"{endpoint.text}: {answer.refusal()}"
+        if answer.status >= 500:
+            self.fail(endpoint)
+        return None
+
+    def _skip_old_member(self, call: Call, endpoint: Endpoint, status: int) -> None:
+        """Records that a member lacks the route. During an upgrade, another one may have it."""
+        call.sent -= 1
+        call.old_members += 1
+        call.problem = f"{endpoint.text} runs a version before 0.3; upgrade the members"
+        if call.old_members == len(self._endpoints) and call.sent == 0:
+            raise Unsupported(call.problem, status=status)
+
+    def _is_lookup_due(self) -> bool:
+        """Returns whether the leader is unknown and the last lookup is old enough."""
+        last_lookup = self._last_lookup
+        is_late = last_lookup is None or time.monotonic() - last_lookup > _LOOKUP_SECONDS
+        return self._preferred is None and is_late
+
+    async def _find_leader(self) -> None:
+        """Finds the leader. If two members claim leadership, the higher term wins."""
+        self._last_lookup = time.monotonic()
+        best, leader = -1, None
+        for endpoint in sorted(self._endpoints, key=Endpoint.is_suspect):
+            try:
+                response = await endpoint.send(Request("GET", "/status", _STATUS_SECONDS, {}))
+                if response.status != 200:
+                    continue
+                status = _body(response, endpoint)
+                term = int(status["term"])
+                is_leader = status["role"] == "Leader"
+            except OSError:
+                endpoint.fail()
+                continue
+            except AuthenticationFailed:
+                raise
+            except (QuorateError, KeyError, TypeError, ValueError):
+                # The call itself will report the problem.
+                continue
+            self._sessions.learn(response.headers.get(INDEX))
+            if is_leader and best < term:
+                best, leader = term, endpoint
+        with self._lock:
+            self._preferred = leader
+
+    def after_fork(self) -> None:
+        """Replaces the locks, which other threads may have held during a fork."""
+        self._lock = threading.Lock()
+        self._sessions.after_fork()
+        for endpoint in self._endpoints:
+            endpoint.reset_login()
+
+
+@dataclass
+class Call:
+    """The state of a call across its attempts. The end of a ``with`` block ends its ticket."""
+
+    method: str
+    target: str
+    body: Any
+    headers: Dict[str, str]
+    ticket: Optional[Ticket]
+    seconds: float
+    is_urgent: bool
+    is_new: bool
+    deadline: Deadline
+    #: True for a take that the member holds while the topic is empty.
+    is_waiting_take: bool = False
+    #: The attempts that may have reached a member.
+    sent: int = 0
+    #: The refused TLS handshakes in the current pass over the members.
+    refusals: int = 0
+    #: The members that lacked the route in the current pass.
+    old_members: int = 0
+    problem: str = "no member was contacted"
+
+    def __enter__(self) -> Call:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self.ticket is not None:
+            self.ticket.end()
+
+    def stop_waiting(self) -> None:
+        """Makes the next attempts of a take return at once."""
+        if self.is_waiting_take:
+            # The shortest wait closes the request, so that no earlier attempt can take a message
+            # later. Zero would be a different request, which cannot reuse the sequence number.
+            self.body = {**self.body, "wait_ms": 1}
+            self.is_waiting_take = False
+
+    def next_request(self) -> Request:
+        """Counts an attempt, and returns its request."""
+        body = self.body
+        if self.is_waiting_take and self.sent == 0:
+            # No other attempt can be waiting, so the member need not log an empty result.
+            body = {**body, "first_attempt": True}
+
+        headers = dict(self.headers)
+        data = None
+        if body is not None:
+            headers["content-type"] = "application/json"
+            data = json.dumps(body).encode()
+        if self.ticket is not None:
+            headers[REQUEST] = self.ticket.header()
+
+        self.sent += 1
+        seconds = max(0.01, min(self.seconds, self.deadline.left()))
+        return Request(self.method, self.target, seconds, headers, data)
+
+    def timeout_error(self) -> QuorateError:
+        """Returns the error to raise at the deadline."""
+        seconds = f"{self.deadline.seconds:g} s"
+        if self.sent == 0:
+            return Unavailable(f"no member could be reached within {seconds}; {self.problem}")
+        if self.ticket is None:
+            return Timeout(f"no answer within {seconds}; {self.problem}")
+        text = (
+            f"no answer within {seconds}: the change may or may not have been applied; "
+            f"{self.problem}"
+        )
+        return Timeout(text, maybe_applied=True)
+
+
+def target(path: str, query: Optional[Mapping[str, str]]) -> str:
+    """Returns the HTTP request target."""
+    if not query:
+        return path
+    return f"{path}?{urlencode(query, errors='surrogateescape')}"
+
+
+def _body(response: Response, endpoint: Endpoint) -> Dict[str, Any]:
+    try:
+        body = json.loads(response.data)
+    except ValueError:
+        body = None
+    if isinstance(body, dict):
+        return body
+    if response.status in RETRYABLE:
+        # A proxy may return an error that is not JSON.
+        return {"error": f"status {response.status}"}
+    raise QuorateError(
+        f"{endpoint.text} returned status {response.status} and no JSON; is it a client address "
+        "of quorate?"
+    )

@@ -1,0 +1,307 @@
+"""A dictionary stored in a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import MutableMapping
+from typing import (
+    Any,
+    Dict,
+    Iterable,
+    Iterator,
+    Literal,
+    Mapping,
+    Optional,
+    Tuple,
+    TypeVar,
+    Union,
+    cast,
+    overload,
+)
+
+from .._cluster import Cluster, Endpoints, connect
+from .._locks import Election, Lease, Lock
+from .._queue.messages import Delivery, Send
+from .._runtime.blocking import run
+from .._watch import Watch
+from ..codecs import Codec, named
+from .store import RAISE, Entry, Store, Transaction, Ttl
+from .views import Items, Keys, Values
+
+V = TypeVar("V")
+T = TypeVar("T")
+#: The lifetime of a key: whole seconds, a lease, or no limit.
+_Ttl = Union[int, Lease, None]
+
+
+class DistDict(MutableMapping[str, V]):
+    """A replicated, durable and consistent dictionary.
+
+    >>> d = DistDict(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP
+    >>> d["a"] = "b"  # doctest: +SKIP
+    >>> d["a"]  # doctest: +SKIP
+    'b'
+    >>> del d["a"]  # doctest: +SKIP
+
+    Each operation is linearizable. Each write is applied exactly once, even if members or
+    connections fail. After ``timeout`` seconds without a response, a call raises
+    :class:`Unavailable` or :class:`Timeout`.
+
+    - ``prefix``: a prefix that is added to every stored key and removed from returned keys.
+    - ``codec``: the value encoding: ``"text"``, ``"json"``, ``"bytes"`` or a :class:`Codec`.
+    - ``missing``: the result of ``d[key]`` for a missing key, instead of a ``KeyError``.
+
+    This class is thread-safe.
+    """
+
+    @overload
+    def __init__(
+        self: DistDict[str],
+        endpoints: Endpoints = ...,
+        *,
+        prefix: str = ...,
+        codec: Literal["text"] = ...,
+        missing: object = ...,
+        timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: DistDict[Any],
+        endpoints: Endpoints = ...,
+        *,
+        prefix: str = ...,
+        codec: Literal["json"],
+        missing: object = ...,
+        timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: DistDict[bytes],
+        endpoints: Endpoints = ...,
+        *,
+        prefix: str = ...,
+        codec: Literal["bytes"],
+        missing: object = ...,
+        timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: DistDict[V],
+        endpoints: Endpoints = ...,
+        *,
+        prefix: str = ...,
+        codec: Codec[V],
+        missing: object = ...,
+        timeout: float = ...,
+    ) -> None: ...
+
+    def __init__(
+        self,
+        endpoints: Endpoints = None,
+        *,
+        prefix: str = "",
+        codec: Union[str, Codec[Any]] = "text",
+        missing: object = RAISE,
+        timeout: float = 15.0,
+    ) -> None:
+        self._is_owner = not isinstance(endpoints, Cluster)
+        self._cluster = connect(endpoints, timeout)
+        self._prefix = prefix
+        self._store: Store[V] = Store(self._cluster._client, prefix, named(codec))
+        self._missing = missing
+
+    def __repr__(self) -> str:
+        return f"<DistDict {self._prefix!r} of {self._cluster!r}>"
+
+    def __enter__(self) -> DistDict[V]:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the connections, unless they belong to a shared :class:`Cluster`."""
+        if self._is_owner:
+            self._cluster.close()
+
+    def leader(self) -> Optional[str]:
+        """Returns the address of the current leader, or ``None``."""
+        return self._cluster.leader()
+
+    def fenced(self, lock: Union[Lock, Election]) -> DistDict[V]:
+        """Returns a view whose writes succeed only during the current acquisition of ``lock``.
+
+        The cluster checks the fencing token with each write. A stale one raises :class:`LockLost`.
+        """
+        view: DistDict[Any] = DistDict(self._cluster, prefix=self._prefix, missing=self._missing)
+        view._store = self._store.fenced(lock._core.fence())
+        return view
+
+    # One key.
+
+    def __getitem__(self, key: str) -> V:
+        entry = self.entry(key)
+        if entry is not None:
+            return entry.value
+        if self._missing is RAISE:
+            raise KeyError(key)
+        return cast(V, self._missing)
+
+    def __setitem__(self, key: str, value: V) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        run(self._store.delete(key))
+
+    def __contains__(self, key: object) -> bool:
+        return run(self._store.contains(key))
+
+    @overload
+    def get(self, key: str, *, revision: Optional[int] = ...) -> Optional[V]: ...
+    @overload
+    def get(self, key: str, default: V | T, *, revision: Optional[int] = ...) -> V | T: ...
+    def get(self, key: str, default: Any = None, *, revision: Optional[int] = None) -> Any:
+        """Returns the value of a key, now or at ``revision``, or ``default``."""
+        entry = self.entry(key, revision=revision)
+        return default if entry is None else entry.value
+
+    def entry(self, key: str, *, revision: Optional[int] = None) -> Optional[Entry[V]]:
+        """Returns the value and revision of a key, or ``None`` if it is missing.
+
+        ``revision`` selects a past state. A compacted revision raises :class:`Compacted`, and a
+        future one raises :class:`Refused`.
+        """
+        return run(self._store.entry(key, revision))
+
+    def set(self, key: str, value: V, *, ttl: _Ttl = None) -> None:
+        """Sets a key, which expires after ``ttl`` seconds or together with a :class:`Lease`.
+
+        A write without ``ttl`` makes the key permanent.
+        """
+        run(self._store.set(key, value, _ttl(ttl)))
+
+    def ttl(self, key: str) -> Optional[int]:
+        """Returns the whole seconds until a key expires, or ``None`` if the key is permanent."""
+        return run(self._store.ttl(key))
+
+    def setdefault(self, key: str, default: Optional[V] = None, *, ttl: _Ttl = None) -> V:
+        """Atomically sets a key if it is missing. Returns the resulting value."""
+        return run(self._store.setdefault(key, cast(V, default), _ttl(ttl)))
+
+    def compare_and_set(
+        self, key: str, value: V, revision: Optional[int], *, ttl: _Ttl = None
+    ) -> Optional[int]:
+        """Sets a key if its :attr:`Entry.revision` equals ``revision``.
+
+        If ``revision`` is ``None``, the key must be missing. Returns the new revision, or ``None``
+        if the condition failed.
+
+        >>> entry = d.entry("hits")  # doctest: +SKIP
+        >>> d.compare_and_set("hits", str(int(entry.value) + 1), entry.revision)  # doctest: +SKIP
+        17
+        """
+        return run(self._store.compare_and_set(key, value, revision, _ttl(ttl)))
+
+    @overload
+    def pop(self, key: str) -> V: ...
+    @overload
+    def pop(self, key: str, default: Union[V, T]) -> Union[V, T]: ...
+    def pop(self, key: str, default: Any = RAISE) -> Any:
+        """Atomically removes a key and returns its value."""
+        return run(self._store.pop(key, default))
+
+    # Many keys.
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __iter__(self) -> Iterator[str]:
+        return self.iterate()
+
+    def count(self, prefix: str = "") -> int:
+        """Returns the number of keys with ``prefix``."""
+        return run(self._store.count(prefix))
+
+    def iterate(self, prefix: str = "") -> Iterator[str]:
+        """Yields the keys with ``prefix`` in order, at a single revision."""
+        listing = self._store.listing(prefix, values=False)
+        while listing.has_more:
+            yield from self._store.keys_of(run(listing.next()))
+
+    def pairs(self, prefix: str = "") -> Iterator[Tuple[str, V]]:
+        """Yields the pairs under ``prefix`` in key order, at a single revision."""
+        listing = self._store.listing(prefix)
+        while listing.has_more:
+            yield from self._store.pairs_of(run(listing.next()))
+
+    def keys(self, prefix: str = "") -> Keys:
+        """Returns a view of the keys with ``prefix``."""
+        return Keys(self, prefix)
+
+    def items(self, prefix: str = "") -> Items[V]:
+        """Returns a view of the pairs under ``prefix``."""
+        return Items(self, prefix)
+
+    def values(self, prefix: str = "") -> Values[V]:
+        """Returns a view of the values under ``prefix``."""
+        return Values(self, prefix)
+
+    def snapshot(
+        self, prefix: str = "", *, revision: Optional[int] = None
+    ) -> Tuple[Dict[str, V], int]:
+        """Returns a consistent copy as a ``dict``, now or at ``revision``, and its revision.
+
+        A watch can keep the copy up to date:
+
+        >>> copy, revision = d.snapshot()  # doctest: +SKIP
+        >>> with d.watch(since=revision + 1) as changes:  # doctest: +SKIP
+        ...     for change in changes: ...
+        """
+        return run(self._store.snapshot(prefix, revision))
+
+    def update(self, other: Any = (), /, **pairs: V) -> None:
+        """Sets several keys atomically.
+
+        The limit is the members' ``--max-txn-ops`` (default 128). A larger update raises
+        :class:`Refused` and sets nothing.
+        """
+        # items() reads at a single revision, whereas dict() would read each key separately.
+        source = other.items() if isinstance(other, DistDict) else other
+        run(self._store.update(dict(source, **pairs)))
+
+    def transact(
+        self,
+        *,
+        if_revisions: Mapping[str, Optional[int]] = {},
+        if_values: Mapping[str, V] = {},
+        set: Mapping[str, V] = {},
+        delete: Iterable[str] = (),
+        ack: Iterable[Delivery[Any]] = (),
+        send: Iterable[Send] = (),
+    ) -> Optional[int]:
+        """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
+
+        - ``if_revisions``: the required :attr:`Entry.revision` of keys. ``None`` means missing.
+        - ``if_values``: the required values of keys, which are compared as encoded bytes.
+        - ``ack``: deliveries. If one is no longer valid, the call raises :class:`DeliveryLost`.
+        - ``send``: results of :meth:`Queue.message`.
+
+        Returns the revision after the transaction, or ``None`` if a condition failed.
+        """
+        txn = Transaction(if_revisions, if_values, set, delete, ack, send)
+        return run(self._store.transact(txn))
+
+    def popitem(self) -> Tuple[str, V]:
+        """Removes and returns the first pair. No other client receives the same pair."""
+        return run(self._store.popitem())
+
+    def clear(self) -> None:
+        """Atomically removes all keys with this dictionary's prefix."""
+        run(self._store.clear())
+
+    def watch(self, prefix: str = "", *, since: Optional[int] = None) -> Watch[V]:
+        """Returns a :class:`Watch` on ``prefix``, starting now or at revision ``since``."""
+        return Watch(run(self._store.watch(prefix, since)))
+
+
+def _ttl(ttl: _Ttl) -> Ttl:
+    return ttl._core if isinstance(ttl, Lease) else ttl

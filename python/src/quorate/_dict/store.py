@@ -1,0 +1,329 @@
+"""The requests of a dictionary."""
+
+from __future__ import annotations
+
+import base64
+from enum import Enum
+from typing import (
+    Any,
+    Dict,
+    Generic,
+    Iterable,
+    Iterator,
+    List,
+    Mapping,
+    NamedTuple,
+    Optional,
+    Tuple,
+    TypeVar,
+    Union,
+)
+
+from .. import _pairs
+from .._client import Answer, Client, path
+from .._locks.lease import LeaseCore
+from .._queue.messages import Delivery, Send, milliseconds
+from .._queue.topic import refusal
+from .._watch import WatchCore
+from ..codecs import Codec
+from ..errors import LockLost
+
+V = TypeVar("V")
+#: The lifetime of a key: whole seconds, a lease, or no limit.
+Ttl = Union[int, LeaseCore, None]
+
+
+class _Token(Enum):
+    """Sentinels that differ from every value."""
+
+    #: A missing key is a ``KeyError``.
+    RAISE = 0
+    #: Another client removed the key first.
+    GONE = 1
+
+
+RAISE = _Token.RAISE
+
+
+class Entry(Generic[V]):
+    """A value, and the revision that set it."""
+
+    __slots__ = ("revision", "value")
+
+    def __init__(self, value: V, revision: int) -> None:
+        self.value = value
+        self.revision = revision
+
+    def __repr__(self) -> str:
+        return f"Entry({self.value!r}, revision={self.revision})"
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Entry):
+            return NotImplemented
+        return bool(self.value == other.value) and self.revision == other.revision
+
+    __hash__ = None  # type: ignore[assignment]
+
+
+class Transaction(NamedTuple):
+    """The arguments of :meth:`DistDict.transact`."""
+
+    if_revisions: Mapping[str, Optional[int]]
+    if_values: Mapping[str, Any]
+    set: Mapping[str, Any]
+    delete: Iterable[str]
+    ack: Iterable[Delivery[Any]]
+    send: Iterable[Send]
+
+
+class Store(Generic[V]):
+    """The logic of both dictionary classes, which document it."""
+
+    def __init__(
+        self, client: Client, prefix: str, codec: Codec[V], fence: Mapping[str, str] = {}
+    ) -> None:
+        self.client = client
+        self.codec = codec
+        self._prefix = prefix
+        self._fence = fence
+
+    def fenced(self, fence: Mapping[str, str]) -> Store[V]:
+        return Store(self.client, self._prefix, self.codec, fence)
+
+    # One key.
+
+    async def contains(self, key: object) -> bool:
+        return isinstance(key, str) and await self._find(key) is not None
+
+    async def entry(self, key: str, revision: Optional[int]) -> Optional[Entry[V]]:
+        answer = await self._find(key, revision)
+        if answer is None:
+            return None
+        return Entry(self.codec.read(_pairs.raw(answer.body, "value")), answer.revision)
+
+    async def set(self, key: str, value: V, ttl: Ttl) -> None:
+        self._expect(await self._put(key, value, {}, ttl))
+
+    async def delete(self, key: str) -> None:
+        answer = await self._write("DELETE", self._path(key), {})
+        if answer.status == 404:
+            raise KeyError(key)
+        self._expect(answer)
+
+    async def ttl(self, key: str) -> Optional[int]:
+        found = await self._find(key)
+        if found is None:
+            raise KeyError(key)
+        if "lease" not in found.body:
+            return None
+        answer = await self.client.call("GET", path("lease", found.body["lease"]))
+        if answer.status == 404:
+            # The lease ended between the two reads.
+            return 0
+        self._expect(answer)
+        return int(answer.body["ttl"])
+
+    async def setdefault(self, key: str, value: V, ttl: Ttl) -> V:
+        answer = await self._put(key, value, {"if-none-match": "*"}, ttl)
+        if answer.status == 412:
+            return self.codec.read(_pairs.raw(answer.body, "value"))
+        self._expect(answer)
+        return value
+
+    async def compare_and_set(
+        self, key: str, value: V, revision: Optional[int], ttl: Ttl
+    ) -> Optional[int]:
+        condition = {"if-none-match": "*"} if revision is None else {"if-match": f'"{revision}"'}
+        answer = await self._put(key, value, condition, ttl)
+        if answer.status == 412:
+            return None
+        self._expect(answer)
+        return answer.revision
+
+    async def pop(self, key: str, default: Any = RAISE) -> Any:
+        query = {"previous": "true", "encoding": "text"}
+        answer = await self._write("DELETE", self._path(key), query)
+        if answer.status == 404:
+            if default is RAISE:
+                raise KeyError(key)
+            return default
+        self._expect(answer)
+        return self.codec.read(_pairs.raw(answer.body, "value"))
+
+    # Many keys.
+
+    async def count(self, prefix: str) -> int:
+        query = {"prefix": self._prefix + prefix, "count_only": "true"}
+        answer = await self.client.call("GET", "/kv", query=query)
+        self._expect(answer)
+        return int(answer.body["count"])
+
+    def listing(self, prefix: str, **options: Any) -> _pairs.Listing:
+        return _pairs.Listing(self.client, self._prefix + prefix, **options)
+
+    def keys_of(self, page: _pairs.Page) -> List[str]:
+        return [self._name(pair.key) for pair in page.pairs]
+
+    def pairs_of(self, page: _pairs.Page) -> Iterator[Tuple[str, V]]:
+        return ((self._name(pair.key), self.codec.read(pair.value)) for pair in page.pairs)
+
+    async def snapshot(self, prefix: str, revision: Optional[int]) -> Tuple[Dict[str, V], int]:
+        copy: Dict[str, V] = {}
+        listing = self.listing(prefix, revision=revision)
+        while True:
+            page = await listing.next()
+            copy.update(self.pairs_of(page))
+            if not listing.has_more:
+                return copy, page.revision
+
+    async def update(self, merged: Mapping[str, V]) -> None:
+        if not merged:
+            return
+        values = {self._full(key): self.codec.dump(value) for key, value in merged.items()}
+        body, encoding = _pairs.all_encoded(values)
+        answer = await self._write("PUT", "/kv", {"encoding": encoding}, body)
+        self._expect(answer)
+
+    async def transact(self, txn: Transaction) -> Optional[int]:
+        if isinstance(txn.delete, str):
+            raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
+        body = {"if": self._conditions(txn), "then": self._operations(txn)}
+
+        # Without these two fields, the request also works in cluster version 0.2.
+        deliveries = list(txn.ack)
+        if deliveries:
+            body["ack"] = [{"topic": job.topic, "delivery": job.number} for job in deliveries]
+        if sends := [_send(message) for message in txn.send]:
+            body["send"] = sends
+
+        answer = await self._write("POST", "/txn", {"encoding": "base64"}, body, is_new=True)
+        if answer.status != 200:
+            is_about_topics = sends or (deliveries and answer.status != 507)
+            raise refusal(answer) if is_about_topics else answer.refusal()
+        if not answer.body["succeeded"]:
+            return None
+
+        for delivery in deliveries:
+            delivery._progress.is_settled = True
+        return int(answer.body["revision"])
+
+    async def popitem(self) -> Tuple[str, V]:
+        while True:
+            keys = self.keys_of(await self.listing("", values=False, limit=1).next())
+            if not keys:
+                raise KeyError("the dictionary is empty")
+
+            # If another client removes this key first, try the next one.
+            value = await self.pop(keys[0], _Token.GONE)
+            if not isinstance(value, _Token):
+                return keys[0], value
+
+    async def clear(self) -> None:
+        answer = await self._write("DELETE", "/kv", {"prefix": self._prefix})
+        self._expect(answer)
+
+    async def watch(self, prefix: str, since: Optional[int]) -> WatchCore[V]:
+        return await WatchCore(self.client, self._prefix, prefix, self.codec, since).begin()
+
+    # Helpers.
+
+    def _conditions(self, txn: Transaction) -> List[Dict[str, Any]]:
+        conditions = []
+        for key, revision in txn.if_revisions.items():
+            conditions.append({**self._key(key), "revision": revision or 0})
+        for key, value in txn.if_values.items():
+            conditions.append({**self._key(key), "value": _base64(self.codec.dump(value))})
+        return conditions
+
+    def _operations(self, txn: Transaction) -> List[Dict[str, Any]]:
+        operations = [{"delete": self._key(key)} for key in txn.delete]
+        for key, value in txn.set.items():
+            operations.append({"put": {**self._key(key), "value": _base64(self.codec.dump(value))}})
+        return operations
+
+    def _key(self, key: str) -> Dict[str, Any]:
+        return {"key_base64": _base64(self._full(key).encode(errors="surrogateescape"))}
+
+    def _full(self, key: str) -> str:
+        if not isinstance(key, str):
+            raise TypeError(f"a key must be a str, not {type(key).__name__}")
+        if not self._prefix + key:
+            raise ValueError("a key must not be empty")
+        return self._prefix + key
+
+    def _name(self, full: str) -> str:
+        return full[len(self._prefix) :]
+
+    def _path(self, key: str) -> str:
+        return path("kv", self._full(key))
+
+    async def _find(self, key: str, revision: Optional[int] = None) -> Optional[Answer]:
+        # The empty key never exists, but looking it up is allowed.
+        if key == "" and not self._prefix:
+            return None
+        query = {"encoding": "text", **_pairs.past(revision)}
+        answer = await self.client.call("GET", self._path(key), query=query)
+        if answer.status == 404:
+            return None
+        if answer.status == 406:
+            # The value is not UTF-8, so request it as base64.
+            query["encoding"] = "base64"
+            answer = await self.client.call("GET", self._path(key), query=query)
+            if answer.status == 404:
+                return None
+            self._expect(answer)
+            answer.body["value_base64"] = answer.body.pop("value")
+        self._expect(answer)
+        if revision is not None:
+            _pairs.check_past(answer.revision, revision)
+        return answer
+
+    async def _write(
+        self,
+        method: str,
+        target: str,
+        query: Mapping[str, str],
+        body: Optional[object] = None,
+        **options: Any,
+    ) -> Answer:
+        query = {**query, **self._fence}
+        answer = await self.client.call(
+            method, target, query=query, body=body, changes=True, **options
+        )
+        if answer.status == 423:
+            raise LockLost(str(answer.refusal()))
+        return answer
+
+    async def _put(self, key: str, value: V, condition: Mapping[str, str], ttl: Ttl) -> Answer:
+        text, encoding = _pairs.encoded(self.codec.dump(value))
+        query = {"encoding": encoding}
+        if isinstance(ttl, LeaseCore):
+            query["lease"] = ttl.id
+        elif ttl is not None:
+            query["ttl"] = str(ttl)
+        body = {"value": text}
+        answer = await self._write("PUT", self._path(key), query, body, headers=condition)
+        if encoding == "base64" and "value" in answer.body:
+            # The existing value is returned in the request's encoding.
+            answer.body["value_base64"] = answer.body.pop("value")
+        return answer
+
+    @staticmethod
+    def _expect(answer: Answer) -> None:
+        if answer.status == 410:
+            raise _pairs.compacted(answer)
+        if answer.status != 200:
+            raise answer.refusal()
+
+
+def _send(message: Send) -> Dict[str, Any]:
+    if not isinstance(message, Send):
+        raise TypeError("'send' must be a collection of results of Queue.message")
+    fields: Dict[str, Any] = {"topic": message.topic, "message": _base64(message.data)}
+    if message.delay:
+        fields["delay_ms"] = milliseconds("delay", message.delay)
+    return fields
+
+
+def _base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()

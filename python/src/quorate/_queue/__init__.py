@@ -1,0 +1,1 @@
+"""Topics: their messages, their requests, the worker, and the blocking class."""

@@ -1,0 +1,380 @@
+"""The requests of a queue.
+
+Messages always travel as base64, so neither a member nor this module guesses their type.
+"""
+
+from __future__ import annotations
+
+import base64
+import functools
+import logging
+import math
+import queue
+from dataclasses import dataclass
+from typing import (
+    Any,
+    Awaitable,
+    Callable,
+    Dict,
+    Generic,
+    Iterable,
+    List,
+    Mapping,
+    Optional,
+    TypeVar,
+    Union,
+)
+
+from .._client import Answer, Call, Client, path
+from .._runtime import Deadline
+from ..codecs import Codec
+from ..errors import (
+    DeliveryLost,
+    PermissionDenied,
+    QuorateError,
+    TopicFull,
+    TopicNotFound,
+    Unsupported,
+)
+from .messages import (
+    Delivery,
+    Format,
+    Message,
+    Send,
+    TopicSettings,
+    TopicStats,
+    message_fields,
+    milliseconds,
+    settings_of,
+    stats_of,
+)
+
+V = TypeVar("V")
+#: The messages in a response.
+Received = List[Mapping[str, Any]]
+
+LOG = logging.getLogger("quorate")
+
+#: The maximum time that one request waits for a message.
+_WAIT_SECONDS = 5.0
+#: The maximum number of dead letters that one request returns.
+_REDRIVE_MAX = 10_000
+_BASE64 = {"encoding": "base64"}
+
+
+@dataclass(frozen=True)
+class Take:
+    """The parameters of a take. Without ``ack_within``, it removes its messages."""
+
+    count: int
+    ack_within: Optional[float] = None
+
+    def __post_init__(self) -> None:
+        _check_count(self.count)
+        if self.ack_within is not None:
+            _ack_ms(self.ack_within)
+
+
+class Topic(Generic[V]):
+    """The logic of both queue classes, which document it."""
+
+    def __init__(
+        self, client: Client, name: str, codec: Union[str, Codec[Any]], is_quoted: Optional[bool]
+    ) -> None:
+        self.client = client
+        self.name = name
+        #: The function that runs one take. For asyncio, it must survive a cancellation.
+        self.poll: Callable[[Take, float], Awaitable[Received]] = self._poll
+        self._format: Format[V] = Format(codec, is_quoted)
+        self._is_open = False
+        self._is_upgraded = False
+
+    # The topic.
+
+    async def open(self) -> None:
+        """Creates the topic if it is missing, unless an earlier call has done so."""
+        if not self._is_open:
+            await self._create_if_missing()
+            self._is_open = True
+
+    async def length(self) -> int:
+        return int((await self._request("GET", path("topic", self.name)))["length"])
+
+    async def stats(self) -> TopicStats:
+        body = await self._request("GET", path("topic", self.name), query={"details": "true"})
+        if "waiting" not in body:
+            raise _too_old()
+        return stats_of(body)
+
+    async def configure(self, changes: TopicSettings) -> TopicSettings:
+        age = changes.max_age
+        settings = {
+            "max_deliveries": changes.max_deliveries,
+            "dead_letter_topic": changes.dead_letter_topic,
+            "max_bytes": changes.max_bytes,
+            "max_age_ms": None if age is None else milliseconds("max_age", age),
+        }
+        body = {name: value for name, value in settings.items() if value is not None}
+
+        await self.open()
+        target = path("topic", self.name)
+        update = functools.partial(self.client.call, "PATCH", target, changes=True, is_new=True)
+        answer = await update(body=body)
+
+        # The default must not replace a dead-letter topic that the topic already has.
+        if answer.kind == "NoDeadLetterTopic" and changes.dead_letter_topic is None:
+            answer = await update(body={**body, "dead_letter_topic": f"{self.name}.dead"})
+        return settings_of(self._expect(answer).get("settings") or {})
+
+    async def redrive(self, count: Optional[int]) -> int:
+        if count is not None:
+            _check_count(count)
+
+        moved = 0
+        goal = math.inf if count is None else count
+        while moved < goal:
+            request = {"topic": self.name, "max": min(goal - moved, _REDRIVE_MAX)}
+            body = await self._write("POST", "/redrive", body=request)
+            if body["moved"] == 0:
+                break
+            moved += body["moved"]
+            # Messages that fail again must not keep this call running.
+            goal = min(goal, moved + body["remaining"])
+        return moved
+
+    async def delete(self) -> int:
+        return int((await self._write("DELETE", path("topic", self.name)))["deleted"])
+
+    async def peek(self, count: int, is_all_states: bool, after_id: int) -> List[Message[V]]:
+        _check_count(count)
+        query = {**_BASE64, "max": str(count)}
+        if is_all_states:
+            query.update(all_states="true", after_id=str(after_id))
+        elif after_id:
+            raise ValueError("'after_id' needs all_states=True")
+
+        body = await self._request("GET", path("messages", self.name), query=query, is_new=True)
+        return self.messages(body["messages"])
+
+    # Producers.
+
+    def prepare(self, item: V, delay: float) -> Send:
+        milliseconds("delay", delay)
+        return Send(self.name, self._format.dump(item), delay)
+
+    async def put(self, items: Iterable[V], delay: float, timeout: Optional[float]) -> List[int]:
+        if isinstance(items, (str, bytes)):
+            raise TypeError("'items' must be a collection of messages; use put for a single one")
+        delay_ms = milliseconds("delay", delay)
+        messages = [self._format.dump(item) for item in items]
+        if not messages:
+            return []
+
+        if any(map(self._format.is_ambiguous, messages)) and not await self._has_version_0_3():
+            messages = [self._format.quote(data) for data in messages]
+
+        encoded = [base64.b64encode(data).decode() for data in messages]
+        request: Dict[str, Any] = {"topic": self.name, "messages": encoded}
+        if delay_ms:
+            request["delay_ms"] = delay_ms
+        body = await self._write("PUT", "/messages", query=_BASE64, body=request, timeout=timeout)
+        return list(body["ids"])
+
+    # Consumers.
+
+    async def next(self, take: Take, block: bool, timeout: Optional[float]) -> Received:
+        """Waits for at least one message, or raises :class:`queue.Empty`."""
+        if timeout is not None and timeout < 0:
+            raise ValueError("'timeout' must be a non-negative number")
+        await self.open()
+
+        deadline = Deadline(timeout if block else 0.0)
+        while True:
+            wait = max(0.0, min(deadline.left(), _WAIT_SECONDS))
+            if received := await self.poll(take, wait):
+                return received
+            if deadline.left() <= 0:
+                raise queue.Empty
+
+    def take_call(self, take: Take, wait: float) -> Call:
+        body: Dict[str, Any] = {"topic": self.name, "max": take.count}
+        if take.ack_within is not None:
+            body["ack_within_ms"] = _ack_ms(take.ack_within)
+        if wait > 0:
+            body["wait_ms"] = milliseconds("timeout", wait)
+
+        call = self.client.prepare(
+            "POST", "/take", query=_BASE64, body=body, changes=True, waits=wait, is_new=True
+        )
+        call.is_waiting_take = wait > 0
+        return call
+
+    async def receive(self, call: Call) -> Received:
+        return list(self._expect(await self.client.execute(call))["messages"])
+
+    def messages(self, received: Received) -> List[Message[V]]:
+        load = self._format.load
+        return [Message(self.name, **message_fields(fields), _decode=load) for fields in received]
+
+    def deliveries(self, received: Received) -> List[Delivery[V]]:
+        load = self._format.load
+        return [
+            Delivery(self.name, **message_fields(fields), _decode=load, number=fields["delivery"])
+            for fields in received
+        ]
+
+    # Deliveries. Each method returns the invalid ones.
+
+    async def settle(
+        self, deliveries: Iterable[Delivery[V]], end: Callable[[List[int]], Awaitable[List[int]]]
+    ) -> List[Delivery[V]]:
+        """Ends deliveries with :meth:`ack` or :meth:`nack`."""
+        listed = list(deliveries)
+        unknown = set(await end(numbers(listed, self.name)))
+        for delivery in listed:
+            delivery._progress.is_settled = True
+        return [delivery for delivery in listed if delivery.number in unknown]
+
+    async def give_back(
+        self, deliveries: Iterable[Delivery[V]], delay: float = 0.0, is_unprocessed: bool = False
+    ) -> List[Delivery[V]]:
+        return await self.settle(deliveries, lambda taken: self.nack(taken, delay, is_unprocessed))
+
+    async def ack(self, taken: List[int]) -> List[int]:
+        return await self._change("/ack", taken, {}, changes=True)
+
+    async def nack(
+        self, taken: List[int], delay: float = 0.0, is_unprocessed: bool = False
+    ) -> List[int]:
+        fields = {"delay_ms": milliseconds("delay", delay), "unprocessed": is_unprocessed}
+        return await self._change("/nack", taken, fields, changes=True, is_new=True)
+
+    async def extend(
+        self,
+        deliveries: Iterable[Delivery[V]],
+        ack_within: float,
+        attempt_timeout: Optional[float] = None,
+    ) -> List[Delivery[V]]:
+        listed = list(deliveries)
+        fields = {"ack_within_ms": _ack_ms(ack_within)}
+
+        # In a session, a retry would return the first reply instead of restarting the time.
+        taken = numbers(listed, self.name)
+        options = {"is_new": True, "attempt_timeout": attempt_timeout}
+        unknown = set(await self._change("/extend", taken, fields, **options))
+        return [delivery for delivery in listed if delivery.number in unknown]
+
+    # Helpers.
+
+    async def _create_if_missing(self) -> None:
+        # A creation is refused while the quota is exceeded, even if the topic exists.
+        try:
+            if (await self.client.call("GET", path("topic", self.name))).status == 200:
+                return
+            is_missing = True
+        except PermissionDenied:
+            # A producer may lack the permission to read.
+            is_missing = False
+
+        try:
+            body = {"topic": self.name}
+            answer = await self.client.call("PUT", "/topic", body=body, changes=True)
+        except PermissionDenied:
+            # Another user may create the topic. Until then, each call reports the problem.
+            return
+
+        is_present = answer.status == 409 and "quorate-session" not in answer.headers
+        may_be_present = answer.status == 507 and not is_missing
+        if not (answer.status == 200 or is_present or may_be_present):
+            raise answer.refusal()
+
+    async def _has_version_0_3(self) -> bool:
+        if not self._is_upgraded:
+            answer = await self.client.call("GET", "/topic", query={"details": "true"})
+            self._is_upgraded = bool(answer.body.get("usage_max"))
+        return self._is_upgraded
+
+    async def _poll(self, take: Take, wait: float) -> Received:
+        with self.take_call(take, wait) as call:
+            return await self.receive(call)
+
+    async def _change(
+        self, target: str, taken: List[int], fields: Mapping[str, Any], **options: Any
+    ) -> List[int]:
+        if not taken:
+            return []
+
+        # A member of version 0.2 accepts only this form of an acknowledgement.
+        is_single_ack = target == "/ack" and len(taken) == 1
+        which = {"delivery": taken[0]} if is_single_ack else {"deliveries": taken}
+        body = {"topic": self.name, **which, **fields}
+
+        answer = await self.client.call("POST", target, body=body, **options)
+        if answer.status == 404:
+            return taken
+        return list(self._expect(answer).get("unknown", []))
+
+    async def _write(self, method: str, target: str, **options: Any) -> Dict[str, Any]:
+        return await self._request(method, target, changes=True, is_new=True, **options)
+
+    async def _request(self, method: str, target: str, **options: Any) -> Dict[str, Any]:
+        await self.open()
+        return self._expect(await self.client.call(method, target, **options))
+
+    def _expect(self, answer: Answer) -> Dict[str, Any]:
+        if answer.status == 404:
+            raise TopicNotFound(f"topic {self.name!r} does not exist; create a new Queue")
+        if answer.status != 200:
+            raise refusal(answer)
+        return answer.body
+
+
+async def list_topics(client: Client) -> List[TopicStats]:
+    """Returns the topics that the user may read."""
+    answer = await client.call("GET", "/topic", query={"details": "true"})
+    if answer.status != 200:
+        raise answer.refusal()
+    if not all(isinstance(topic, dict) for topic in answer.body["topics"]):
+        raise _too_old()
+    return [stats_of(topic) for topic in answer.body["topics"]]
+
+
+def refusal(answer: Answer) -> QuorateError:
+    """Returns the error for a failed request that involves topics."""
+    text = str(answer.refusal())
+    if answer.status == 507:
+        return TopicFull(text, status=507)
+    if answer.kind == "TopicNotFound":
+        return TopicNotFound(text)
+    if answer.kind == "DeliveryLost":
+        return DeliveryLost(text)
+
+    # Among the conflicts, only that of the cluster version has neither a kind nor an outcome.
+    if answer.status == 409 and answer.kind is None and "quorate-session" not in answer.headers:
+        return Unsupported(text, status=409)
+    return answer.refusal()
+
+
+def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> List[int]:
+    """Returns the numbers of deliveries, which must belong to ``topic``."""
+    found = []
+    for delivery in deliveries:
+        if delivery.topic != topic:
+            raise ValueError(f"the delivery belongs to topic {delivery.topic!r}; use its queue")
+        found.append(delivery.number)
+    return found
+
+
+def _too_old() -> Unsupported:
+    return Unsupported("the member runs a version before 0.3; upgrade it", status=200)
+
+
+def _check_count(count: int) -> None:
+    if count < 1:
+        raise ValueError("'count' must be at least 1")
+
+
+def _ack_ms(seconds: float) -> int:
+    if not 0 < seconds < math.inf:
+        raise ValueError("'ack_within' must be a positive number")
+    return math.ceil(1000 * seconds)

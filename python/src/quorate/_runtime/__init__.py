@@ -1,0 +1,132 @@
+"""The boundary between the package's logic and its two ways to wait.
+
+All logic is written once, as coroutines that wait only through a :class:`Runtime`. The runtime of
+:mod:`quorate.aio` suspends them in an event loop. The blocking runtime never suspends them, so
+:func:`.blocking.run` completes each one in a single step, without an event loop.
+
+Shared state needs the locks of :mod:`threading`, but no lock is held across an ``await``.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from dataclasses import dataclass
+from typing import Any, Callable, Coroutine, Mapping, Optional, Protocol, TypeVar
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+#: A function that begins some work.
+Work = Callable[[], Coroutine[Any, Any, T]]
+
+#: The connection timeout.
+CONNECT_SECONDS = 2.0
+
+
+class Deadline:
+    """The time at which a call times out. ``None`` means no limit."""
+
+    def __init__(self, seconds: Optional[float]) -> None:
+        self.seconds = float("inf") if seconds is None else seconds
+        self._end = time.monotonic() + self.seconds
+
+    def left(self) -> float:
+        """Returns the remaining seconds."""
+        return self._end - time.monotonic()
+
+
+class Unsent(OSError):
+    """A temporary failure before a member received the request. The request had no effect."""
+
+
+@dataclass(frozen=True)
+class Address:
+    """A member's address."""
+
+    host: str
+    port: int
+    #: The source of the latest TLS settings, or ``None`` for plain HTTP.
+    tls: Optional[Callable[[], ssl.SSLContext]]
+
+
+@dataclass(frozen=True)
+class Request:
+    """An HTTP request, which times out after ``seconds`` without data."""
+
+    method: str
+    target: str
+    seconds: float
+    headers: Mapping[str, str]
+    body: Optional[bytes] = None
+    #: True if a successful response is read as a :class:`Stream`.
+    is_streamed: bool = False
+
+
+class Stream(Protocol):
+    """The body of a response that has no end."""
+
+    async def read(self) -> bytes:
+        """Returns the next bytes, or none at the end. A failure is an :class:`OSError`."""
+
+    def interrupt(self) -> None:
+        """Ends another thread's or task's read."""
+
+    def close(self) -> None:
+        """Closes the connection."""
+
+
+@dataclass(frozen=True)
+class Response:
+    """An HTTP response. The names of its headers are not case-sensitive."""
+
+    status: int
+    headers: Mapping[str, str]
+    data: bytes = b""
+    #: The body of a streamed response with status 200, which the caller must close.
+    stream: Optional[Stream] = None
+
+
+class Signal(Protocol):
+    """A condition variable."""
+
+    async def wait(self, is_ready: Callable[[], bool], seconds: float) -> bool:
+        """Waits until ``is_ready`` returns true. Returns ``False`` after ``seconds``.
+
+        The calls of ``is_ready`` exclude each other, so it may claim something. A cancellation
+        never follows a successful call.
+        """
+
+    def notify(self) -> None:
+        """Makes all waiters check their conditions."""
+
+
+class Job(Protocol[T_co]):
+    """Work that runs beside its caller."""
+
+    async def result(self) -> T_co:
+        """Waits for the work. Cancelling this wait does not affect the work."""
+
+    def cancel(self) -> None:
+        """Cancels a task. A thread cannot be cancelled, so the work must also check a flag."""
+
+
+class Runtime(Protocol):
+    """The connections, timers and concurrency of one cluster."""
+
+    async def send(self, address: Address, request: Request) -> Response:
+        """Sends a request once. Raises :class:`Unsent`, or another :class:`OSError`.
+
+        A failure of TLS has an :class:`ssl.SSLError` among its causes.
+        """
+
+    async def sleep(self, seconds: float) -> None:
+        """Waits for some time."""
+
+    def signal(self) -> Signal:
+        """Returns a new condition variable."""
+
+    def spawn(self, work: Work[T], name: str) -> Job[T]:
+        """Starts work in a new thread or task."""
+
+    def clean_up(self, work: Work[T]) -> Job[T]:
+        """Completes work even if the caller is cancelled. The work must be safe to repeat."""

@@ -1,0 +1,197 @@
+"""The queue for asyncio."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any, Awaitable, Callable, Generic, Iterable, Literal, TypeVar, overload
+
+from .._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
+from .._queue.topic import LOG, Received, Take, Topic, numbers
+from .._queue.worker import Stop, Worker
+from ..codecs import Codec
+from ..errors import QuorateError
+from ._base import ClusterUser, Endpoints
+from ._polls import Polls
+
+V = TypeVar("V")
+
+#: The time after which the message of a ``get`` returns if the process dies before it acknowledges.
+_GET_ACK_SECONDS = 30.0
+
+
+class Queue(ClusterUser, Generic[V]):
+    """The asynchronous form of :class:`quorate.Queue`. The first call creates a missing topic.
+
+    If ``get`` or ``take`` is cancelled, its message keeps its place. ``get`` therefore acknowledges
+    its message in the background, after it has returned it. ``close`` waits for that.
+    """
+
+    @overload
+    def __init__(
+        self: Queue[Any], endpoints: Endpoints, topic: str, *, codec: Literal["json"] = ...,
+        timeout: float = ..., quoted: bool | None = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Queue[str], endpoints: Endpoints, topic: str, *, codec: Literal["text"],
+        timeout: float = ..., quoted: bool | None = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: Queue[bytes], endpoints: Endpoints, topic: str, *, codec: Literal["bytes"],
+        timeout: float = ..., quoted: bool | None = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self, endpoints: Endpoints, topic: str, *, codec: Codec[V], timeout: float = ...,
+        quoted: bool | None = ...,
+    ) -> None: ...
+
+    def __init__(
+        self, endpoints: Endpoints, topic: str, *, codec: Any = "json", timeout: float = 15.0,
+        quoted: bool | None = None,
+    ) -> None:
+        super().__init__(endpoints, timeout)
+        self._topic: Topic[V] = Topic(self._client, topic, codec, quoted)
+        self._topic.poll = Polls(self, self._runtime, self._topic).take
+
+    @property
+    def topic(self) -> str:
+        return self._topic.name
+
+    async def put(
+        self, item: V, block: bool = True, timeout: float | None = None, *, delay: float = 0.0
+    ) -> int:
+        return (await self._topic.put([item], delay, timeout))[0]
+
+    async def put_nowait(self, item: V) -> int:
+        return await self.put(item)
+
+    async def put_many(self, items: Iterable[V], *, delay: float = 0.0) -> list[int]:
+        return await self._topic.put(items, delay, None)
+
+    def message(self, item: V, *, delay: float = 0.0) -> Send:
+        return self._topic.prepare(item, delay)
+
+    async def get(self, block: bool = True, timeout: float | None = None) -> V:
+        (message,) = await self.get_many(1, block, timeout)
+        return message.message
+
+    async def get_nowait(self) -> V:
+        return await self.get(block=False)
+
+    async def get_many(
+        self, count: int, block: bool = True, timeout: float | None = None
+    ) -> list[Message[V]]:
+        received = await self._next(Take(count, _GET_ACK_SECONDS), block, timeout)
+
+        # Nothing is awaited from here on. A cancellation during the acknowledgement would lose
+        # the messages, because the cluster may already have removed them.
+        taken = numbers(self._topic.deliveries(received), self.topic)
+        self._runtime.clean_up(lambda: self._acknowledge(taken))
+        return self._topic.messages(received)
+
+    async def take(
+        self, *, ack_within: float, block: bool = True, timeout: float | None = None
+    ) -> Delivery[V]:
+        return (await self.take_many(1, ack_within=ack_within, block=block, timeout=timeout))[0]
+
+    async def take_many(
+        self, count: int, *, ack_within: float, block: bool = True, timeout: float | None = None
+    ) -> list[Delivery[V]]:
+        return self._topic.deliveries(await self._next(Take(count, ack_within), block, timeout))
+
+    async def ack(self, delivery: Delivery[V]) -> bool:
+        return not await self.ack_many([delivery])
+
+    async def ack_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
+        return await self._topic.settle(deliveries, self._topic.ack)
+
+    async def extend(self, delivery: Delivery[V], ack_within: float) -> bool:
+        return not await self.extend_many([delivery], ack_within)
+
+    async def extend_many(
+        self, deliveries: Iterable[Delivery[V]], ack_within: float
+    ) -> list[Delivery[V]]:
+        return await self._topic.extend(deliveries, ack_within)
+
+    async def nack(self, delivery: Delivery[V], *, delay: float = 0.0) -> bool:
+        return not await self.nack_many([delivery], delay=delay)
+
+    async def nack_many(
+        self, deliveries: Iterable[Delivery[V]], *, delay: float = 0.0
+    ) -> list[Delivery[V]]:
+        return await self._topic.give_back(deliveries, delay=delay)
+
+    async def release(self, delivery: Delivery[V]) -> bool:
+        return not await self.release_many([delivery])
+
+    async def release_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
+        return await self._topic.give_back(deliveries, is_unprocessed=True)
+
+    async def work(
+        self,
+        handler: Callable[[Delivery[V]], Awaitable[object]],
+        *,
+        ack_within: float = 30.0,
+        concurrency: int = 1,
+        backoff: tuple[float, float] = (1.0, 300.0),
+        stop: Stop | None = None,
+    ) -> None:
+        """Awaits ``handler`` for each job, in ``concurrency`` tasks.
+
+        ``stop`` lets the running jobs finish. A cancellation cancels them, and gives them back.
+        """
+
+        async def handle(delivery: Delivery[V]) -> None:
+            result = handler(delivery)
+            if not inspect.isawaitable(result):
+                raise TypeError("the handler returned no awaitable; define it with async def")
+            await result
+
+        worker = Worker(self._topic, handle, ack_within, backoff, stop)
+        await self._wait(worker.run(concurrency))
+
+    async def peek(
+        self, count: int = 1, *, all_states: bool = False, after_id: int = 0
+    ) -> list[Message[V]]:
+        return await self._topic.peek(count, all_states, after_id)
+
+    async def qsize(self) -> int:
+        return await self._topic.length()
+
+    async def empty(self) -> bool:
+        return await self.qsize() == 0
+
+    def full(self) -> bool:
+        return False
+
+    async def stats(self) -> TopicStats:
+        return await self._topic.stats()
+
+    async def configure(
+        self,
+        *,
+        max_deliveries: int | None = None,
+        dead_letter_topic: str | None = None,
+        max_bytes: int | None = None,
+        max_age: float | None = None,
+    ) -> TopicSettings:
+        changes = TopicSettings(max_deliveries, dead_letter_topic, max_bytes, max_age)
+        return await self._topic.configure(changes)
+
+    async def redrive(self, count: int | None = None) -> int:
+        return await self._topic.redrive(count)
+
+    async def delete(self) -> int:
+        return await self._topic.delete()
+
+    async def _next(self, take: Take, block: bool, timeout: float | None) -> Received:
+        return await self._wait(self._topic.next(take, block, timeout))
+
+    async def _acknowledge(self, taken: list[int]) -> None:
+        try:
+            if await self._topic.ack(taken):
+                LOG.warning("a message of %r was acknowledged late, and may repeat", self.topic)
+        except QuorateError as error:
+            LOG.warning("a message of %r may repeat; its ack failed: %s", self.topic, error)
