@@ -3,36 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import math
 import os
 import queue
 import random
+import resource
 import subprocess
 import sys
 import threading
 import time
-from typing import Any, Awaitable, Callable, Coroutine, Iterator, List, Set
+from pathlib import Path
+from typing import Any, Callable, Coroutine, Iterator, List, Set
 
 import pytest
+from loops import cancel, in_loop, until
 from members import TIMEOUT, Members, wait_for
 
 import quorate
 from quorate import LockLost, QuorateError, Refused, aio
-from quorate.aio._calls import _RUNNING
+from quorate._session import INDEX
+from quorate.aio._polls import Polls
 
 #: A time that no test waits for. An expiry can therefore not hide a claim or a delivery.
 HOUR = 3600
-
-
-def in_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Runs a test in an event loop, with a time limit."""
-
-    @functools.wraps(test)
-    def run(**fixtures: Any) -> None:
-        asyncio.run(asyncio.wait_for(test(**fixtures), 2 * TIMEOUT))
-
-    return run
 
 
 def sockets() -> Set[str]:
@@ -52,30 +45,23 @@ def client(members: Members, caplog: pytest.LogCaptureFixture) -> Iterator[aio.C
     assert not [record for record in caplog.get_records("call") if record.levelname == "ERROR"]
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    await asyncio.to_thread(wait_for, condition)
+async def cancel_at_each_step(
+    call: Callable[[], Coroutine[Any, Any, object]], check: Callable[[], Coroutine[Any, Any, None]]
+) -> None:
+    """Cancels a call later and later, and checks each time, until the call completes."""
+    for step in range(1000):
+        task = asyncio.ensure_future(call())
+        await asyncio.wait([task], timeout=step**2 / 20_000)
+        if task.done():
+            task.result()
+            return
+        await cancel(task)
+        await check()
 
 
-async def cancel(task: asyncio.Future[Any]) -> None:
-    assert task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await task
-
-
-async def cancel_at_result(call: Awaitable[object]) -> None:
-    """Cancels a call whose thread has its result, before the task can receive it."""
-    before = _RUNNING.copy()
-    task = asyncio.ensure_future(call)
-    await asyncio.sleep(0)
-    (thread,) = _RUNNING - before
-    # This blocks the event loop on purpose.
-    thread.future.result(TIMEOUT)
-    await cancel(task)
-
-
-def long_polls() -> int:
-    """Returns the number of calls that can be interrupted now."""
-    return sum(call.cancellation.interrupt is not None for call in _RUNNING.copy())
+def waits(client: aio.Cluster) -> int:
+    """Returns the number of calls and polls that `close` would interrupt."""
+    return len(client._runtime.activities)
 
 
 @in_loop
@@ -83,13 +69,13 @@ async def test_a_thousand_cancelled_gets_lose_no_message(
     members: Members, client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     returned: List[object] = []
-    put_back = quorate.Queue._put_back
+    release = Polls.release
 
-    def record(q: quorate.Queue[int], answer: Any) -> None:
-        returned.append(answer)
-        put_back(q, answer)
+    async def record(polls: Polls, received: Any) -> None:
+        returned.append(received)
+        await release(polls, received)
 
-    monkeypatch.setattr(quorate.Queue, "_put_back", record)
+    monkeypatch.setattr(Polls, "release", record)
     sent: List[int] = []
     received: List[int] = []
     cancelled, goal = 0, math.inf
@@ -109,7 +95,7 @@ async def test_a_thousand_cancelled_gets_lose_no_message(
                 received.append(await get)
             except asyncio.CancelledError:
                 cancelled += 1
-            # Otherwise, the next call could spend all its time waiting for this one's cleanup.
+            # Otherwise, the next call would adopt the poll, and nothing would be released.
             await q.close()
 
     async def kill_leader() -> None:
@@ -126,32 +112,65 @@ async def test_a_thousand_cancelled_gets_lose_no_message(
 
 
 @in_loop
-async def test_a_message_for_a_cancelled_call_returns_at_once(
+async def test_a_message_for_a_cancelled_call_keeps_its_place(
     client: aio.Cluster, prefix: str
 ) -> None:
     q = aio.Queue(client, prefix, codec="bytes")
-    await q.put(b"\xff")
-    await cancel_at_result(q.get())
-    await cancel_at_result(q.get_nowait())
-    await cancel_at_result(q.take(ack_within=HOUR))
+    await q.put_many([b"\xff", b"second", b"third"])
+
+    async def check() -> None:
+        await q.close()
+        assert (await q.stats()).running == 0
+
+    await cancel_at_each_step(q.get, check)
+    await cancel_at_each_step(lambda: q.take(ack_within=HOUR), check)
     delivery = await q.take(ack_within=HOUR, block=False)
-    assert (delivery.message, delivery.count) == (b"\xff", 1)
-    assert await q.ack(delivery) and await q.empty()
-    # The cancelled delivery is not in flight, so it cannot return as a duplicate.
-    assert not await q.ack(quorate.Delivery(delivery.number - 1, 1, bytes))
+    assert (delivery.id, delivery.message, delivery.count) == (3, b"third", 1)
     with pytest.raises(queue.Empty):
         await q.get(timeout=0.01)
+
+
+@in_loop
+async def test_idle_consumers_need_no_threads_and_no_log_entries(
+    program: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate._queue.topic._WAIT_SECONDS", 1.0)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4096), hard))
+
+    # The timers of other tests would write to the log of the shared cluster.
+    members = Members(program, tmp_path, count=1)
+    try:
+        members.start()
+        async with aio.Queue(members.endpoints, "idle", timeout=TIMEOUT) as q:
+            assert await q.empty()
+            index = (await q._client.call("GET", "/status")).headers[INDEX]
+            with pytest.raises(queue.Empty):
+                await q.get(timeout=0.05)
+            for _ in range(5):
+                with pytest.raises(asyncio.TimeoutError):
+                    await asyncio.wait_for(q.get(), 0.05)
+
+            gets = [asyncio.ensure_future(q.get()) for _ in range(1000)]
+            done, _ = await asyncio.wait(gets, timeout=2.5)
+            assert not done and threading.active_count() < 10
+            assert (await q._client.call("GET", "/status")).headers[INDEX] == index
+
+            await q.put_many(range(1000))
+            assert sorted(await asyncio.gather(*gets)) == list(range(1000))
+    finally:
+        members.stop()
 
 
 @in_loop
 async def test_waiting_calls_delay_nothing_and_end_at_once(
     client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate._queue._WAIT_SECONDS", TIMEOUT)
+    monkeypatch.setattr("quorate._queue.topic._WAIT_SECONDS", TIMEOUT)
     q, d = aio.Queue(client, prefix), aio.DistDict(client, prefix=prefix)
     assert await q.empty()
     gets = [asyncio.ensure_future(q.get()) for _ in range(200)]
-    await until(lambda: long_polls() == 200)
+    await until(lambda: waits(client) == 2 * 200)
     begun = time.monotonic()
     await asyncio.gather(*(d.set(str(number), "x") for number in range(100)))
     await q.put("one")
@@ -196,42 +215,46 @@ def test_an_exit_without_close_loses_no_message(members: Members, prefix: str) -
             await q.put("kept")
             get = asyncio.ensure_future(q.get())
             await asyncio.sleep(0)
-            for call in aio._calls._RUNNING.copy():
-                call.future.result()
-            get.cancel()
+            while not get.done() and await q.qsize():
+                pass
+            if not get.cancel():
+                await q.put(get.result())
 
         asyncio.run(main())
     """
     env = {**os.environ, "QUORATE_ENDPOINTS": ",".join(members.endpoints)}
     subprocess.run([sys.executable, "-c", script, prefix], env=env, check=True, timeout=TIMEOUT)
     with quorate.Queue(members.endpoints, prefix, timeout=TIMEOUT) as q:
-        assert q.get_nowait() == "kept"
+        assert q.get_nowait() == "kept" and q.stats().bytes == 0
 
 
 @in_loop
 async def test_a_cancelled_acquisition_leaves_no_claim(
-    client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
+    client: aio.Cluster, cluster: quorate.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate._locks.lock._WAIT_SECONDS", TIMEOUT)
-    claims = quorate.DistDict(client._sync, prefix=f"{prefix}lock/")
+    monkeypatch.setattr("quorate._locks.contender._WAIT_SECONDS", TIMEOUT)
+    claims = quorate.DistDict(cluster, prefix=f"{prefix}lock/")
     first, second = (aio.Lock(client, f"{prefix}lock", ttl=HOUR) for _ in range(2))
     async with first:
         queued = asyncio.ensure_future(second.acquire())
         local = asyncio.ensure_future(first.acquire())
-        await until(lambda: len(claims) == 2 and long_polls() == 2)
+        await until(lambda: len(claims) == 2 and waits(client) == 2)
         begun = time.monotonic()
         await cancel(queued)
         await cancel(local)
-        await until(lambda: len(claims) == 1 and not _RUNNING)
+        await until(lambda: len(claims) == 1)
         assert time.monotonic() - begun < TIMEOUT / 2
         for step in range(20):
             with pytest.raises(asyncio.TimeoutError):
                 await asyncio.wait_for(second.acquire(), step / 2000)
             await second.close()
             assert len(claims) == 1 and first.is_held()
-    await cancel_at_result(second.acquire())
-    await cancel_at_result(second.__aenter__())
-    assert await second.acquire(blocking=False)
+
+    async def check() -> None:
+        assert await second.acquire(blocking=False)
+        await second.release()
+
+    await cancel_at_each_step(second.acquire, check)
     await cancel(asyncio.ensure_future(second.wait_lost()))
     await second.release()
     assert not claims and await first.holder() is None
@@ -256,40 +279,39 @@ async def test_tasks_share_a_lock(members: Members, client: aio.Cluster, prefix:
 @in_loop
 async def test_elections(client: aio.Cluster, prefix: str) -> None:
     async with aio.Election(client, prefix, ttl=HOUR) as election:
-        await cancel_at_result(election.campaign("cancelled"))
-        await until(lambda: not _RUNNING)
         leaders = election.observe()
         assert await leaders.__anext__() is None
         assert await election.campaign("a")
         leader = await leaders.__anext__()
         assert leader is not None and (leader.value, leader.token) == ("a", election.token)
-        waits = [asyncio.ensure_future(it) for it in (leaders.__anext__(), election.wait_lost())]
-        await until(lambda: long_polls() == 2)
-        for wait in waits:
-            await cancel(wait)
-        await cancel_at_result(election.campaign("b"))
-        await until(lambda: not _RUNNING)
+        calls = leaders.__anext__(), election.wait_lost(), election.campaign("b")
+        tasks = [asyncio.ensure_future(call) for call in calls]
+        await asyncio.sleep(0)
+        for task in tasks:
+            await cancel(task)
         assert election.is_leader(), "the leadership is older than the cancelled call"
     assert await election.leader() is None
 
 
 @in_loop
-async def test_a_cancelled_watch_loses_no_change(client: aio.Cluster, prefix: str) -> None:
+async def test_a_cancelled_watch_loses_no_change(
+    client: aio.Cluster, cluster: quorate.Cluster, prefix: str
+) -> None:
     d = aio.DistDict(client, prefix=prefix, codec="json")
-    await cancel_at_result(d.watch().__aenter__())
+    blocking = quorate.DistDict(cluster, prefix=prefix, codec="json")
     async with d.watch() as changes:
         for number in range(20):
             poll = asyncio.ensure_future(changes.poll(None))
-            await until(lambda: long_polls() == 1)
+            await until(lambda: waits(client) == 1)
             # The loop is blocked, so the change arrives before the task can resume.
-            d._sync["k"] = number
+            blocking["k"] = number
             if number % 2:
-                wait_for(lambda: long_polls() == 0)
+                await asyncio.sleep(0)
             await cancel(poll)
             assert (await changes.__anext__()).value == number
         assert await changes.poll(0.01) is None
         last = asyncio.ensure_future(changes.poll(None))
-        await until(lambda: long_polls() == 1)
+        await until(lambda: waits(client) == 1)
     assert await last is None and [change async for change in changes] == []
 
 
@@ -312,7 +334,6 @@ async def test_the_dictionary(client: aio.Cluster, prefix: str) -> None:
     assert (await d.pop("c"), await d.pop("c", 0), await d.popitem()) == ("4", 0, ("b", "2"))
     with pytest.raises(KeyError):
         await d.delete("b")
-    await cancel_at_result(aio.Lease(client, ttl=HOUR).__aenter__())
     async with aio.Lease(client, ttl=HOUR) as lease:
         await d.set("e", "", ttl=lease)
         assert await d.contains("e") and await d.ttl("e") and not await lease.wait_lost(0.01)
@@ -322,6 +343,6 @@ async def test_the_dictionary(client: aio.Cluster, prefix: str) -> None:
 @pytest.mark.parametrize("name", aio.__all__)
 def test_each_blocking_method_has_an_asynchronous_form(name: str) -> None:
     missing = set(dir(getattr(quorate, name))) - set(dir(getattr(aio, name)))
-    # The first three are internal, `keys` and `items` replace the next two, and `topic` is a field.
-    known = {"call", "order", "fail", "iterate", "pairs", "topic"}
+    # `keys` and `items` replace the two iterators.
+    known = {"call", "timeout", "iterate", "pairs"}
     assert {method for method in missing if not method.startswith("_")} <= known

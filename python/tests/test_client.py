@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import socket
@@ -22,6 +23,8 @@ from quorate import (
     Refused,
     Timeout,
     Unavailable,
+    Unsupported,
+    aio,
 )
 from quorate._session import Sessions
 
@@ -112,16 +115,46 @@ def test_all_attempts_of_a_change_carry_the_same_number() -> None:
 
 
 def test_a_transaction_is_retried_in_its_session() -> None:
-    done: Response = (200, {}, {"header": {"revision": "7"}, "succeeded": True})
-    outcome = {"grpc-metadata-quorate-session": "expired", "grpc-metadata-quorate-index": "90"}
-    no_space: Response = (429, {}, {"error": "etcdserver: mvcc: database space exceeded"})
-    with fakes([(400, outcome, {}), HANG_UP, done, no_space]) as ([member], d):
+    done: Response = (200, {}, {"revision": 7, "succeeded": True})
+    outcome = {"quorate-session": "expired", "quorate-index": "90"}
+    no_space: Response = (507, {}, {"error": "etcdserver: mvcc: database space exceeded"})
+    with fakes([(409, outcome, {}), HANG_UP, done, no_space]) as ([member], d):
         assert d.transact(set={"a": "1"}) == 7
-        numbers = [headers["grpc-metadata-quorate-request"] for *_, headers in member.heard]
+        numbers = [headers["quorate-request"] for *_, headers in member.heard]
         assert numbers[0].endswith("-1-0-5") and numbers[1].endswith("-1-0-90")
         assert numbers[1] == numbers[2]
         with pytest.raises(Refused, match="space exceeded"):
             d.transact(set={"a": "1"})
+
+
+def test_a_member_without_a_route_is_skipped() -> None:
+    no_route: Response = (404, {}, {"error": "no such route"})
+    done: Response = (200, {}, {"revision": 7, "succeeded": True})
+    with fakes([no_route], [done]) as (_, d):
+        assert d.transact(set={"a": "1"}) == 7
+    with fakes([no_route], [no_route]) as (_, d), pytest.raises(Unsupported, match="upgrade"):
+        d.transact(set={"a": "1"})
+
+
+def test_a_member_that_ignores_a_revision_is_detected() -> None:
+    found: Response = (200, {"etag": '"7"'}, {"success": True, "key": "a", "value": "1"})
+    with fakes([found]) as (_, d), pytest.raises(Unsupported, match="past revision"):
+        d.get("a", revision=6)
+
+
+def test_asyncio_counts_each_attempt() -> None:
+    """If the HTTP library repeated a request by itself, the write would be renewed and doubled."""
+    expired: Response = (409, {"quorate-session": "expired"}, {"error": "expired"})
+    with fakes([DONE, HANG_UP, expired]) as ([member], _):
+
+        async def write() -> None:
+            async with aio.DistDict(member.endpoint) as d:
+                await d.set("..", "1")
+                with pytest.raises(OutcomeUnknown):
+                    await d.set("a", "1")
+
+        asyncio.run(write())
+        assert len(member.heard) == 3 and member.heard[0][1].startswith("/kv/..?")
 
 
 def test_a_read_has_no_number() -> None:
@@ -235,6 +268,8 @@ def test_unreachable_endpoint() -> None:
             with pytest.raises(Unavailable, match=endpoint):
                 d["a"] = "1"
             assert 0.5 <= time.monotonic() - begun < 5
+        with pytest.raises(Unavailable, match="refused"):
+            asyncio.run(aio.DistDict([endpoint], timeout=0.5).set("a", "1"))
 
 
 def test_endpoint_of_another_service() -> None:

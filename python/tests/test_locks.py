@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Callable, List
+from typing import Callable, List
 
 import pytest
 from members import TIMEOUT, Members, wait_for
 
 from quorate import Cluster, DistDict, Election, Lease, Lock, LockLost, Refused, Timeout
-from quorate._cluster import Answer
+from quorate._client import Answer, Call
 
 
 @pytest.fixture
@@ -64,20 +66,24 @@ def test_a_timeout_leaves_the_queue(members: Members, d: DistDict[str], name: st
         lock.release()
     with other:
         assert other.token > holder.token
+        holder = lock.holder()
+        assert holder and holder.value == f"{socket.gethostname()}, process {os.getpid()}"
 
 
 def test_release_distinguishes_a_revocation_from_a_retry(
-    members: Members, cluster: Cluster, name: str
+    members: Members, cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Repeating(Cluster):
-        """A network that loses the first response to each deletion."""
+    network = Cluster(members.endpoints)
+    execute = network._client.execute
 
-        def _answer(self, call: Any) -> Answer:
-            if call.method == "DELETE":
-                super()._answer(call)
-            return super()._answer(call)
+    async def repeat(call: Call) -> Answer:
+        """Loses the first response to each deletion."""
+        if call.method == "DELETE":
+            await execute(call)
+        return await execute(call)
 
-    with Repeating(members.endpoints) as network, Lock(network, name, ttl=600):
+    monkeypatch.setattr(network._client, "execute", repeat)
+    with network, Lock(network, name, ttl=600):
         pass
     with pytest.raises(LockLost), Lock(cluster, name, ttl=600):
         revoke_holder(cluster, name)
@@ -110,30 +116,31 @@ def test_a_lost_lock_cannot_write(cluster: Cluster, d: DistDict[str], name: str)
 
 
 def test_a_holder_notices_a_loss_before_its_successor_begins(
-    members: Members, cluster: Cluster, name: str
+    members: Members, cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Failing(Cluster):
-        """A network that delays one keep-alive response, and blocks the next request."""
+    network = Cluster(members.endpoints)
+    execute = network._client.execute
+    is_cut = False
 
-        is_cut = False
+    async def fail(call: Call) -> Answer:
+        """Delays one keep-alive response, and blocks the next request."""
+        nonlocal is_cut
+        if not call.target.endswith("keep-alive"):
+            return await execute(call)
+        if is_cut:
+            wait_for(lambda: not is_cut)
+            raise Timeout("the network is cut")
+        is_cut = True
+        answer = await execute(call)
+        time.sleep(0.8)
+        return answer
 
-        def call(self, method: str, path: str, **options: Any) -> Answer:
-            if not path.endswith("keep-alive"):
-                return super().call(method, path, **options)
-            if self.is_cut:
-                wait_for(lambda: not self.is_cut)
-                raise Timeout("the network is cut")
-            self.is_cut = True
-            answer = super().call(method, path, **options)
-            time.sleep(0.8)
-            return answer
-
-    network = Failing(members.endpoints)
+    monkeypatch.setattr(network._client, "execute", fail)
     with network:
         with pytest.raises(LockLost, match="was lost"), Lock(network, name, ttl=2) as lock:
             with Lock(cluster, name, timeout=TIMEOUT):
                 assert not lock.is_held()
-        network.is_cut = False
+        is_cut = False
 
 
 def test_a_lock_outlives_a_silent_leader(members: Members, cluster: Cluster, name: str) -> None:

@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
+import os
 import queue
 import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
 from typing import Any, List
 
 import pytest
-from members import TIMEOUT, Members
+from members import TIMEOUT, Members, wait_for
 
-from quorate import Cluster, Codec, CodecError, Queue, Refused, TopicNotFound
+from quorate import (
+    Cluster,
+    Codec,
+    CodecError,
+    DeliveryLost,
+    DistDict,
+    Queue,
+    Refused,
+    TopicFull,
+    TopicNotFound,
+    TopicSettings,
+)
 
 
 @pytest.fixture
@@ -116,8 +129,11 @@ def test_messages_of_other_kinds(cluster: Cluster, q: Queue[Any]) -> None:
     numbers.put(7)
     assert numbers.get() == 7
     q.put({"a": 1})
-    with pytest.raises(CodecError):
+    assert text.get() == '{"a":1}'
+    binary.put(b"\xff")
+    with pytest.raises(CodecError) as error:
         text.get()
+    assert error.value.data == b"\xff"
     with pytest.raises(TypeError):
         q.put(object())
     assert q.empty()
@@ -141,9 +157,98 @@ def test_a_message_is_redelivered_until_it_is_acknowledged(q: Queue[Any]) -> Non
 
 
 def test_an_undecodable_message_can_be_acknowledged(cluster: Cluster, q: Queue[Any]) -> None:
-    q.put(7)
+    Queue(cluster, q.topic, codec="bytes").put(b"\xff")
     texts = Queue(cluster, q.topic, codec="text")
     delivery = texts.take(ack_within=3600)
     with pytest.raises(CodecError):
         _ = delivery.message
     assert texts.ack(delivery)
+
+
+@pytest.mark.parametrize("data", [b"test", b"123", b'"aGVsbG8="', b"\0\xff\n"])
+def test_bytes_stay_bytes(program: Path, members: Members, q: Queue[Any], data: bytes) -> None:
+    command = [str(program), "--endpoints", ",".join(members.endpoints)]
+    with Queue(members.endpoints, q.topic, codec="bytes") as binary:
+        subprocess.run([*command, "send", q.topic], input=data, check=True)
+        assert binary.get(timeout=TIMEOUT) == data
+        binary.put(data)
+        assert subprocess.check_output([*command, "take", q.topic, "--raw"]) == data
+
+
+def test_batches_have_ids(cluster: Cluster, q: Queue[Any]) -> None:
+    assert (q.put("a"), q.put_many(["b", "c", "d"]), q.put_many([])) == (1, [2, 3, 4], [])
+    assert [(message.id, message.message) for message in q.peek(2)] == [(1, "a"), (2, "b")]
+    first, second = q.take_many(2, ack_within=3600)
+    assert q.ack(first) and q.extend_many([first, second], 3600) == [first]
+    assert q.ack_many([first, second]) == [first]
+    assert [message.id for message in q.get_many(10)] == [3, 4]
+    assert q.topic in [stats.topic for stats in cluster.topics()]
+    q.put("e")
+    assert q.delete() == 1
+
+
+def test_delays_and_returns(q: Queue[Any]) -> None:
+    q.put("late", delay=3600)
+    q.put_many(["a", "b"])
+    assert q.release(q.take(ack_within=3600))
+    again = q.take(ack_within=3600)
+    assert (again.message, again.count) == ("a", 1) and q.nack(again)
+    assert q.take(ack_within=3600).message == "b"
+
+    stats = q.stats()
+    assert (stats.waiting, stats.delayed, stats.running) == (1, 1, 1)
+    states = [message.state for message in q.peek(10, all_states=True)]
+    assert states == ["delayed", "waiting", "running"]
+
+    begun = time.monotonic()
+    assert q.nack(q.take(ack_within=3600), delay=0.2) and q.get(timeout=TIMEOUT) == "a"
+    assert time.monotonic() - begun >= 0.2
+
+
+def test_dead_letters_return(cluster: Cluster, q: Queue[Any]) -> None:
+    assert q.configure(max_deliveries=1) == TopicSettings(1, f"{q.topic}.dead")
+    q.configure(dead_letter_topic=f"{q.topic}.other")
+    assert q.configure(max_deliveries=1).dead_letter_topic == f"{q.topic}.other"
+    q.put("bad")
+    q.nack(q.take(ack_within=3600))
+
+    (dead,) = Queue(cluster, f"{q.topic}.other").peek()
+    assert dead.dead_letter and dead.dead_letter.reason == "max_deliveries"
+    assert (q.stats().dead, q.redrive(), q.get_nowait()) == (1, 1, "bad")
+
+
+def test_a_full_topic_fails_only_its_producers(cluster: Cluster, q: Queue[Any]) -> None:
+    q.configure(max_bytes=100)
+    q.put("x" * 80)
+    with pytest.raises(TopicFull) as error:
+        q.put("x" * 80)
+    assert isinstance(error.value, queue.Full)
+    assert Queue(cluster, q.topic).get_nowait() == "x" * 80
+
+
+def test_a_transaction_ends_a_job_once(d: DistDict[str], q: Queue[Any]) -> None:
+    q.put("first")
+    job = q.take(ack_within=3600)
+    sends = [q.message("next")]
+    assert d.transact(if_revisions={"k": 1}, ack=[job], send=sends) is None and q.empty()
+    assert d.transact(set={"k": "1"}, ack=[job], send=sends)
+    with pytest.raises(DeliveryLost):
+        d.transact(set={"k": "2"}, ack=[job], send=sends)
+    assert d["k"] == "1" and [message.message for message in q.get_many(10)] == ["next"]
+
+
+def test_the_example_applies_each_transfer_once(members: Members, cluster: Cluster) -> None:
+    transfers = Queue(cluster, "transfers")
+    for target in "bank/a", "bank/b":
+        job = {"from": "bank/a", "to": target, "amount": 2}
+        transfers.put_many({"id": f"{target}{number}", **job} for number in range(20))
+
+    example = Path(__file__).resolve().parents[1] / "examples/transfers.py"
+    command = [sys.executable, str(example), *members.endpoints]
+    with subprocess.Popen(command, env={**os.environ, "TRANSFERS_ACK_WITHIN": "2"}) as worker:
+        try:
+            wait_for(lambda: transfers.stats().bytes == 0)
+        finally:
+            worker.terminate()
+    assert worker.returncode == 0
+    assert DistDict(cluster, prefix="bank/", codec="json").snapshot()[0] == {"a": -40, "b": 40}

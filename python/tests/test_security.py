@@ -121,16 +121,20 @@ def test_refusals_have_their_own_errors(secured: Secured) -> None:
             assert "secret" not in f"{error.value} {cluster}"
             with pytest.raises(kind):
                 DistDict(cluster).watch()
+        with pytest.raises(kind):
+            asyncio.run(aio.DistDict(aio.Cluster(secured.member.endpoint, **options)).set("k", "v"))
 
 
-def test_a_transaction_needs_more_than_a_certificate(secured: Secured) -> None:
+def test_a_certificate_is_enough_for_transactions_and_past_reads(secured: Secured) -> None:
     with secured.connect(certs=secured.pki / "root") as cluster:
-        with pytest.raises(AuthenticationFailed, match="pass user and password"):
-            DistDict(cluster).transact(set={"k": "v"})
+        d = DistDict(cluster)
+        revision = d.transact(set={"k": "old"})
+        d["k"] = "new"
+        assert d.get("k", revision=revision) == "old"
 
 
 def test_a_wait_over_tls_is_interrupted(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate._queue._WAIT_SECONDS", TIMEOUT)
+    monkeypatch.setattr("quorate._queue.topic._WAIT_SECONDS", TIMEOUT)
 
     async def run() -> None:
         async with aio.Cluster(secured.member.endpoint, certs=secured.pki / "root") as cluster:

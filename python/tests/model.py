@@ -1,0 +1,119 @@
+"""A model of a member with one topic. A test can delay or replace its replies."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import itertools
+import threading
+import time
+from typing import Any, Dict, Iterator, List, Optional, Set, Tuple
+
+from aiohttp import web
+
+Body = Dict[str, Any]
+
+
+class Model:
+    """The member, which runs in its own thread."""
+
+    def __init__(self) -> None:
+        #: The waiting messages by their ids.
+        self.waiting: Dict[int, bytes] = {}
+        self.running: Dict[int, Tuple[int, bytes]] = {}
+        self.heard: List[Tuple[str, Body]] = []
+        #: The routes whose requests are applied, but not answered yet.
+        self.held: Set[str] = set()
+        #: The routes that fail, with their status and error.
+        self.failing: Dict[str, Tuple[int, str]] = {}
+        self.is_upgraded = True
+        self.polls = 0
+        self.endpoint = ""
+        self._numbers = itertools.count(1)
+        self._replies: Dict[str, Body] = {}
+
+    def add(self, *messages: bytes) -> None:
+        self.waiting.update({next(self._numbers): data for data in messages})
+
+    def bodies(self, route: str) -> List[Body]:
+        return [body for heard, body in list(self.heard) if heard == route]
+
+    async def handle(self, request: web.BaseRequest) -> web.Response:
+        route = f"{request.method} {request.path}"
+        body = await request.json() if request.can_read_body else {}
+        self.heard.append((route, body))
+        if failure := self.failing.get(route):
+            return web.json_response({"error": failure[1]}, status=failure[0])
+
+        if route == "POST /take":
+            client, number, *_ = request.headers["quorate-request"].split("-")
+            reply = await self._take(f"{client}-{number}", body)
+        else:
+            reply = self._apply(route, body)
+        while route in self.held:
+            await asyncio.sleep(0.002)
+        return web.json_response(reply)
+
+    def _apply(self, route: str, body: Body) -> Body:
+        if route == "PUT /messages":
+            self.add(*map(base64.b64decode, body["messages"]))
+            return {"ids": list(self.waiting)[-len(body["messages"]) :]}
+        if route == "POST /txn":
+            del self.running[body["ack"][0]["delivery"]]
+            return {"succeeded": True, "revision": 2}
+
+        if route in ("POST /ack", "POST /nack"):
+            for number in body.get("deliveries") or [body["delivery"]]:
+                taken = self.running.pop(number, None)
+                if taken and route == "POST /nack" and not body["delay_ms"]:
+                    self.waiting[taken[0]] = taken[1]
+        return {"role": "Leader", "term": 1, "usage_max": int(self.is_upgraded)}
+
+    async def _take(self, ticket: str, body: Body) -> Body:
+        end = time.monotonic() + body.get("wait_ms", 0) / 1000
+        self.polls += 1
+        while not self.waiting and ticket not in self._replies and time.monotonic() < end:
+            await asyncio.sleep(0.002 if self.polls < 10 else 0.2)
+        self.polls -= 1
+
+        if ticket not in self._replies:
+            ids = sorted(self.waiting)[: body["max"]]
+            self._replies[ticket] = {"messages": [self._deliver(id_, body) for id_ in ids]}
+        return self._replies[ticket]
+
+    def _deliver(self, id_: int, body: Body) -> Body:
+        data = self.waiting.pop(id_)
+        sent_at: Optional[int] = 1 if self.is_upgraded else None
+        fields = {"id": id_, "message": base64.b64encode(data).decode(), "sent_at": sent_at}
+        if "ack_within_ms" not in body:
+            return fields
+
+        number = next(self._numbers)
+        self.running[number] = id_, data
+        return {**fields, "delivery": number, "delivery_count": 1}
+
+
+@contextlib.contextmanager
+def serving() -> Iterator[Model]:
+    model = Model()
+    loop = asyncio.new_event_loop()
+
+    async def start() -> web.ServerRunner:
+        server = web.Server(model.handle, handler_cancellation=True)
+        runner = web.ServerRunner(server, shutdown_timeout=0.01)
+        await runner.setup()
+        await web.TCPSite(runner, "127.0.0.1", 0, backlog=2048).start()
+        return runner
+
+    runner = loop.run_until_complete(start())
+    model.endpoint = f"127.0.0.1:{runner.addresses[0][1]}"
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    try:
+        yield model
+    finally:
+        asyncio.run_coroutine_threadsafe(runner.cleanup(), loop).result()
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
