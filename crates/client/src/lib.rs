@@ -130,7 +130,7 @@ pub mod message {
     pub use quorate_proto::v1::dead_letter::Reason as DeadLetterReason;
     pub use quorate_proto::v1::{
         Claim, DeadLetter, FinalizeResponse, ListTopicsResponse, Load, Lock as LockStatus,
-        LocksResponse, Message, MessageState, PrefixUsage, RedriveResponse, SlowWatcher,
-        QuotaUsage, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage, UsageResponse,
+        LocksResponse, Message, MessageState, PrefixUsage, QuotaUsage, RedriveResponse,
+        SlowWatcher, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage, UsageResponse,
     };
 }

@@ -128,7 +128,7 @@ pub fn extend(request: &ExtendRequest) -> Result<(), Error> {
 pub fn nack(request: &NackRequest) -> Result<(), Error> {
     deliveries(&request.topic, &request.deliveries)?;
 
-    // An unprocessed message keeps its place, which a delay would give up.
+    // An unprocessed message keeps its position, which a delay would give up.
     let delay_ms_max = if request.is_unprocessed { 0 } else { DELAY_MS_MAX };
     if request.delay_ms > delay_ms_max { Err(Error::Delay) } else { Ok(()) }
 }

@@ -103,10 +103,10 @@ const KIND_SKIP: u64 = 8;
 pub(crate) enum Change {
     /// A message has entered a topic.
     Arrival = 9,
-    /// A message has a new stage or place.
+    /// A message has a new stage or position.
     Stage = 10,
     /// A message has left its topic without a consumer.
-    Departure = 11,
+    Removal = 11,
     Settings = 12,
     Tick = 13,
     AgeMark = 14,

@@ -45,7 +45,7 @@ pub(crate) struct Origin {
 pub(crate) struct Progress {
     pub(crate) stage: Stage,
     /// Its rank among the waiting messages, which it keeps while in flight. It is 0 during a delay.
-    pub(crate) place: u64,
+    pub(crate) position: u64,
     /// The number of its deliveries in this topic.
     pub(crate) delivery_count: u32,
     /// The number of its valid delivery, or 0. That delivery may have expired.
@@ -91,8 +91,8 @@ impl Content {
 
 impl Progress {
     /// Returns the progress of a waiting message that was never delivered.
-    pub(crate) fn waiting_at(place: u64) -> Self {
-        Self { stage: Stage::Waiting, place, delivery_count: 0, delivery: 0 }
+    pub(crate) fn waiting_at(position: u64) -> Self {
+        Self { stage: Stage::Waiting, position, delivery_count: 0, delivery: 0 }
     }
 
     /// Returns the numbers that a snapshot stores, and that the state hash covers.
@@ -103,12 +103,12 @@ impl Progress {
             Stage::Delayed { due } => [2, due, 0],
             Stage::InFlight { timer, ack_within_ms } => [3, timer, ack_within_ms],
         };
-        [kind, first, second, self.place, self.delivery_count.into(), self.delivery]
+        [kind, first, second, self.position, self.delivery_count.into(), self.delivery]
     }
 
     /// Reverses [`Self::to_numbers`]. Returns `None` for numbers that it never returns.
     pub(crate) fn from_numbers(numbers: [u64; 6]) -> Option<Self> {
-        let [kind, first, second, place, delivery_count, delivery] = numbers;
+        let [kind, first, second, position, delivery_count, delivery] = numbers;
         let stage = match [kind, first, second] {
             [0, 0, 0] => Stage::Waiting,
             [1, revision, delay_ms] => Stage::Unstarted { revision, delay_ms },
@@ -116,7 +116,7 @@ impl Progress {
             [3, timer, ack_within_ms] => Stage::InFlight { timer, ack_within_ms },
             _ => return None,
         };
-        Some(Self { stage, place, delivery_count: delivery_count.try_into().ok()?, delivery })
+        Some(Self { stage, position, delivery_count: delivery_count.try_into().ok()?, delivery })
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_proto::v1::{self, DeadLetter};
 
 use crate::hash::{Change, StateHash};
 use crate::messages::{Key, Message, Messages, Progress, Stage, number};
-use crate::topic::{Amount, INDEXED, Place, TOPIC_BYTES, Topic, TopicData};
+use crate::topic::{Amount, INDEXED, Position, TOPIC_BYTES, Topic, TopicData};
 use crate::{Clock, Error};
 
 /// The revision of the topics as long as cluster version 0.2 can represent them.
@@ -31,7 +31,7 @@ impl Shared {
 /// The cluster version whose behaviour the commands have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rules {
-    /// An expired delivery is invalid, and its message always keeps its place.
+    /// An expired delivery is invalid, and its message always keeps its position.
     #[default]
     Version0_2,
     /// Messages have times, delays and limits.
@@ -321,7 +321,7 @@ impl State {
             Stage::Waiting => {
                 totals.waiting.add(bytes);
                 self.waiting.add(bytes);
-                topic.waiting.insert(Place { place: progress.place, id: key.id });
+                topic.waiting.insert(Position { position: progress.position, id: key.id });
 
                 *self.notices.available.entry(key.topic).or_default() += 1;
                 self.notices.has_new_schedule |= topic.data.settings.max_age_ms > 0;
@@ -356,7 +356,7 @@ impl State {
             Stage::Waiting => {
                 topic.totals.waiting.subtract(bytes);
                 self.waiting.subtract(bytes);
-                topic.waiting.remove(&Place { place: progress.place, id: key.id });
+                topic.waiting.remove(&Position { position: progress.position, id: key.id });
 
                 if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
                     source.dead_letters.remove(&key);

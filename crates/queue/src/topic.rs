@@ -19,7 +19,7 @@ pub(crate) const MESSAGE_BYTES: u64 = 192;
 pub(crate) struct Topic {
     pub(crate) data: TopicData,
     /// The waiting messages, in the order of their delivery.
-    pub(crate) waiting: BTreeSet<Place>,
+    pub(crate) waiting: BTreeSet<Position>,
     /// The waiting messages in other topics that are dead letters of this one.
     pub(crate) dead_letters: BTreeSet<Key>,
     pub(crate) totals: Totals,
@@ -32,8 +32,8 @@ pub(crate) struct TopicData {
     /// The creation number.
     pub(crate) created: u64,
     pub(crate) next_id: u64,
-    /// The place behind all waiting messages. In cluster version 0.2, it equals `next_id`.
-    pub(crate) next_place: u64,
+    /// The position behind all waiting messages. In cluster version 0.2, it equals `next_id`.
+    pub(crate) next_position: u64,
     pub(crate) settings: Settings,
     pub(crate) ages: Ages,
     pub(crate) messages: Messages,
@@ -71,8 +71,8 @@ pub(crate) struct AgeMark {
 
 /// The position of a waiting message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
-    pub(crate) place: u64,
+pub(crate) struct Position {
+    pub(crate) position: u64,
     pub(crate) id: u64,
 }
 
@@ -112,7 +112,7 @@ impl Topic {
 
     /// Returns the waiting messages, in the order of their delivery.
     pub(crate) fn waiting_messages(&self) -> impl Iterator<Item = &Message> {
-        self.waiting.iter().map(|place| self.data.messages.get(place.id).expect(INDEXED))
+        self.waiting.iter().map(|position| self.data.messages.get(position.id).expect(INDEXED))
     }
 }
 
@@ -122,7 +122,7 @@ impl TopicData {
             name: name.into(),
             created,
             next_id: 1,
-            next_place: 1,
+            next_position: 1,
             settings: Settings::default(),
             ages: Ages::default(),
             messages: Messages::default(),
@@ -135,10 +135,10 @@ impl TopicData {
         self.next_id - 1
     }
 
-    /// Returns an unused place behind all waiting messages.
-    pub(crate) fn new_place(&mut self) -> u64 {
-        self.next_place += 1;
-        self.next_place - 1
+    /// Returns an unused position behind all waiting messages.
+    pub(crate) fn new_position(&mut self) -> u64 {
+        self.next_position += 1;
+        self.next_position - 1
     }
 }
 

@@ -93,10 +93,10 @@ impl State {
             let data = self.data_mut(topic);
             let id = data.new_id();
             let progress = if delay_ms == 0 {
-                Progress::waiting_at(data.new_place())
+                Progress::waiting_at(data.new_position())
             } else {
                 let stage = Stage::Unstarted { revision, delay_ms };
-                Progress { stage, place: 0, delivery_count: 0, delivery: 0 }
+                Progress { stage, position: 0, delivery_count: 0, delivery: 0 }
             };
 
             // The copy lets the memory of the log entry go.

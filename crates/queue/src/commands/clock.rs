@@ -104,9 +104,9 @@ impl State {
                 return;
             }
 
-            let place = self.data_mut(key.topic).new_place();
+            let position = self.data_mut(key.topic).new_position();
             let progress = self.message(key).progress;
-            self.advance(key, Progress { stage: Stage::Waiting, place, ..progress });
+            self.advance(key, Progress { stage: Stage::Waiting, position, ..progress });
         }
     }
 

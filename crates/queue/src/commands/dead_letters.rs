@@ -24,7 +24,7 @@ impl State {
         let is_own_delivery = self.find_delivery(key.topic, delivery).is_some();
         let delivery = if is_own_delivery { delivery } else { 0 };
 
-        let message = self.depart(key);
+        let message = self.remove_unconsumed(key);
         if target > 0 {
             let origin = Some(Arc::new(Origin { key, delivery_count, reason }));
             self.arrive(target, Content { origin, ..message.content }, delivery);
@@ -47,7 +47,7 @@ impl State {
             let is_own_delivery = self.find_delivery(topic, delivery).is_some();
             let delivery = if is_own_delivery { delivery } else { 0 };
 
-            let message = self.depart(*key);
+            let message = self.remove_unconsumed(*key);
             self.arrive(topic, Content { origin: None, ..message.content }, delivery);
         }
 
@@ -55,8 +55,8 @@ impl State {
         Ok(RedriveResponse { moved: number(keys.len()), remaining })
     }
 
-    fn depart(&mut self, key: Key) -> Message {
-        self.counters.hash.change(Change::Departure, &[key.topic, key.id]);
+    fn remove_unconsumed(&mut self, key: Key) -> Message {
+        self.counters.hash.change(Change::Removal, &[key.topic, key.id]);
         self.remove(key)
     }
 
@@ -66,7 +66,7 @@ impl State {
 
         let data = self.data_mut(topic);
         let id = data.new_id();
-        let progress = Progress { delivery, ..Progress::waiting_at(data.new_place()) };
+        let progress = Progress { delivery, ..Progress::waiting_at(data.new_position()) };
 
         self.hash_progress(Key { topic, id }, progress);
         self.insert(topic, Message { id, content, progress });

@@ -24,7 +24,7 @@ use crate::{Error, ReplyMode};
 
 /// The number of deliveries after which an expired message goes behind the waiting ones. The first
 /// expiries are usually the fault of a worker. Later ones would let one job starve all others.
-const PLACE_KEEPING_DELIVERIES_MAX: u32 = 3;
+const FRONT_DELIVERIES_MAX: u32 = 3;
 
 /// The deliveries of a request.
 struct Found {
@@ -69,7 +69,7 @@ impl State {
         {
             let delivery = self.counters.new_delivery();
             let message = self.message(key);
-            let place = message.progress.place;
+            let position = message.progress.position;
             let delivery_count = message.progress.delivery_count.saturating_add(1);
 
             let mut delivered = self.to_proto(message);
@@ -79,7 +79,7 @@ impl State {
 
             let stage = Stage::InFlight { timer: delivery, ack_within_ms };
             self.counters.hash.deliver(delivery, delivery_count, ack_within_ms);
-            self.set_progress(key, Progress { stage, place, delivery_count, delivery });
+            self.set_progress(key, Progress { stage, position, delivery_count, delivery });
         }
 
         Ok(TakeResponse { messages })
@@ -134,10 +134,10 @@ impl State {
             } else if request.delay_ms > 0 {
                 let revision = self.counters.new_revision();
                 progress.stage = Stage::Unstarted { revision, delay_ms: request.delay_ms };
-                progress.place = 0;
+                progress.position = 0;
             } else {
                 // At the front, the same consumer would take the failed job again at once.
-                progress.place = self.data_mut(key.topic).new_place();
+                progress.position = self.data_mut(key.topic).new_position();
             }
             self.give_back(key, progress);
         }
@@ -156,8 +156,8 @@ impl State {
                 continue;
             }
 
-            if PLACE_KEEPING_DELIVERIES_MAX < progress.delivery_count {
-                progress.place = self.data_mut(key.topic).new_place();
+            if FRONT_DELIVERIES_MAX < progress.delivery_count {
+                progress.position = self.data_mut(key.topic).new_position();
             }
             self.give_back(key, progress);
         }

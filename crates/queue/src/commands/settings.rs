@@ -60,7 +60,7 @@ impl State {
     ) -> Result<DeleteTopicResponse, Error> {
         let created = self.find(&request.topic)?;
 
-        // The other topic's dead letters would have no place to go.
+        // The other topic's dead letters would have nowhere to go.
         if self.topics().any(|other| other.data.settings.dead_letter_topic == created) {
             return Err(Error::DeadLetterTopicInUse);
         }

@@ -125,7 +125,7 @@ fn read_topic(
     }
 
     data.next_id = first_id + count;
-    data.next_place = data.next_id;
+    data.next_position = data.next_id;
     state.add_topic(data);
     Ok(Fresh { first_id, bodies })
 }
@@ -171,7 +171,7 @@ fn read_unacknowledged(
             stage = Stage::InFlight { timer: delivery, ack_within_ms };
         }
 
-        let progress = Progress { stage, place: id, delivery_count, delivery };
+        let progress = Progress { stage, position: id, delivery_count, delivery };
         messages.insert(key, message(id, body, progress));
     }
     Ok(messages)

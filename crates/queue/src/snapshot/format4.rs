@@ -30,7 +30,7 @@ const CONTENTS_FOLLOW: u64 = 1;
 /// The size at which a part of the contents ends.
 const PART_BYTES: u64 = 1 << 16;
 
-/// The place at which the next part of the contents begins.
+/// The position at which the next part of the contents begins.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position {
     /// The number of complete topics.
@@ -39,7 +39,7 @@ pub(super) struct Position {
     id: Option<u64>,
 }
 
-/// Messages with consecutive IDs and the same progress. Their places are consecutive too, unless
+/// Messages with consecutive IDs and the same progress. Their positions are consecutive too, unless
 /// they are delayed.
 #[derive(Clone, Copy)]
 struct Run {
@@ -51,8 +51,8 @@ struct Run {
 impl Run {
     /// Returns the progress of the message that has `offset` predecessors in the run.
     fn progress_at(self, offset: u64) -> Progress {
-        let place = if self.first.place == 0 { 0 } else { self.first.place + offset };
-        Progress { place, ..self.first }
+        let position = if self.first.position == 0 { 0 } else { self.first.position + offset };
+        Progress { position, ..self.first }
     }
 
     fn is_continued_by(self, message: &Message) -> bool {
@@ -83,7 +83,7 @@ fn write_topics(snapshot: &Snapshot, out: &mut Output<'_>) -> io::Result<()> {
         write_name(out, &topic.name)?;
 
         let Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } = topic.settings;
-        out.varints(&[topic.next_id, topic.next_place])?;
+        out.varints(&[topic.next_id, topic.next_position])?;
         out.varints(&[max_deliveries.into(), dead_letter_topic, max_age_ms, max_bytes])?;
 
         let ages = &topic.ages;
@@ -192,7 +192,7 @@ pub(super) fn read(
     match input.varints()? {
         [CONTENTS_IN_DELTAS] => {}
         [CONTENTS_FOLLOW] => loader.read_contents(input)?,
-        [_] => return Err(damaged("the place of the contents is unknown")),
+        [_] => return Err(damaged("the location of the contents is unknown")),
     }
 
     if loader.missing.values().any(|runs| !runs.is_empty()) {
@@ -310,17 +310,18 @@ fn read_topic(input: &mut Input<'_>, state: &State) -> Result<TopicData, Restore
     let [created] = input.varints()?;
     let mut data = input.topic(state, created)?;
 
-    let [next_id, next_place, max_deliveries, dead_letter_topic, max_age_ms] = input.varints()?;
+    let [next_id, next_position, max_deliveries, dead_letter_topic, max_age_ms] =
+        input.varints()?;
     let max_bytes = input.any_varint()?;
     let Ok(max_deliveries) = u32::try_from(max_deliveries) else {
         return Err(damaged("a limit on deliveries is out of range"));
     };
-    if next_id == 0 || next_place == 0 {
+    if next_id == 0 || next_position == 0 {
         return Err(damaged("a message ID is out of range"));
     }
 
     data.next_id = next_id;
-    data.next_place = next_place;
+    data.next_position = next_position;
     data.settings = Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms };
 
     let [expired_end, swept_end, marks] = input.varints()?;

@@ -49,10 +49,10 @@ impl Model {
 
         ending.sort_unstable();
         for (_, key) in ending {
-            let place = self.new_place();
+            let position = self.new_position();
             let item = self.item_mut(key);
             item.stage = Stage::Waiting;
-            item.place = place;
+            item.position = position;
         }
     }
 

@@ -9,7 +9,7 @@ use quorate_queue::{Error, Rules, check};
 
 use super::{Delivery, Item, Key, Model, Stage, Wait, WaitKind};
 
-/// The number of deliveries for which an expired message keeps its place.
+/// The number of deliveries for which an expired message keeps its position.
 const PLACE_KEEPING_DELIVERIES: u32 = 3;
 
 /// The deliveries of a request.
@@ -75,7 +75,7 @@ impl Model {
         for key in keys {
             self.later_revisions += u64::from(request.delay_ms > 0);
             let stage = self.stage_after(request.delay_ms);
-            let back = self.new_place();
+            let back = self.new_position();
 
             let item = self.item_mut(key);
             item.stage = stage;
@@ -83,7 +83,7 @@ impl Model {
             if request.is_unprocessed {
                 item.delivery_count -= 1;
             } else {
-                item.place = back;
+                item.position = back;
             }
             self.enforce_limits(key);
         }
@@ -106,8 +106,8 @@ impl Model {
             }
 
             if PLACE_KEEPING_DELIVERIES < self.items[&key].delivery_count {
-                let back = self.new_place();
-                self.item_mut(key).place = back;
+                let back = self.new_position();
+                self.item_mut(key).position = back;
             }
             self.enforce_limits(key);
         }

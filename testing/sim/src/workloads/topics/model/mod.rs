@@ -38,7 +38,7 @@ pub(crate) struct Model {
     items: BTreeMap<Key, Item>,
     last_created: u64,
     last_delivery: u64,
-    last_place: u64,
+    last_position: u64,
     /// The number of revisions after the first one.
     later_revisions: u64,
     clock: u64,
@@ -91,7 +91,7 @@ struct Item {
     /// The command of its arrival.
     command: usize,
     stage: Stage,
-    place: u64,
+    position: u64,
     delivery_count: u32,
     /// Its valid delivery.
     delivery: Option<Delivery>,
@@ -320,7 +320,7 @@ impl Model {
             revision: self.revision(),
             command: self.command,
             stage: Stage::Waiting,
-            place: self.new_place(),
+            position: self.new_position(),
             delivery_count: 0,
             delivery: None,
         };
@@ -340,9 +340,9 @@ impl Model {
         Stage::Delayed { wait, revision: self.revision(), due: None }
     }
 
-    fn new_place(&mut self) -> u64 {
-        self.last_place += 1;
-        self.last_place
+    fn new_position(&mut self) -> u64 {
+        self.last_position += 1;
+        self.last_position
     }
 
     fn revision(&self) -> u64 {

@@ -97,7 +97,7 @@ impl Model {
     fn waiting(&self, topic: u64) -> Vec<Key> {
         let mut waiting: Vec<_> =
             self.items_of(topic).filter(|(_, item)| item.is_waiting()).collect();
-        waiting.sort_by_key(|(_, item)| item.place);
+        waiting.sort_by_key(|(_, item)| item.position);
         waiting.into_iter().map(|(key, _)| *key).collect()
     }
 
