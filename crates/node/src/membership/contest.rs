@@ -5,7 +5,7 @@
 //!
 //! **Invariant.** Only a present answer with this member's cluster id extends the wait. A caller
 //! that names a dead URL, or a foreign cluster, therefore prevents no start. A caller that keeps
-//! forging such answers cannot be told from the real cluster, so the member waits for it too.
+//! forging such answers looks like the real cluster, so the member waits for it too.
 
 use std::fs;
 use std::path::{Path, PathBuf};

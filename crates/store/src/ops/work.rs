@@ -36,7 +36,7 @@ use crate::ops::compare;
 use crate::ops::range::{has_filter, sorts_values};
 
 /// The steps that a transaction may need, apart from its costliest comparison and its costliest
-/// read. They take about 50 to 100 ms.
+/// read. They take about 50 to 100 ms, or 300 ms if nearly all keys of the ranges are deleted.
 pub const TXN_STEPS_MAX: u64 = 1 << 20;
 
 /// The steps for finding both ends of a range.
