@@ -277,9 +277,8 @@ mod tests {
         let messages = vec![Message { id: u64::MAX, body: body.into(), ..Message::default() }];
         assert!(quorate_proto::v1::TakeResponse { messages }.encoded_len() <= REPLY_BYTES_MAX);
 
-        let mut message = Message::default();
-        message.delivery = u64::MAX;
-        message.delivery_count = u32::MAX;
+        let message =
+            Message { delivery: u64::MAX, delivery_count: u32::MAX, ..Message::default() };
         assert_eq!(message.encoded_len(), DELIVERY_OVERHEAD);
     }
 }
