@@ -13,7 +13,6 @@ use quorate_client::{Client, Error, ErrorKind, Operation, PutOptions, RangeOptio
 use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 use quorate_cluster::{Cluster, Member, Timing};
-use quorate_proto::ErrorKind;
 use tokio::time::{sleep, timeout};
 
 const LIMIT: u64 = 512_000_000;
