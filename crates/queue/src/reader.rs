@@ -85,6 +85,21 @@ impl Reader {
         Ok(shown.map(with_state).collect())
     }
 
+    /// Returns the rest of a message's delay as of the last tick, which is an upper bound. Returns
+    /// `None` if the message is not delayed, or does not exist.
+    #[must_use]
+    pub fn remaining_delay(&self, topic: &str, id: u64) -> Option<Duration> {
+        let state = self.shared.read();
+        let message = state.topic_named(topic).ok()?.data.messages.get(id)?;
+
+        let remaining_ms = match message.progress.stage {
+            Stage::Unstarted { delay_ms, .. } => delay_ms,
+            Stage::Delayed { due } => due.saturating_sub(state.counters.clock.ms),
+            Stage::Waiting | Stage::InFlight { .. } => return None,
+        };
+        Some(Duration::from_millis(remaining_ms.min(check::DELAY_MS_MAX)))
+    }
+
     /// Returns upper bounds on the number and the total size of the messages that a take with this
     /// `max` returns. They also hold if other takes precede it.
     #[must_use]

@@ -104,6 +104,23 @@ fn a_delay_begins_at_the_first_tick_that_has_seen_its_message() {
 }
 
 #[test]
+fn the_remaining_delay_falls_with_the_clock() {
+    let mut topics = with_topic(TopicSettings::default());
+    let reader = topics.reader();
+    let remaining_ms = || reader.remaining_delay("t", 1).map(|delay| delay.as_millis());
+
+    send(&mut topics, 1, 500);
+    assert_eq!(remaining_ms(), Some(500));
+
+    tick(&mut topics, 1000);
+    tick(&mut topics, 1401);
+    assert_eq!(remaining_ms(), Some(100));
+
+    tick(&mut topics, 1501);
+    assert_eq!(remaining_ms(), None);
+}
+
+#[test]
 fn a_tick_handles_a_bounded_number_of_messages_and_later_ones_the_rest() {
     for (settings, delay_ms, target) in [(TopicSettings::default(), 1000, "t"), (aging(), 0, "d")] {
         let mut topics = with_topic(settings);

@@ -199,7 +199,8 @@ fn a_deleted_topic_returns_from_a_backup() {
 
     shell.fails("topic restore t --from saved", 1, "'t' already has messages");
     shell.succeeds("topic restore t --from saved --append --after 2");
-    assert_eq!(shell.succeeds("take t --max 9"), "running\ndelayed\nwaiting\nwaiting\n");
+    assert_eq!(shell.succeeds("take t --max 9"), "running\nwaiting\nwaiting\n");
+    assert_eq!(shell.json("topic list --details")["topics"][1]["delayed"], 1);
 
     let copied = shell.json("topic restore t --from saved --as copy");
     assert_eq!(copied, json!({"topic": "copy", "restored": 3}));

@@ -1,10 +1,12 @@
 //! `topic restore`: sends the messages of a topic in a backup to the running cluster.
 
 use std::path::Path;
+use std::time::Duration;
 
+use bytes::Bytes;
 use clap::Args;
-use quorate_client::message::Topic;
-use quorate_client::{Client, Error, ErrorKind, TopicOptions};
+use quorate_client::message::{Message, Topic};
+use quorate_client::{Client, Error, ErrorKind, QueueTxn, TopicOptions, Txn};
 use quorate_server::backup::archive::Restored;
 use quorate_server::backup::{Backup, HashCheck};
 
@@ -23,8 +25,11 @@ Examples:
   quorate topic restore jobs --from backup.snap --as jobs.old     keep it from the workers
 
 The command creates the topic with its settings, and sends its waiting, delayed and running
-messages in the order of their ids. All of them get new ids, and can be taken at once. Jobs that
-were finished after the backup therefore run again. Restore a dead-letter topic separately.";
+messages in the order of their ids. They get new ids, and a delayed one waits for the rest of its
+delay. Jobs that were finished after the backup run again. Restore a dead-letter topic separately.";
+
+/// The number of appends in one transaction, which is the cluster's limit.
+const APPENDS_MAX: usize = 128;
 
 /// Bring back a topic and its messages from a backup
 #[derive(Args, Debug)]
@@ -67,9 +72,6 @@ impl Restore {
 
         let saved = backup.topics.reader().topic(&self.topic).map_err(|_| self.missing())?;
         self.prepare_target(&session.client, &saved).await?;
-        if saved.delayed > 0 {
-            note(&format!("The delay of {} is not restored.", in_words(saved.delayed)));
-        }
 
         let total = saved.length + saved.delayed + saved.in_flight;
         let restored = self.send_messages(&session.client, &backup, total).await?;
@@ -143,19 +145,59 @@ impl Restore {
         loop {
             // A batch has the size of one reply, which is below the default limit of a request.
             let batch = reader.list(&self.topic, after_id, MESSAGES_MAX).map_err(Failure::new)?;
-            let Some(last) = batch.last() else { break };
+            let delay_of = |message: &Message| {
+                reader.remaining_delay(&self.topic, message.id).unwrap_or_default()
+            };
 
-            let bodies = batch.iter().map(|message| message.body.clone());
-            let result = client.append(self.target(), bodies).await;
+            // Neighbours with the same delay share an append.
+            let runs = batch.chunk_by(|left, right| delay_of(left) == delay_of(right));
+            let appends: Vec<_> = runs
+                .take(APPENDS_MAX)
+                .map(|messages| Append { messages, delay: delay_of(&messages[0]) })
+                .collect();
+            let Some(last) = appends.last().and_then(|append| append.messages.last()) else {
+                break;
+            };
+
+            let result = self.send(client, &appends).await;
             result.map_err(|error| interrupted(error, sent, after_id))?;
 
+            let count: usize = appends.iter().map(|append| append.messages.len()).sum();
             after_id = last.id;
-            sent += u64::try_from(batch.len()).expect("a batch is short");
+            sent += u64::try_from(count).expect("a batch is short");
             bar.set_position(sent);
         }
         bar.finish_and_clear();
 
         Ok(sent)
+    }
+
+    /// Sends all of `appends`, or none.
+    async fn send(&self, client: &Client, appends: &[Append<'_>]) -> Result<(), Error> {
+        // A single append needs no transaction, and so also works in cluster version 0.2.
+        if let [append] = appends {
+            client.append_delayed(self.target(), append.bodies(), append.delay).await?;
+            return Ok(());
+        }
+
+        let mut txn = QueueTxn::new(Txn::new());
+        for append in appends {
+            txn = txn.append_delayed(self.target(), append.bodies(), append.delay);
+        }
+        client.transact(txn).await?;
+        Ok(())
+    }
+}
+
+/// Consecutive messages of a backup that have the same delay.
+struct Append<'a> {
+    messages: &'a [Message],
+    delay: Duration,
+}
+
+impl Append<'_> {
+    fn bodies(&self) -> impl Iterator<Item = Bytes> {
+        self.messages.iter().map(|message| message.body.clone())
     }
 }
 
