@@ -223,7 +223,8 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
                 used,
                 quota,
                 "alarm NOSPACE: a member exceeds its quota, so the cluster rejects new data; \
-                 delete data and compact the history, or raise --quota-backend-bytes"
+                 delete data and compact the history, or raise --quota-backend-bytes; \
+                 'quorate du' shows the keys and topics that use the quota"
             ),
             Cause::Operator => tracing::warn!(
                 %member,
