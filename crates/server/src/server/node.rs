@@ -95,7 +95,7 @@ fn listens_without_peers(config: &ServerConfig) -> bool {
 }
 
 /// Returns whether this member founds a cluster by itself, and its node could answer no peer.
-fn is_deaf_sole_founder(config: &ServerConfig) -> bool {
+fn is_unreachable_sole_founder(config: &ServerConfig) -> bool {
     let advertises_tls = config.advertise_peer_urls.iter().any(|url| is_tls_url(url));
     let lacks_certificate = advertises_tls && config.peer_tls.is_none();
 
@@ -155,7 +155,7 @@ impl Identity {
             }
         }
 
-        if is_deaf_sole_founder(config) {
+        if is_unreachable_sole_founder(config) {
             let listeners = config.peer_listeners.iter().chain(&config.peer_tls_listeners).cloned();
             let uncalled = wait_until_uncalled(listeners, config.timing.election_timeout).await;
             uncalled.map_err(ServerError::PeerPort)?;

@@ -11,7 +11,7 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_net::{Incoming, Listener, RemoteAddress};
+use quorate_net::{Incoming, Limiter, Listener, RemoteAddress};
 use quorate_replica::CONTESTED_TIMEOUTS;
 use quorate_tls::HANDSHAKE_RECORD;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -25,7 +25,7 @@ const HTTP2_PREFIX: [u8; 3] = *b"PRI";
 /// The number of election timeouts between two log lines about the callers.
 const NOTICE_TIMEOUTS: u32 = 10;
 
-/// The number of silent connections above which all of them are closed.
+/// The number of silent connections above which the oldest is closed.
 const SILENT_MAX: usize = 128;
 
 /// The pause after a failed accept, for example for lack of file descriptors.
@@ -64,6 +64,7 @@ pub(super) async fn wait_until_uncalled(
 async fn report_peers(incoming: Incoming, report: mpsc::Sender<RemoteAddress>) {
     // A silent connection, such as a probe of the port, must not hide a later one.
     let mut reading = JoinSet::new();
+    let limiter = Limiter::new(SILENT_MAX);
 
     loop {
         let Ok((stream, address)) = incoming.accept().await else {
@@ -72,13 +73,12 @@ async fn report_peers(incoming: Incoming, report: mpsc::Sender<RemoteAddress>) {
         };
 
         while reading.try_join_next().is_some() {}
-        if SILENT_MAX < reading.len() {
-            reading.shutdown().await;
-        }
 
+        let permit = limiter.admit_from(address.ip());
         let report = report.clone();
         reading.spawn(async move {
-            if is_peer(stream).await {
+            let checked = permit.run(async { Ok(is_peer(stream).await) }).await;
+            if matches!(checked, Ok(true)) {
                 report.try_send(address).ok();
             }
         });
@@ -96,6 +96,7 @@ async fn is_peer(mut stream: impl AsyncRead + Unpin) -> bool {
 mod tests {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
+    use std::time::Instant;
 
     use super::*;
 
@@ -105,6 +106,19 @@ mod tests {
         assert!(is_peer(&[HANDSHAKE_RECORD, 3, 1][..]).await);
         assert!(!is_peer(&b"GET /health HTTP/1.1\r\n"[..]).await);
         assert!(!is_peer(&b""[..]).await);
+    }
+
+    #[tokio::test]
+    async fn a_call_prolongs_the_wait_for_a_limited_time() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        peer.write_all(&HTTP2_PREFIX).unwrap();
+
+        // The call is already pending, so it precedes the end of the first wait.
+        let election_timeout = Duration::from_millis(20);
+        let begun = Instant::now();
+        wait_until_uncalled([listener.into()].into_iter(), election_timeout).await.unwrap();
+        assert!(election_timeout * (NOTICE_TIMEOUTS + CONTESTED_TIMEOUTS) <= begun.elapsed());
     }
 
     #[tokio::test]
