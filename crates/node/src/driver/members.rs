@@ -428,6 +428,8 @@ impl<M: Machine> Driver<M> {
 
     /// Starts the task that extends the wait of a contested member.
     pub(super) fn survey_callers(&self) {
+        contest::forget_past_callers(&self.data_dir);
+
         // Closing the peer port must end the influence of an earlier caller.
         if self.shared.peers.has_closed_listeners.load(Ordering::Relaxed) {
             return;

@@ -45,6 +45,13 @@ pub(crate) fn save_caller(data_dir: &Path, urls: &[String]) {
     fs::write(data_dir.join(CALLERS_FILE), merged.join("\n")).ok();
 }
 
+/// Deletes the URLs of an earlier contest that has ended.
+pub(crate) fn forget_past_callers(data_dir: &Path) {
+    if !data_dir.join(CONTESTED).exists() {
+        fs::remove_file(data_dir.join(CALLERS_FILE)).ok();
+    }
+}
+
 fn stored_urls(data_dir: &Path) -> Vec<String> {
     let text = fs::read_to_string(data_dir.join(CALLERS_FILE)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
@@ -121,6 +128,19 @@ fn is_other_voter(local: &LocalIdentity, peer: &Survivor) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn callers_are_forgotten_only_after_the_contest() {
+        let dir = tempfile::tempdir().unwrap();
+        save_caller(dir.path(), &["http://a:1".into()]);
+        fs::write(dir.path().join(CONTESTED), "").unwrap();
+        forget_past_callers(dir.path());
+        assert_eq!(stored_urls(dir.path()), ["http://a:1"]);
+
+        fs::remove_file(dir.path().join(CONTESTED)).unwrap();
+        forget_past_callers(dir.path());
+        assert!(stored_urls(dir.path()).is_empty());
+    }
 
     #[test]
     fn a_later_caller_replaces_no_url_below_the_limit() {
