@@ -43,13 +43,13 @@ const NO_ROLE: &[Choice] = &[
     ("gRPC Txn: deep puts", LARGE),
 ];
 
-/// The costly reads, and then the costly writes. Large values and many messages are omitted,
-/// because they fill the quota, which all writers share.
+/// The costly reads, and then the costly writes. Large values would only fill the quota.
 const ONE_PREFIX: &[Choice] = &[
     ("GET /kv: large values", SMALL),
     ("JSON Range: all pairs by value", SMALL),
     ("gRPC Watch: filtered histories", MEDIUM),
     ("gRPC Txn: sorted short range", SMALL),
+    ("gRPC Append: many messages", MEDIUM),
     ("gRPC Txn: compared keys", LARGE),
     ("gRPC Txn: deleted tombstones", LARGE),
     ("gRPC Txn: deep puts", LARGE),
