@@ -96,7 +96,8 @@ async fn is_peer(mut stream: impl AsyncRead + Unpin) -> bool {
 mod tests {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
-    use std::time::Instant;
+
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -108,14 +109,14 @@ mod tests {
         assert!(!is_peer(&b""[..]).await);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_call_prolongs_the_wait_for_a_limited_time() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         peer.write_all(&HTTP2_PREFIX).unwrap();
 
         // The call is already pending, so it precedes the end of the first wait.
-        let election_timeout = Duration::from_millis(20);
+        let election_timeout = Duration::from_secs(1);
         let begun = Instant::now();
         wait_until_uncalled([listener.into()].into_iter(), election_timeout).await.unwrap();
         assert!(election_timeout * (NOTICE_TIMEOUTS + CONTESTED_TIMEOUTS) <= begun.elapsed());
