@@ -217,18 +217,18 @@ impl State {
         self.topics.entry(data.created).or_insert(Topic::new(data))
     }
 
-    /// Removes an existing topic with its messages, and returns their number.
-    pub(crate) fn remove_topic(&mut self, created: u64) -> u64 {
-        let messages = std::mem::take(&mut self.data_mut(created).messages);
-        let count = self.topic(created).totals.all.messages;
-        for message in messages.iter() {
-            self.unindex(Indexed::of(created, message));
-        }
-
+    /// Removes an existing topic. The caller should free its messages after it has unlocked.
+    pub(crate) fn remove_topic(&mut self, created: u64) -> Topic {
         let topic = self.topics.remove(&created).expect(EXISTS);
         self.names.remove(&topic.data.name);
         self.aging_topics.remove(&created);
-        count
+
+        self.all.subtract_all(topic.totals.all);
+        self.waiting.subtract_all(topic.totals.waiting);
+        for message in topic.data.messages.iter() {
+            self.unindex_shared(Indexed::of(created, message));
+        }
+        topic
     }
 
     /// Returns a message that an index names.
@@ -333,11 +333,26 @@ impl State {
         }
     }
 
-    fn unindex(&mut self, Indexed { key, bytes, origin, progress }: Indexed) {
+    fn unindex(&mut self, indexed: Indexed) {
+        let Indexed { key, bytes, progress, .. } = indexed;
         let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
         topic.totals.all.subtract(bytes);
         self.all.subtract(bytes);
 
+        match progress.stage {
+            Stage::Unstarted { .. } | Stage::Delayed { .. } => {}
+            Stage::InFlight { .. } => topic.totals.in_flight -= 1,
+            Stage::Waiting => {
+                topic.totals.waiting.subtract(bytes);
+                self.waiting.subtract(bytes);
+                topic.waiting.remove(&Position { position: progress.position, id: key.id });
+            }
+        }
+        self.unindex_shared(indexed);
+    }
+
+    /// Removes a message from the indexes outside its own topic.
+    fn unindex_shared(&mut self, Indexed { key, origin, progress, .. }: Indexed) {
         if progress.delivery != 0 {
             self.deliveries.remove(&progress.delivery);
         }
@@ -350,14 +365,9 @@ impl State {
                 self.delayed.remove(&Scheduled { at: due, key });
             }
             Stage::InFlight { timer, .. } => {
-                topic.totals.in_flight -= 1;
                 self.timers.remove(&timer);
             }
             Stage::Waiting => {
-                topic.totals.waiting.subtract(bytes);
-                self.waiting.subtract(bytes);
-                topic.waiting.remove(&Position { position: progress.position, id: key.id });
-
                 if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
                     source.dead_letters.remove(&key);
                 }

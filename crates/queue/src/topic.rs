@@ -154,6 +154,11 @@ impl Amount {
         self.bytes -= bytes;
     }
 
+    pub(crate) fn subtract_all(&mut self, other: Self) {
+        self.messages -= other.messages;
+        self.bytes -= other.bytes;
+    }
+
     /// Returns the estimated memory of the messages.
     pub(crate) fn usage(self) -> u64 {
         self.messages * MESSAGE_BYTES + self.bytes

@@ -82,12 +82,13 @@ impl Topics {
     /// # Errors
     /// Fails if the topic does not exist, or if it is the dead-letter topic of another one.
     pub fn delete(&mut self, request: &DeleteTopicRequest) -> Result<DeleteTopicResponse, Error> {
-        let response = self.change(|state| state.delete(request))?;
+        // The messages are freed outside the lock, because a backlog would block the readers.
+        let topic = self.change(|state| state.delete(request))?;
 
         if let Some(observer) = &self.observer {
             observer.deleted(&request.topic);
         }
-        Ok(response)
+        Ok(DeleteTopicResponse { deleted: topic.totals.all.messages })
     }
 
     /// Appends messages to a topic.

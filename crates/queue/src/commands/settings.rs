@@ -1,15 +1,15 @@
 //! Creating, changing and deleting topics.
 
 use quorate_proto::v1::{
-    CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse,
-    TopicSettings, UpdateTopicRequest, UpdateTopicResponse,
+    CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest, TopicSettings, UpdateTopicRequest,
+    UpdateTopicResponse,
 };
 
 use crate::Error;
 use crate::check::{self, TOPICS_MAX};
 use crate::hash::Change;
 use crate::state::State;
-use crate::topic::{Ages, Settings, TopicData};
+use crate::topic::{Ages, Settings, Topic, TopicData};
 
 impl State {
     pub(crate) fn create(
@@ -54,10 +54,8 @@ impl State {
         Ok(UpdateTopicResponse { settings: Some(settings) })
     }
 
-    pub(crate) fn delete(
-        &mut self,
-        request: &DeleteTopicRequest,
-    ) -> Result<DeleteTopicResponse, Error> {
+    /// Removes a topic, and returns it.
+    pub(crate) fn delete(&mut self, request: &DeleteTopicRequest) -> Result<Topic, Error> {
         let created = self.find(&request.topic)?;
 
         // The other topic's dead letters would have nowhere to go.
@@ -65,9 +63,9 @@ impl State {
             return Err(Error::DeadLetterTopicInUse);
         }
 
-        let deleted = self.remove_topic(created);
-        self.counters.hash.delete(created, deleted);
-        Ok(DeleteTopicResponse { deleted })
+        let topic = self.remove_topic(created);
+        self.counters.hash.delete(created, topic.totals.all.messages);
+        Ok(topic)
     }
 
     /// Returns the settings that differ from their defaults.
