@@ -119,6 +119,12 @@ impl Snapshot {
         self.status
     }
 
+    /// Returns the number of messages in all states.
+    #[must_use]
+    pub fn message_count(&self) -> u64 {
+        self.all.messages
+    }
+
     /// Returns the revision at which a delta of this snapshot ends. It is equal on all members, and
     /// rises with each new message. It is `None` while the topics have the format of cluster
     /// version 0.2, which has no deltas.

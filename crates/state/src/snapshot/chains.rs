@@ -43,7 +43,8 @@ pub(crate) fn messages(topics: &Arc<quorate_queue::Snapshot>, stored: u64) -> Op
     Some(History {
         revision,
         bytes: topics.bytes_estimate(),
-        can_continue: stored <= revision,
+        // Without messages, a new chain costs nothing, and removes the old bodies from the disk.
+        can_continue: stored <= revision && topics.message_count() > 0,
         // Each message knows its revision. A merge from memory also drops the consumed messages.
         merges_from_memory: true,
         encode: Box::new(move |_, after| Ok(topics.into_delta(after))),

@@ -63,10 +63,14 @@ impl Member {
         let mut added = [0; 2];
         for (number, history) in chains.into_iter().enumerate() {
             let chain = &mut self.chains[number];
-            let Some(history) = history.filter(|history| chain.revision < history.revision) else {
+            let Some(history) = history else { continue };
+            if !history.can_continue {
+                chain.deltas.clear();
+                chain.revision = 0;
+            }
+            if chain.revision == history.revision {
                 continue;
-            };
-            assert!(history.can_continue || chain.revision == 0);
+            }
 
             let mut delta = Vec::new();
             let mut reader = (history.encode)(Vec::new(), chain.revision).unwrap();
@@ -117,6 +121,18 @@ fn a_backlog_is_written_once() {
     let [keys, messages] = member.checkpoint();
     assert!(0 < keys && messages == 0, "{keys} and {messages}");
     assert!(member.head.len() < MESSAGE_BYTES, "{}", member.head.len());
+    member.assert_restorable();
+}
+
+#[test]
+fn drained_topics_leave_no_bodies_in_the_checkpoint() {
+    let mut member = Member::new(Release::CURRENT);
+    member.append("a", 10);
+    member.checkpoint();
+
+    member.apply(TakeRequest { topic: "a".into(), max: 10, ack_within_ms: 0 });
+    member.checkpoint();
+    assert!(member.chains[1].deltas.concat().len() < MESSAGE_BYTES);
     member.assert_restorable();
 }
 
