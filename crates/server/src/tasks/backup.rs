@@ -324,7 +324,7 @@ impl Leader<'_> {
         let disk = rustix::fs::statvfs(scratch).map_err(Error::new)?;
 
         let state_bytes =
-            member.data.reader.status().bytes.unsigned_abs() + member.data.topics.status().bytes;
+            member.data.reader.status().bytes.unsigned_abs() + member.data.topics.usage();
         let needed = 2 * state_bytes;
         let available = disk.f_bavail.saturating_mul(disk.f_frsize);
 

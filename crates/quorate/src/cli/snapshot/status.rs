@@ -55,7 +55,7 @@ pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
         .field("clusterVersion", backup.version.to_string())
         .field("compacted", status.compacted)
         .field("topics", topics.topics)
-        .field("messages", topics.messages)
+        .field("messages", backup.topics.snapshot().message_count())
         .field("cluster", cluster)
         .field("member", member)
         .field("members", members)
