@@ -118,7 +118,8 @@ error_kinds! {
     TooManyInFlight: ResourceExhausted,
         "quorate: {} messages are already in flight; acknowledge some first";
     InvalidDelay: InvalidArgument,
-        "quorate: the delay is invalid; use at most 365 days, and none for an unprocessed message";
+        "quorate: the delay is invalid; use at most 365 days, less than the topic's maximum age, \
+         and none for an unprocessed message";
     InvalidMaxAge: InvalidArgument,
         "quorate: the maximum age is out of range; use 1 second to 365 days, or 0 for no limit";
     NoDeadLetterTopic: InvalidArgument,

@@ -44,6 +44,7 @@ impl State {
         rules: Rules,
     ) -> Result<AppendResponse, Error> {
         check::append(request)?;
+        self.check_delays(slice::from_ref(request))?;
         self.check_space(slice::from_ref(request), &BTreeSet::new(), proposal)?;
         Ok(self.append_checked(request, proposal, rules))
     }
@@ -65,6 +66,7 @@ impl State {
             }
         }
 
+        self.check_delays(&request.appends)?;
         self.check_space(&request.appends, &acknowledged, proposal)?;
         Ok(acknowledged)
     }
@@ -108,7 +110,18 @@ impl State {
         AppendResponse { first_id }
     }
 
-    /// Fails unless all topics of `appends` exist, and have space once `acknowledged` is gone.
+    /// Fails unless all topics of `appends` exist, and each delay ends before its messages expire.
+    fn check_delays(&self, appends: &[AppendRequest]) -> Result<(), Error> {
+        for append in appends {
+            let max_age_ms = self.topic_named(&append.topic)?.data.settings.max_age_ms;
+            if (1..=append.delay_ms).contains(&max_age_ms) {
+                return Err(Error::Delay);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the topics of `appends` have space once `acknowledged` is gone.
     fn check_space(
         &self,
         appends: &[AppendRequest],

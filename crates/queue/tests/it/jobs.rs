@@ -1,7 +1,7 @@
 //! Examples from the life of a job, and the costs of the clock.
 
 use quorate_proto::v1::{
-    AckRequest, ExtendRequest, RedriveRequest, Tick, TopicSettings, TransactRequest,
+    AckRequest, AppendRequest, ExtendRequest, RedriveRequest, Tick, TopicSettings, TransactRequest,
 };
 use quorate_queue::check::MESSAGES_MAX;
 use quorate_queue::{Error, Proposal, Rules, Topics};
@@ -101,6 +101,18 @@ fn a_delay_begins_at_the_first_tick_that_has_seen_its_message() {
     topics.tick(Tick { previous: 0, clock: 500, revision, term: 1 });
     assert_eq!(tick_until_idle(&mut topics), [501, 602]);
     assert_eq!(length(&topics), 1);
+}
+
+#[test]
+fn a_delay_must_end_before_its_message_expires() {
+    let mut topics = with_topic(aging());
+    let mut append = |delay_ms| {
+        let request = AppendRequest { delay_ms, ..batch("t", 1, 1) };
+        topics.append(&request, Proposal::default()).map(drop)
+    };
+
+    assert_eq!(append(1000), Err(Error::Delay));
+    assert_eq!(append(999), Ok(()));
 }
 
 #[test]

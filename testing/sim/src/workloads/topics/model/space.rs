@@ -39,14 +39,19 @@ impl Size {
 }
 
 impl Model {
-    /// Fails unless the topics have space for `appends` once `acknowledged` is gone.
+    /// Fails unless the topics accept the delays of `appends`, and have space for them once
+    /// `acknowledged` is gone.
     pub(super) fn check_space(
         &self,
         appends: &[AppendRequest],
         acknowledged: &[Key],
     ) -> Result<(), Error> {
-        if !appends.iter().all(|append| self.has_topic(&append.topic)) {
-            return Err(Error::NotFound);
+        for append in appends {
+            let topic = self.topics.values().find(|topic| topic.name == append.topic);
+            let max_age_ms = topic.ok_or(Error::NotFound)?.settings.max_age_ms;
+            if max_age_ms.is_some_and(|max| max <= append.delay_ms) {
+                return Err(Error::Delay);
+            }
         }
 
         let change_of = |topic: &u64| self.change_of(*topic, appends, acknowledged);
