@@ -37,7 +37,7 @@ pub(super) struct Exec {
     exec: bool,
 
     /// With --exec, the program and its arguments; write -- before it
-    #[arg(trailing_var_arg = true, requires = "exec")]
+    #[arg(last = true, requires = "exec")]
     program: Vec<OsString>,
 
     /// With --exec, the number of programs that run at the same time [default: 1]
