@@ -130,6 +130,7 @@ fn advice_for(command: &str) -> Option<&'static str> {
         "check" => Some("use 'quorate doctor'"),
         "make-mirror" => Some("use 'quorate mirror'"),
         "queue" => Some("use 'quorate topic', 'quorate send' and 'quorate take'"),
+        "redrive" => Some("use 'quorate topic redrive TOPIC'"),
         "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),
         "undo" => Some("use 'quorate revert' for keys, or 'quorate topic restore' for a topic"),
         "backup" => Some("use 'quorate snapshot save', or 'quorate serve --backup-url'"),

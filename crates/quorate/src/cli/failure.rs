@@ -26,7 +26,7 @@ const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::RequestTooLarge, "split it into smaller requests"),
     (ErrorKind::NoSpace, NO_SPACE_HINT),
     (ErrorKind::TopicNotFound, "run 'quorate topic create NAME'"),
-    (ErrorKind::TopicExists, "use it, or choose another name"),
+    (ErrorKind::TopicExists, "use it, or change its limits with 'quorate topic update'"),
     (ErrorKind::TopicFull, "see 'quorate topic list --details' and 'quorate topic update'"),
     (ErrorKind::TopicsFull, "'quorate topic list' shows the size of each topic"),
     (ErrorKind::NoDeadLetterTopic, "use --dead-letter-topic NAME, or --max-deliveries 0"),

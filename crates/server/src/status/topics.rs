@@ -213,7 +213,7 @@ impl Survey {
             }
             Kind::DeadLetters => (topic.dead > 0).then(|| {
                 let dead = topic.dead;
-                format!("has dead letters: {dead}. Fix the cause, and run 'quorate topic redrive'.")
+                format!("has dead letters: {dead}. Fix the cause, and run 'quorate topic redrive TOPIC'.")
             }),
             Kind::OldBacklog => {
                 let age = self.backlog_age(topic);

@@ -113,8 +113,8 @@ impl Deliveries {
     fn report(&self, session: &Session, unknown: &[u64]) -> Result<(), Failure> {
         if !unknown.is_empty() {
             return Err(Failure::new(format!(
-                "the deliveries {unknown:?} are not in flight in '{}'; end each delivery once, and \
-                 extend it before --ack-within has passed",
+                "the deliveries {unknown:?} are not in flight in '{}'; they have ended, or another \
+                 consumer has their messages. Pass the numbers that 'take --ack-within' prints",
                 self.topic
             )));
         }

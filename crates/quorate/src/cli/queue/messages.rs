@@ -135,8 +135,8 @@ fn dead_letter_json(dead_letter: &DeadLetter) -> Object {
 }
 
 fn describe_dead_letter(dead_letter: &DeadLetter) -> String {
-    let DeadLetter { topic, id, .. } = dead_letter;
-    format!("{topic} #{id} ({})", reason_name(dead_letter))
+    let DeadLetter { topic, id, delivery_count, .. } = dead_letter;
+    format!("{topic} #{id} ({}; deliveries: {delivery_count})", reason_name(dead_letter))
 }
 
 /// Formats seconds since 1970. The value 0 means that the time is unknown.

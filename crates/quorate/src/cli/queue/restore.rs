@@ -10,7 +10,7 @@ use quorate_client::{Client, Error, ErrorKind, QueueTxn, TopicOptions, Txn};
 use quorate_server::backup::archive::Restored;
 use quorate_server::backup::{Backup, HashCheck};
 
-use super::{MESSAGES_MAX, in_words, progress};
+use super::{MESSAGES_MAX, in_words, progress, settings};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
@@ -113,8 +113,17 @@ impl Restore {
     async fn prepare_target(&self, client: &Client, saved: &Topic) -> Result<(), Failure> {
         let target = self.target();
 
-        let options = TopicOptions::from(saved.settings.clone().unwrap_or_default());
-        let Err(error) = client.create_topic_with(target, options).await else { return Ok(()) };
+        let saved_settings = saved.settings.clone().unwrap_or_default();
+        let described = settings::describe(&saved_settings).join(" ");
+        let options = TopicOptions::from(saved_settings);
+
+        let Err(error) = client.create_topic_with(target, options).await else {
+            // A maximum age would otherwise remove the restored messages unnoticed.
+            if !described.is_empty() {
+                note(&format!("'{target}' has the saved settings: {described}."));
+            }
+            return Ok(());
+        };
         if error.kind() != Some(ErrorKind::TopicExists) {
             return Err(error.into());
         }
