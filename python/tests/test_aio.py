@@ -228,6 +228,26 @@ def test_an_exit_without_close_loses_no_message(members: Members, prefix: str) -
         assert q.get_nowait() == "kept" and q.stats().bytes == 0
 
 
+def test_an_exit_just_after_get_acknowledges(members: Members, prefix: str) -> None:
+    async def main() -> object:
+        q = aio.Queue(members.endpoints, prefix, timeout=TIMEOUT)
+        await q.put("once")
+        return await q.get()
+
+    assert asyncio.run(main()) == "once"
+    with quorate.Queue(members.endpoints, prefix, timeout=TIMEOUT) as q:
+        assert q.stats().running == 0
+
+
+@in_loop
+async def test_a_transaction_creates_the_topic_of_an_unused_queue(
+    client: aio.Cluster, prefix: str
+) -> None:
+    q = aio.Queue(client, prefix)
+    assert await aio.DistDict(client, prefix=prefix).transact(send=[q.message("first")])
+    assert await q.get() == "first"
+
+
 @in_loop
 async def test_a_cancelled_acquisition_leaves_no_claim(
     client: aio.Cluster, cluster: quorate.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch

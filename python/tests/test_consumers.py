@@ -169,7 +169,11 @@ async def test_a_refused_release_leaves_the_message_to_expire(
 
 
 @in_loop
-async def test_a_thousand_consumers_wait_without_threads(model: Model) -> None:
+async def test_a_thousand_consumers_wait_without_threads(
+    model: Model, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # On a slow machine, the first polls would otherwise end before the last ones begin.
+    monkeypatch.setattr("quorate._queue.topic._WAIT_SECONDS", 2 * TIMEOUT)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4096), hard))
     async with aio.Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:

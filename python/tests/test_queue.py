@@ -251,4 +251,5 @@ def test_the_example_applies_each_transfer_once(members: Members, cluster: Clust
         finally:
             worker.terminate()
     assert worker.returncode == 0
+    assert transfers.delete() == 0
     assert DistDict(cluster, prefix="bank/", codec="json").snapshot()[0] == {"a": -40, "b": 40}

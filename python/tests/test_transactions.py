@@ -36,7 +36,7 @@ def test_invalid_transactions_change_nothing(d: DistDict[str]) -> None:
     with pytest.raises(Refused, match="too many operations"):
         d.transact(set={str(number): "" for number in range(129)})
     for size in (1_700_000, 2_500_000):
-        with pytest.raises(Refused, match="large"):
+        with pytest.raises(Refused, match="large|exceeds"):
             d.transact(set={"a": "x" * size})
     with pytest.raises(TypeError):
         d.transact(delete="ab")

@@ -193,8 +193,13 @@ class Store(Generic[V]):
         deliveries = list(txn.ack)
         if deliveries:
             body["ack"] = [{"topic": job.topic, "delivery": job.number} for job in deliveries]
-        if sends := [_send(message) for message in txn.send]:
+        messages = list(txn.send)
+        if sends := [_send(message) for message in messages]:
             body["send"] = sends
+
+        for message in messages:
+            if message._open is not None:
+                await message._open()
 
         answer = await self._write("POST", "/txn", {"encoding": "base64"}, body, is_new=True)
         if answer.status != 200:

@@ -7,7 +7,7 @@ import json
 import math
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Callable, Dict, Generic, Mapping, Optional, TypeVar, Union
+from typing import Any, Awaitable, Callable, Dict, Generic, Mapping, Optional, TypeVar, Union
 
 from ..codecs import JSON, TEXT, Codec, named
 from ..errors import CodecError
@@ -76,6 +76,8 @@ class Send:
     topic: str
     data: bytes = field(repr=False)
     delay: float = 0.0
+    #: Creates the topic if its queue has not been used yet.
+    _open: Optional[Callable[[], Awaitable[None]]] = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True)

@@ -160,7 +160,7 @@ class Topic(Generic[V]):
 
     def prepare(self, item: V, delay: float) -> Send:
         milliseconds("delay", delay)
-        return Send(self.name, self._format.dump(item), delay)
+        return Send(self.name, self._format.dump(item), delay, self.open)
 
     async def put(self, items: Iterable[V], delay: float, timeout: Optional[float]) -> List[int]:
         if isinstance(items, (str, bytes)):

@@ -85,8 +85,15 @@ class AsyncRuntime:
     def clean_up(self, work: Work[T]) -> Job[T]:
         job = Job(lambda: persist(work), "quorate-cleanup")
         self.cleanups.add(job.task)
-        job.task.add_done_callback(self.cleanups.discard)
+        job.task.add_done_callback(lambda task: self._end_cleanup(task, work))
         return job
+
+    def _end_cleanup(self, task: asyncio.Task[T], work: Work[T]) -> None:
+        self.cleanups.discard(task)
+
+        # The end of `asyncio.run` can cancel a task before its first step, and so before `persist`.
+        if task.cancelled():
+            self.clean_up(work)
 
     async def close(self) -> None:
         """Closes the connections once their requests have ended. The next request reconnects."""
