@@ -46,6 +46,8 @@ const CASES: [(&str, &str, u16, &str); 72] = [
     ("PUT /topic", r#"{"topic":"t","settings":{"max_size":1}}"#, 400, "unknown field `max_size`"),
     ("PATCH /topic/t", "[1]", 400, "got an array"),
     ("PUT /message?encoding=text", r#"{"topic":"t","message":7}"#, 400, "must be a string"),
+    ("PUT /topic?details=true", r#"{"topic":"t","max_bytes":1}"#, 400, "unknown field `max_bytes`"),
+    ("PUT /message?details=true", r#"{"delay":1}"#, 400, "unknown field `delay`"),
     ("PUT /messages", r#"{"topic":"t","messages":"m"}"#, 400, "expected a sequence"),
     ("PUT /messages", r#"{"topic":"t","messages":[1],"delay":1}"#, 400, "unknown field `delay`"),
     ("GET /messages/t?after_id=1", "", 400, "add all_states=true"),

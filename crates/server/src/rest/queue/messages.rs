@@ -46,7 +46,7 @@ struct NewMessage<'a> {
 pub(crate) async fn append_one(call: Call, request: Request) -> Reply {
     let style = Style::of(request.uri())?;
     let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
-    let request = parse(&call, body, move |body| parse_message(body, encoding)).await?;
+    let request = parse(&call, body, move |body| parse_message(body, encoding, style)).await?;
 
     let appended = queue::append(&call, session, request).await;
     let id = appended.map_err(|error| style.error(error))?.first_id;
@@ -59,7 +59,8 @@ pub(crate) async fn append_one(call: Call, request: Request) -> Reply {
     Ok(style.response(&call, body))
 }
 
-fn parse_message(body: &[u8], encoding: Encoding) -> Result<AppendRequest, ApiError> {
+fn parse_message(body: &[u8], encoding: Encoding, style: Style) -> Result<AppendRequest, ApiError> {
+    style.check_fields(body, &["topic", "message", "delay_ms"], MESSAGE_EXAMPLE)?;
     let NewMessage { topic, message, delay_ms } = request::json(body, MESSAGE_EXAMPLE)?;
     Ok(AppendRequest { topic, messages: vec![encoding.message_bytes(message)?], delay_ms })
 }

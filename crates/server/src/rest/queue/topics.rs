@@ -59,13 +59,14 @@ impl Settings {
 pub(crate) async fn create(call: Call, request: Request) -> Reply {
     let style = Style::of(request.uri())?;
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let request = parse(&call, body, parse_topic).await?;
+    let request = parse(&call, body, move |body| parse_topic(body, style)).await?;
 
     queue::create_topic(&call, session, request).await.map_err(|error| style.error(error))?;
     Ok(style.response(&call, response::fields(StatusCode::OK, |_| ())))
 }
 
-fn parse_topic(body: &[u8]) -> Result<CreateTopicRequest, ApiError> {
+fn parse_topic(body: &[u8], style: Style) -> Result<CreateTopicRequest, ApiError> {
+    style.check_fields(body, &["topic", "settings"], TOPIC_EXAMPLE)?;
     let NewTopic { topic, settings } = request::json(body, TOPIC_EXAMPLE)?;
     let settings = settings.map(|raw| parse_settings(raw.get().as_bytes())).transpose()?;
 
