@@ -312,8 +312,15 @@ impl<'a> Access<'a> {
     /// Returns the rights to create or change a topic with these settings.
     #[must_use]
     pub fn of_settings(topic: &'a str, settings: Option<&'a TopicSettings>) -> Self {
+        let Some(settings) = settings else { return Access::WriteTopic(topic) };
+
+        // These limits move messages to the existing dead-letter topic, where the user may read.
+        let removes_messages = settings.max_age_ms.is_some_and(|max| max > 0)
+            || settings.max_deliveries.is_some_and(|max| max > 0);
+
         // An empty name only removes the dead-letter topic.
-        match settings.and_then(|settings| settings.dead_letter_topic.as_deref()) {
+        match settings.dead_letter_topic.as_deref() {
+            None | Some("") if removes_messages => Access::TakeFromTopic(topic),
             None | Some("") => Access::WriteTopic(topic),
             Some(target) => Access::MoveMessages { source: topic, target },
         }
@@ -325,6 +332,16 @@ mod tests {
     use quorate_proto::authpb::Permission;
 
     use super::*;
+
+    #[test]
+    fn a_limit_that_removes_messages_needs_the_right_to_take_them() {
+        let aging = TopicSettings { max_age_ms: Some(1000), ..TopicSettings::default() };
+        let counting = TopicSettings { max_deliveries: Some(1), ..TopicSettings::default() };
+        for settings in [aging, counting] {
+            let access = Access::of_settings("t", Some(&settings));
+            assert!(matches!(access, Access::TakeFromTopic("t")), "{settings:?}");
+        }
+    }
 
     /// Returns a role with the 20 keys that have `remainder` modulo 100.
     fn role(remainder: u16) -> Ranges {
