@@ -199,10 +199,15 @@ async fn sweep(
     let forger = nobody.with("authorization", "forged.1");
     let state = async || {
         let mut state = Vec::new();
-        for name in ["HashKV", "AuthStatus", "ListTopics", "MemberList", "Alarm"] {
+        for name in ["HashKV", "AuthStatus", "MemberList", "Alarm"] {
             state.push(root.ok(name, json!({})).await);
         }
-        state
+
+        // The rest of the response is the cluster's time, which changes by itself.
+        let listing = root.ok("ListTopics", json!({})).await;
+        let listing: quorate_proto::v1::ListTopicsResponse =
+            prost::Message::decode(&listing[..]).unwrap();
+        (state, listing.topics)
     };
 
     let before = state().await;
