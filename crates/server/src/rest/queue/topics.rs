@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn empty_settings_need_no_new_cluster_version() {
-        let request = parse_topic(br#"{"topic":"t","settings":{}}"#).unwrap();
+        let request = parse_topic(br#"{"topic":"t","settings":{}}"#, Style::Exact).unwrap();
         assert_eq!(request.settings, None);
     }
 
