@@ -21,6 +21,7 @@ from members import TIMEOUT, Members, wait_for
 
 import quorate
 from quorate import LockLost, QuorateError, Refused, aio
+from quorate.aio._runtime import AsyncRuntime
 from quorate._session import INDEX
 from quorate.aio._polls import Polls
 
@@ -228,15 +229,18 @@ def test_an_exit_without_close_loses_no_message(members: Members, prefix: str) -
         assert q.get_nowait() == "kept" and q.stats().bytes == 0
 
 
-def test_an_exit_just_after_get_acknowledges(members: Members, prefix: str) -> None:
-    async def main() -> object:
-        q = aio.Queue(members.endpoints, prefix, timeout=TIMEOUT)
-        await q.put("once")
-        return await q.get()
+@in_loop
+async def test_a_cleanup_survives_a_cancellation_before_its_first_step() -> None:
+    runtime = AsyncRuntime()
+    has_run = asyncio.Event()
 
-    assert asyncio.run(main()) == "once"
-    with quorate.Queue(members.endpoints, prefix, timeout=TIMEOUT) as q:
-        assert q.stats().running == 0
+    async def work() -> None:
+        has_run.set()
+
+    runtime.clean_up(work).cancel()
+    while runtime.cleanups:
+        await asyncio.wait(runtime.cleanups)
+    assert has_run.is_set()
 
 
 @in_loop
