@@ -39,7 +39,7 @@ pub enum Error {
     /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
     #[error("{}", self.kind().text_with(&[IN_FLIGHT_MAX]))]
     TooManyInFlight,
-    /// A delay is too long, also for the age limit of its topic, or belongs to an unprocessed message.
+    /// A delay is too long, also for its topic's maximum age, or is that of an unprocessed message.
     Delay,
     /// The maximum age of a topic is out of range.
     MaxAge,

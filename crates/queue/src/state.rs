@@ -325,10 +325,13 @@ impl State {
 
                 *self.notices.available.entry(key.topic).or_default() += 1;
                 self.notices.has_new_schedule |= topic.data.settings.max_age_ms > 0;
+            }
+        }
 
-                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
-                    source.dead_letters.insert(key);
-                }
+        if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
+            source.totals.dead.add(bytes);
+            if progress.stage == Stage::Waiting {
+                source.dead_letters.insert(key);
             }
         }
     }
@@ -352,7 +355,7 @@ impl State {
     }
 
     /// Removes a message from the indexes outside its own topic.
-    fn unindex_shared(&mut self, Indexed { key, origin, progress, .. }: Indexed) {
+    fn unindex_shared(&mut self, Indexed { key, bytes, origin, progress }: Indexed) {
         if progress.delivery != 0 {
             self.deliveries.remove(&progress.delivery);
         }
@@ -367,11 +370,12 @@ impl State {
             Stage::InFlight { timer, .. } => {
                 self.timers.remove(&timer);
             }
-            Stage::Waiting => {
-                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
-                    source.dead_letters.remove(&key);
-                }
-            }
+            Stage::Waiting => {}
+        }
+
+        if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
+            source.totals.dead.subtract(bytes);
+            source.dead_letters.remove(&key);
         }
     }
 }

@@ -3,7 +3,8 @@
 //! A topic may have its own limit. All topics together also share the space that the proposer
 //! names. One without its own limit may grow only while it leaves a part of that space free, so a
 //! backlog does not stop the producers of other topics (Choudhury and Hahne, "Dynamic queue length
-//! thresholds for shared-memory packet switches").
+//! thresholds for shared-memory packet switches"). That rule always applies to the dead letters of
+//! a topic, because no limit of a topic stops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -171,10 +172,14 @@ impl State {
         for (created, Turnover { added, removed }) in turnovers {
             let topic = self.topic(*created);
             let topic_usage = topic.usage() - removed.usage() + added.usage();
+            if topic_usage <= topic.usage() {
+                continue;
+            }
 
             let has_own_limit = topic.data.settings.max_bytes > 0;
-            let grows = topic.usage() < topic_usage;
-            if grows && !has_own_limit && free.saturating_mul(FREE_SPACE_FACTOR) < topic_usage {
+            let unlimited_usage = if has_own_limit { 0 } else { topic_usage };
+            let charged = unlimited_usage + self.dead_usage(*created);
+            if free.saturating_mul(FREE_SPACE_FACTOR) < charged {
                 return Err(Error::TopicsFull);
             }
         }

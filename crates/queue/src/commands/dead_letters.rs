@@ -1,7 +1,8 @@
 //! Moving messages to a dead-letter topic, and back.
 //!
-//! A moved message gets a new ID, as in SQS. A move ignores the limits on space: it needs no more
-//! memory, and a refusal could only lose the message or keep it circling.
+//! A moved message gets a new ID, as in SQS. A move ignores the limits on space, because a refusal
+//! could only lose the message or keep it circling. Instead, dead letters are charged to the topic
+//! from which they came, and so stop its producers.
 
 use std::sync::Arc;
 
@@ -14,7 +15,30 @@ use crate::hash::Change;
 use crate::messages::{Content, Key, Message, Origin, Progress, number};
 use crate::state::State;
 
+/// The number of consecutive moves for which a message is charged to its first topic. The limit
+/// bounds the cost of an append.
+const CHARGED_MOVES_MAX: usize = 4;
+
 impl State {
+    /// Returns the usage of a topic's dead letters. A dead-letter topic may pass its messages on to
+    /// another one, so its own dead letters are included.
+    pub(crate) fn dead_usage(&self, created: u64) -> u64 {
+        let mut sources = [0; CHARGED_MOVES_MAX];
+        let mut next = created;
+        let mut usage = 0;
+
+        for position in 0..CHARGED_MOVES_MAX {
+            // The topics may form a cycle.
+            let is_new = !sources.contains(&next);
+            let Some(source) = self.get_topic(next).filter(|_| is_new) else { break };
+
+            sources[position] = next;
+            usage += source.totals.dead.usage();
+            next = source.data.settings.dead_letter_topic;
+        }
+        usage
+    }
+
     /// Moves a message to the dead-letter topic of its topic. Without one, discards it.
     pub(crate) fn dead_letter(&mut self, key: Key, reason: Reason) {
         let target = self.topic(key.topic).data.settings.dead_letter_topic;

@@ -15,7 +15,7 @@ const HEAD: &[&[u8]] = &[
     &[2, 0, 0, 0, 0, 0, 0, 0],
     // The next topic, the last delivery, the revision, the clock and the number of topics.
     &[3, 2, 5, 10, 2],
-    // The first topic: its name, its next ID and position, its settings, and its ages with one mark.
+    // The first topic: its name, next ID and position, its settings, and its ages with one mark.
     b"\x01\x01\0t",
     &[5, 4, 1, 2, 0xe8, 7, 100],
     &[0, 0, 1, 5, 10],

@@ -199,3 +199,48 @@ fn a_full_dead_letter_topic_loses_nothing() {
     topics.redeliver(&[1, 2, 3]);
     assert_eq!(topics.reader().length("d"), Ok(3));
 }
+
+/// Sends messages to the topic `t` until it rejects one, and returns that error. Each message fails
+/// in all of `sources`, one after the other.
+fn fill_with_dead_letters(topics: &mut Topics, sources: &[&str]) -> Error {
+    loop {
+        if let Err(error) = append(topics, &batch("t", 1, 1000)) {
+            return error;
+        }
+
+        for source in sources {
+            let take = TakeRequest { topic: (*source).into(), max: 1, ack_within_ms: 1 };
+            let taken = topics.take(&take, ReplyMode::Reply).unwrap();
+            topics.redeliver(&[taken.messages[0].delivery]);
+        }
+    }
+}
+
+#[test]
+fn dead_letters_stop_only_the_producers_of_their_source() {
+    for max_bytes in [None, Some(5000)] {
+        let mut topics = with_topic(TopicSettings { max_bytes, ..with_dead_letters(1) });
+        create(&mut topics, "other").unwrap();
+        update(&mut topics, "other", with_dead_letters(1)).unwrap();
+
+        assert_eq!(fill_with_dead_letters(&mut topics, &["t"]), Error::TopicsFull);
+        topics = load_whole(&bytes_of(&topics)).unwrap();
+        assert_eq!(append(&mut topics, &batch("t", 1, 1000)), Err(Error::TopicsFull));
+        assert_eq!(append(&mut topics, &batch("other", 50, 1000)), Ok(()));
+
+        let consume = TakeRequest { topic: "d".into(), max: 100, ack_within_ms: 0 };
+        topics.take(&consume, ReplyMode::Reply).unwrap();
+        assert_eq!(append(&mut topics, &batch("t", 1, 1000)), Ok(()));
+    }
+}
+
+#[test]
+fn dead_letters_that_move_on_are_still_charged_to_their_source() {
+    let mut topics = with_topic(with_dead_letters(1));
+    create(&mut topics, "other").unwrap();
+    let onward = TopicSettings { dead_letter_topic: Some("last".into()), ..with_dead_letters(1) };
+    update(&mut topics, "d", onward).unwrap();
+
+    assert_eq!(fill_with_dead_letters(&mut topics, &["t", "d"]), Error::TopicsFull);
+    assert_eq!(append(&mut topics, &batch("other", 50, 1000)), Ok(()));
+}

@@ -28,6 +28,10 @@ const QUOTA_PERCENT_MAX: u64 = 90;
 /// The factor by which a topic that is blamed for a full quota may be smaller than the largest.
 const BLAME_FACTOR: u64 = 10;
 
+const OWN_REMEDY: &str = "Add consumers, or raise its --max-bytes.";
+const SHARED_REMEDY: &str = "Add consumers, drain other topics, or raise the quota.";
+const DEAD_LETTER_REMEDY: &str = "Redrive or consume its dead letters, or raise the quota.";
+
 /// The topics of this member's state at one time.
 #[derive(Default)]
 pub(super) struct Survey {
@@ -73,8 +77,9 @@ impl Kind {
 struct Fill {
     used: u64,
     limit: u64,
-    /// True for the topic's `max_bytes`, and false for its part of the shared space.
-    is_own: bool,
+    /// The number of messages that `used` comprises. It is not 0.
+    messages: u64,
+    remedy: &'static str,
 }
 
 impl Fill {
@@ -83,16 +88,8 @@ impl Fill {
     }
 
     /// Returns true if another message of the average size would exceed the limit.
-    fn is_full(self, messages: u64) -> bool {
-        self.limit.saturating_sub(self.used) < self.used.div_ceil(messages)
-    }
-
-    fn remedy(self) -> &'static str {
-        if self.is_own {
-            "Add consumers, or raise its --max-bytes."
-        } else {
-            "Add consumers, drain other topics, or raise the quota."
-        }
+    fn is_full(self) -> bool {
+        self.limit.saturating_sub(self.used) < self.used.div_ceil(self.messages)
     }
 }
 
@@ -147,28 +144,52 @@ impl Survey {
     }
 
     fn is_full(&self, topic: &Topic) -> bool {
-        self.fill(topic).is_some_and(|fill| fill.is_full(message_count(topic)))
+        self.fill(topic).is_some_and(Fill::is_full)
     }
 
     /// Returns the use of the nearest limit. An empty topic has none: it causes no shortage.
     fn fill(&self, topic: &Topic) -> Option<Fill> {
-        if message_count(topic) == 0 {
+        let messages = message_count(topic);
+        let limit = max_bytes(topic);
+        let has_own_limit = limit > 0;
+
+        let mut fills = Vec::new();
+        if has_own_limit && messages > 0 {
+            fills.push(Fill { used: topic.total_bytes, limit, messages, remedy: OWN_REMEDY });
+
+            // Only a topic with its own limit may use all the space that the others leave.
+            if let Some(limit) = self.space_for(topic.usage) {
+                fills.push(Fill { used: topic.usage, limit, messages, remedy: SHARED_REMEDY });
+            }
+        }
+
+        fills.extend(self.unlimited_fill(topic));
+        fills.into_iter().max_by(|one, other| one.ratio().total_cmp(&other.ratio()))
+    }
+
+    /// Returns the use of the shared space by the messages that the topic's own limit does not stop.
+    fn unlimited_fill(&self, topic: &Topic) -> Option<Fill> {
+        let has_own_limit = max_bytes(topic) > 0;
+        let usage = if has_own_limit { 0 } else { topic.usage };
+        let living = if has_own_limit { 0 } else { message_count(topic) };
+        if living == 0 && topic.dead_usage == 0 {
             return None;
         }
 
-        let max_bytes = max_bytes(topic);
-        let has_own_limit = max_bytes > 0;
-        let own = Fill { used: topic.total_bytes, limit: max_bytes, is_own: true };
+        let used = usage + topic.dead_usage;
+        let space = self.space_for(used)?;
+        let limit = space - space / (FREE_SPACE_FACTOR + 1);
 
-        let shared = self.usage_max.map(|usage_max| {
-            // Only a topic with its own limit may use all the space that the others leave.
-            let available = usage_max.saturating_sub(self.usage - topic.usage);
-            let reserve = if has_own_limit { 0 } else { available / (FREE_SPACE_FACTOR + 1) };
-            Fill { used: topic.usage, limit: available - reserve, is_own: false }
-        });
+        // Dead letters that are running, or have moved on, are missing from `dead`.
+        let messages = (living + topic.dead).max(1);
+        let remedy = if usage < topic.dead_usage { DEAD_LETTER_REMEDY } else { SHARED_REMEDY };
+        Some(Fill { used, limit, messages, remedy })
+    }
 
-        let fills = has_own_limit.then_some(own).into_iter().chain(shared);
-        fills.max_by(|one, other| one.ratio().total_cmp(&other.ratio()))
+    /// Returns the shared space that all other messages leave to those with `usage`.
+    fn space_for(&self, usage: u64) -> Option<u64> {
+        let others = self.usage.saturating_sub(usage);
+        Some(self.usage_max?.saturating_sub(others))
     }
 
     /// Returns the most urgent warnings. Within one kind, the largest topic comes first.
@@ -202,18 +223,18 @@ impl Survey {
                 format!("fills the quota with {messages} messages. Consume them, or delete it.")
             }),
             Kind::Full => {
-                let fill = self.fill(topic).filter(|fill| !is_blamed && fill.is_full(messages))?;
-                Some(format!("is full, so its producers fail. {}", fill.remedy()))
+                let fill = self.fill(topic).filter(|fill| !is_blamed && fill.is_full())?;
+                Some(format!("is full, so its producers fail. {}", fill.remedy))
             }
             Kind::NearlyFull => {
-                let fill = self.fill(topic).filter(|fill| !is_blamed && !fill.is_full(messages))?;
+                let fill = self.fill(topic).filter(|fill| !is_blamed && !fill.is_full())?;
                 let ratio = fill.ratio();
                 (ratio > NEARLY_FULL_RATIO)
-                    .then(|| format!("is {:.0}% full. {}", 100.0 * ratio, fill.remedy()))
+                    .then(|| format!("is {:.0}% full. {}", 100.0 * ratio, fill.remedy))
             }
             Kind::DeadLetters => (topic.dead > 0).then(|| {
-                let dead = topic.dead;
-                format!("has dead letters: {dead}. Fix the cause, and run 'quorate topic redrive TOPIC'.")
+                let remedy = "Fix the cause, and run 'quorate topic redrive TOPIC'.";
+                format!("has dead letters: {}. {remedy}", topic.dead)
             }),
             Kind::OldBacklog => {
                 let age = self.backlog_age(topic);
@@ -276,6 +297,19 @@ mod tests {
         assert_eq!(kinds(with(topic("jobs", 699)), Some(8010)), [Kind::NearlyFull]);
         assert_eq!(kinds(with(limited(700, 1 << 30)), Some(8010)), [Kind::NearlyFull]);
         assert_eq!(kinds(with(topic("jobs", 700)), None), []);
+    }
+
+    #[test]
+    fn an_empty_topic_can_be_full_of_dead_letters() {
+        for source in [topic("jobs", 0), limited(0, 100)] {
+            let source = Topic { dead: 700, dead_usage: 7000, ..source };
+            let warnings =
+                Survey::new(vec![source, topic("dead", 700)], Some(8000), NOW).warnings();
+
+            let full = warnings.iter().find(|warning| warning.topic == "jobs").unwrap();
+            assert_eq!(full.kind, Kind::Full);
+            assert!(full.text.ends_with(DEAD_LETTER_REMEDY), "{}", full.text);
+        }
     }
 
     #[test]

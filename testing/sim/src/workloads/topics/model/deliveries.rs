@@ -10,7 +10,7 @@ use quorate_queue::{Error, Rules, check};
 use super::{Delivery, Item, Key, Model, Stage, Wait, WaitKind};
 
 /// The number of deliveries for which an expired message keeps its position.
-const PLACE_KEEPING_DELIVERIES: u32 = 3;
+const FRONT_DELIVERIES_MAX: u32 = 3;
 
 /// The deliveries of a request.
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl Model {
                 continue;
             }
 
-            if PLACE_KEEPING_DELIVERIES < self.items[&key].delivery_count {
+            if FRONT_DELIVERIES_MAX < self.items[&key].delivery_count {
                 let back = self.new_position();
                 self.item_mut(key).position = back;
             }

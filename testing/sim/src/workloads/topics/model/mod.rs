@@ -85,7 +85,7 @@ struct Item {
     /// Its body, its time and the details of a dead letter.
     content: Message,
     /// The topic whose dead letter it is.
-    origin: Option<u64>,
+    source: Option<u64>,
     /// The revision of its arrival.
     revision: u64,
     /// The command of its arrival.
@@ -229,7 +229,7 @@ impl Model {
 
     fn dead_letters(&self, topic: u64) -> Vec<Key> {
         let waiting = self.items.iter().filter(|(_, item)| item.is_waiting());
-        waiting.filter(|(_, item)| item.origin == Some(topic)).map(|(key, _)| *key).collect()
+        waiting.filter(|(_, item)| item.source == Some(topic)).map(|(key, _)| *key).collect()
     }
 
     fn add_topic(&mut self, name: &str) -> u64 {
@@ -308,7 +308,7 @@ impl Model {
         self.later_revisions += 1;
 
         let moved = self.arrive(target, Message { dead_letter, ..item.content });
-        moved.origin = Some(key.topic);
+        moved.source = Some(key.topic);
         moved.delivery = item.delivery.filter(|delivery| delivery.topic == key.topic);
     }
 
@@ -316,7 +316,7 @@ impl Model {
     fn arrive(&mut self, topic: u64, content: Message) -> &mut Item {
         let item = Item {
             content,
-            origin: None,
+            source: None,
             revision: self.revision(),
             command: self.command,
             stage: Stage::Waiting,

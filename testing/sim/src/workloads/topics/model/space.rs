@@ -1,9 +1,11 @@
 //! The limits on the space of topics.
 
+use std::iter::successors;
+
 use quorate_proto::v1::AppendRequest;
 use quorate_queue::Error;
 
-use super::{Key, Model, number};
+use super::{Item, Key, Model, number};
 
 /// The usage of an empty topic, and that of an empty message.
 const TOPIC_BYTES: u64 = 1024;
@@ -11,6 +13,9 @@ const MESSAGE_BYTES: u64 = 192;
 
 /// The factor by which a topic without its own limit may exceed the free space.
 const FREE_SPACE_FACTOR: u64 = 7;
+
+/// The number of consecutive moves for which a dead letter is charged to its first topic.
+const CHARGED_MOVES_MAX: usize = 4;
 
 /// The size of a topic.
 #[derive(Clone, Copy)]
@@ -24,6 +29,7 @@ struct Change {
     before: Size,
     after: Size,
     max_bytes: Option<u64>,
+    dead_usage: u64,
 }
 
 impl Size {
@@ -56,7 +62,7 @@ impl Model {
 
         let change_of = |topic: &u64| self.change_of(*topic, appends, acknowledged);
         let changes: Vec<_> = self.topics.keys().map(change_of).collect();
-        for Change { before, after, max_bytes } in &changes {
+        for Change { before, after, max_bytes, .. } in &changes {
             if before.bytes < after.bytes && max_bytes.is_some_and(|max| max < after.bytes) {
                 return Err(Error::TopicFull);
             }
@@ -68,13 +74,26 @@ impl Model {
         let Some(usage_max) = usage_max else { return Ok(()) };
 
         let free = usage_max.checked_sub(usage_after).ok_or(Error::TopicsFull)?;
-        for Change { before, after, max_bytes } in &changes {
-            let is_greedy = before.usage < after.usage && free * FREE_SPACE_FACTOR < after.usage;
-            if is_greedy && max_bytes.is_none() {
+        for Change { before, after, max_bytes, dead_usage } in &changes {
+            let charged = dead_usage + max_bytes.map_or(after.usage, |_| 0);
+            if before.usage < after.usage && free * FREE_SPACE_FACTOR < charged {
                 return Err(Error::TopicsFull);
             }
         }
         Ok(())
+    }
+
+    /// Returns the usage of the dead letters of a topic, and of the topics to which they move.
+    pub(super) fn dead_usage(&self, created: u64) -> u64 {
+        let target_of = |topic: &u64| {
+            let name = self.topics[topic].settings.dead_letter_topic.as_ref()?;
+            self.find(name).ok()
+        };
+        let sources: Vec<_> =
+            successors(Some(created), target_of).take(CHARGED_MOVES_MAX).collect();
+
+        let is_charged = |item: &&Item| item.source.is_some_and(|source| sources.contains(&source));
+        self.items.values().filter(is_charged).map(|item| MESSAGE_BYTES + item.bytes()).sum()
     }
 
     fn change_of(&self, created: u64, appends: &[AppendRequest], acknowledged: &[Key]) -> Change {
@@ -88,6 +107,7 @@ impl Model {
             before: Size::of(self.items_of(created).map(|(_, item)| item.bytes())),
             after: Size::of(kept.map(|(_, item)| item.bytes()).chain(added)),
             max_bytes: topic.settings.max_bytes,
+            dead_usage: self.dead_usage(created),
         }
     }
 }

@@ -106,9 +106,9 @@ impl Model {
         let mut message = Message { id: key.id, ..item.content.clone() };
 
         if let Some(dead_letter) = &mut message.dead_letter
-            && let Some(origin) = item.origin.and_then(|origin| self.topics.get(&origin))
+            && let Some(source) = item.source.and_then(|source| self.topics.get(&source))
         {
-            dead_letter.topic.clone_from(&origin.name);
+            dead_letter.topic.clone_from(&source.name);
         }
         message
     }
@@ -135,6 +135,7 @@ impl Model {
             oldest_sent_at: items().next().map_or(0, |item| item.content.sent_at),
             next_sent_at: waiting.first().map_or(0, |key| self.items[key].content.sent_at),
             settings: has_settings.then(|| topic.settings.clone()),
+            dead_usage: self.dead_usage(created),
         }
     }
 }
