@@ -22,6 +22,9 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// all members loses the time since the last tick.
 const INTERVAL_MS_MAX: u64 = 60_000;
 
+/// That time after a new base. It then doubles, so that frequent restarts cannot stop the clock.
+const FIRST_INTERVAL_MS_MAX: u64 = 1_000;
+
 /// The delay after a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -61,7 +64,9 @@ impl Task for Ticker {
         }
 
         let previous = schedule.clock.ms;
-        let next_ms = due_ms.clamp(previous + 1, previous + INTERVAL_MS_MAX);
+        let measured_ms = previous.saturating_sub(base.clock_ms);
+        let interval_ms = measured_ms.clamp(FIRST_INTERVAL_MS_MAX, INTERVAL_MS_MAX);
+        let next_ms = due_ms.clamp(previous + 1, previous + interval_ms);
         let deadline = base.time_of(next_ms).max(self.paused_until);
         if now < deadline {
             return Step::Sleep(Some(deadline));
@@ -187,14 +192,31 @@ mod tests {
     }
 
     #[test]
-    fn a_long_delay_is_recorded_every_minute() {
+    fn a_long_delay_is_recorded_at_intervals_that_double_up_to_a_minute() {
         let mut ticking = Ticking::start(Some(1));
         ticking.send(3_600_000);
-        ticking.tick(1);
+        let mut previous = ticking.tick(1_000);
 
-        assert_eq!(ticking.step(2, Event::Applied), sleep_until(60_001));
-        assert_eq!(ticking.tick(60_001), 60_001);
-        assert_eq!(ticking.step(60_002, Event::Applied), sleep_until(120_001));
+        for seconds in [2, 4, 8, 16, 32, 64, 124, 184] {
+            assert_eq!(ticking.step(previous + 1, Event::Applied), sleep_until(1_000 * seconds));
+            previous = ticking.tick(1_000 * seconds);
+        }
+    }
+
+    #[test]
+    fn a_delay_ends_although_the_member_restarts_every_few_seconds() {
+        let mut ticking = Ticking::start(Some(1));
+        ticking.send(120_000);
+
+        for ms in (0..240_000).step_by(100) {
+            if ms % 5_000 == 0 {
+                ticking.task = Ticker::default();
+            }
+            if let Step::Propose(tick) = ticking.step(ms, Event::Woken) {
+                ticking.member.apply(tick);
+            }
+        }
+        assert_eq!(ticking.length(), 1);
     }
 
     #[test]
