@@ -184,6 +184,7 @@ fn a_deleted_topic_returns_from_a_backup() {
     shell.succeeds("send t delayed --delay 1h");
     shell.succeeds("send t waiting");
     shell.take();
+    shell.succeeds("topic update t --max-bytes 10");
     shell.succeeds("snapshot save saved");
 
     for (answer, code) in [("\n", 1), ("yes\n", 0)] {
@@ -196,7 +197,9 @@ fn a_deleted_topic_returns_from_a_backup() {
     shell.fails("topic restore other --from saved", 1, "saved has no topic 'other'");
     shell.fails("topic restore t --from saved --at 5", 2, "omit --at");
     assert_eq!(shell.succeeds("topic restore t --from saved"), "Restored 3 messages to 't'\n");
-    assert_eq!(shell.json("topic list --details")["topics"][1]["settings"]["max_deliveries"], 2);
+    let settings = &shell.json("topic list --details")["topics"][1]["settings"];
+    assert_eq!((&settings["max_deliveries"], &settings["max_bytes"]), (&json!(2), &json!(10)));
+    shell.succeeds("topic update t --max-bytes 0");
 
     shell.fails("topic restore t --from saved", 1, "'t' already has messages");
     shell.succeeds("topic restore t --from saved --append --after 2");
@@ -205,4 +208,5 @@ fn a_deleted_topic_returns_from_a_backup() {
 
     let copied = shell.json("topic restore t --from saved --as copy");
     assert_eq!(copied, json!({"topic": "copy", "restored": 3}));
+    assert_eq!(shell.json("topic list --details")["topics"][2]["settings"], json!({}));
 }

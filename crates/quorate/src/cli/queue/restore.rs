@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::{Message, Topic};
 use quorate_client::{Client, Error, ErrorKind, QueueTxn, TopicOptions, Txn};
+use quorate_proto::v1::TopicSettings;
 use quorate_server::backup::archive::Restored;
 use quorate_server::backup::{Backup, HashCheck};
 
@@ -50,7 +51,7 @@ pub(crate) struct Restore {
     #[command(flatten)]
     key_file: KeyFile,
 
-    /// Restore the topic under this name
+    /// Restore the messages under this name, without the settings
     #[arg(long = "as", value_name = "TOPIC")]
     new_name: Option<String>,
 
@@ -71,12 +72,20 @@ impl Restore {
         }
 
         let saved = backup.topics.reader().topic(&self.topic).map_err(|_| self.missing())?;
-        self.prepare_target(&session.client, &saved).await?;
+        let settings = self.settings_for_target(&saved);
+        let is_new = self.prepare_target(&session.client, &settings).await?;
 
         let total = saved.length + saved.delayed + saved.in_flight;
         let restored = self.send_messages(&session.client, &backup, total).await?;
 
         let target = self.target();
+        if is_new && settings != TopicSettings::default() {
+            // A maximum age would otherwise remove the restored messages unnoticed.
+            let described = settings::describe(&settings).join(" ");
+            session.client.update_topic(target, TopicOptions::from(settings)).await?;
+            note(&format!("'{target}' has the saved settings: {described}."));
+        }
+
         let line = format!("Restored {} to '{target}'", in_words(restored));
         let outcome = Outcome::new(None, [line]).field("topic", target).field("restored", restored);
         session.print(&outcome)
@@ -109,21 +118,25 @@ impl Restore {
         Failure::new(format!("{} has no topic '{}'; {hint}", self.from, self.topic))
     }
 
-    /// Creates the target with the saved settings, or checks that an existing one may be used.
-    async fn prepare_target(&self, client: &Client, saved: &Topic) -> Result<(), Failure> {
+    /// Returns the settings of a new target. A copy under another name has none, so that its
+    /// messages neither expire nor mix with the dead letters of the original.
+    fn settings_for_target(&self, saved: &Topic) -> TopicSettings {
+        let is_copy = self.target() != self.topic;
+        saved.settings.clone().filter(|_| !is_copy).unwrap_or_default()
+    }
+
+    /// Creates the target, or checks that an existing one may be used. Returns true if it is new.
+    async fn prepare_target(
+        &self,
+        client: &Client,
+        settings: &TopicSettings,
+    ) -> Result<bool, Failure> {
         let target = self.target();
 
-        let saved_settings = saved.settings.clone().unwrap_or_default();
-        let described = settings::describe(&saved_settings).join(" ");
-        let options = TopicOptions::from(saved_settings);
-
-        let Err(error) = client.create_topic_with(target, options).await else {
-            // A maximum age would otherwise remove the restored messages unnoticed.
-            if !described.is_empty() {
-                note(&format!("'{target}' has the saved settings: {described}."));
-            }
-            return Ok(());
-        };
+        // The saved messages may exceed these limits, such as after a redrive. They are set last.
+        let unlimited = TopicSettings { max_bytes: None, max_age_ms: None, ..settings.clone() };
+        let created = client.create_topic_with(target, TopicOptions::from(unlimited)).await;
+        let Err(error) = created else { return Ok(true) };
         if error.kind() != Some(ErrorKind::TopicExists) {
             return Err(error.into());
         }
@@ -136,7 +149,10 @@ impl Restore {
         }
 
         note(&format!("'{target}' already exists, and keeps its current settings."));
-        Ok(())
+        if *settings != TopicSettings::default() {
+            note(&format!("The saved settings are: {}.", settings::describe(settings).join(" ")));
+        }
+        Ok(false)
     }
 
     /// Sends the saved messages in batches, and returns their number.
