@@ -37,7 +37,7 @@ use quorate_replica::sessions::{RequestHeader, SessionError};
 use quorate_state::TakeWait;
 use quorate_store::Reader;
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::common::Error;
 use crate::limits::responses::bytes_of_copies;
@@ -46,6 +46,9 @@ use crate::member::waiters::{WAITER_BYTES, Waiter};
 
 /// The maximum wait of a blocking take, after which it returns no messages.
 const WAIT_MAX: Duration = Duration::from_hours(1);
+
+/// The time for which a message is left to the consumer whose [`wait`] it has ended.
+const TAKE_GRACE: Duration = Duration::from_millis(250);
 
 /// The error for a peek that would ignore its `after_id`.
 const AFTER_ID_NEEDS_ALL_STATES: &str =
@@ -172,6 +175,53 @@ pub(crate) async fn take_wait(
             error = call.member.drained() => return Err(error),
         }
     }
+}
+
+/// Waits until a take would not find the topic empty, but takes nothing. Returns false if `wait`
+/// passes first. A missing topic ends the wait too, so that the take reports it.
+///
+/// It suits a consumer that may lose interest at any time, because giving up needs no request.
+pub(crate) async fn wait(call: &Call, topic: &str, wait: Duration) -> Result<bool, Error> {
+    check::name(topic)?;
+    let deadline = Instant::now() + wait.min(WAIT_MAX);
+
+    // The call queues among the consumers, so a mere reader could delay them.
+    let access = Access::TakeFromTopic(topic);
+    call.authorize(access).await?;
+    let _charge = call.charge_waiter(WAITER_BYTES)?;
+
+    let mut woken_by: Option<Waiter> = None;
+    loop {
+        // Register before the check, so that a message that arrives right after it is not missed.
+        let mut waiter = call.member.data.waiters.register(topic);
+
+        let is_first_check = woken_by.is_none();
+        if !is_empty(call, topic, is_first_check).await? {
+            break;
+        }
+        if let Some(previous) = woken_by.take() {
+            previous.finish();
+        }
+
+        tokio::select! {
+            woken = timeout_at(deadline, waiter.woken()) => match woken {
+                Ok(()) => woken_by = Some(waiter),
+                Err(_) => return Ok(false),
+            },
+            error = call.revocation(access) => return Err(error),
+            error = call.member.drained() => return Err(error),
+        }
+    }
+
+    // The caller may never take the message, so the wake-up must pass on. If it did so at once,
+    // each message would wake all consumers.
+    if let Some(waiter) = woken_by {
+        tokio::spawn(async move {
+            sleep(TAKE_GRACE).await;
+            drop(waiter);
+        });
+    }
+    Ok(true)
 }
 
 /// Returns whether a consumer may wait without a take. A missing topic is not empty, so that the

@@ -25,6 +25,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row::new("PUT /messages", User),
     Row::new("GET /messages/{*topic}", User),
     Row::new("POST /take", User),
+    Row::new("POST /wait", User),
     Row::new("POST /ack", User),
     Row::new("POST /extend", User),
     Row::new("POST /nack", User),

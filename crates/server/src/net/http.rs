@@ -115,8 +115,9 @@ async fn admit(call: &Call, row: Row, uri: &Uri) -> Result<(), ApiError> {
     authenticate::check(call).await.map_err(ApiError::with_grpc_text)?;
     parameters::check(row.name, uri)?;
 
-    // The wait of `POST /take` is in its body, whose charge already depends on the lifetime.
-    let is_lasting = matches!(row.name, "GET /watch" | "POST /take") || is_long_poll(uri);
+    // The wait of a `POST` is in its body, whose charge already depends on the lifetime.
+    let may_wait = matches!(row.name, "GET /watch" | "POST /take" | "POST /wait");
+    let is_lasting = may_wait || is_long_poll(uri);
     let lifetime = if is_lasting { Lifetime::Lasting } else { Lifetime::Short };
 
     // A public route identifies nobody, so the presumed owner stays.

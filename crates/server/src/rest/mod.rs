@@ -62,6 +62,7 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter)> {
         ("/messages", put(messages::append)),
         ("/messages/{*topic}", get(messages::peek)),
         ("/take", post(messages::take)),
+        ("/wait", post(messages::wait)),
         ("/ack", post(deliveries::ack)),
         ("/extend", post(deliveries::extend)),
         ("/nack", post(deliveries::nack)),

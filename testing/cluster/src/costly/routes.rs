@@ -220,6 +220,7 @@ fn batches(generator: Generator<'_>) -> Vec<Shape> {
             .query(format!("max={BATCH_LENGTH_MAX}&all_states=true")),
         Shape::new("POST /take", "many messages")
             .body(format!(r#"{{{topic},"max":{BATCH_LENGTH_MAX},"ack_within_ms":1}}"#)),
+        Shape::new("POST /wait", "plain").body(format!(r#"{{{topic},"wait_ms":1}}"#)),
         Shape::new("POST /ack", "unbounded list")
             .body(format!(r#"{{{topic},"deliveries":{unbounded}}}"#)),
         Shape::new("POST /extend", "many deliveries")

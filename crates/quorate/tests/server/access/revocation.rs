@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_cluster::clients::caller::{Caller, PASSWORD, silence};
 use quorate_cluster::tenants::{ANONYMOUS, DENIED, close_shop};
-use quorate_cluster::wait_for;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -70,17 +69,14 @@ async fn a_revocation_ends_waiting_calls_and_withdraws_their_claims() {
     });
     assert_eq!(claim.watched().await.events[0].kv.as_ref().unwrap().version, 0);
 
-    let index = async || {
-        let status = root.http("GET /status", "").await.text().await;
-        status.parse::<serde_json::Value>().unwrap()["applied_index"].as_u64().unwrap()
-    };
-
-    let before = index().await;
     let take = json!({"topic": "shop", "wait_ms": 600_000});
-    tokio::join!(alice.fails("TakeWait", take, DENIED), async {
-        wait_for("the take", async || (before < index().await).then_some(())).await;
+    let wait = alice.http("POST /wait", r#"{"topic":"shop","wait_ms":60000}"#);
+    let (_, waited, ()) = tokio::join!(alice.fails("TakeWait", take, DENIED), wait, async {
+        // The paused clock advances only once both calls are waiting.
+        sleep(Duration::from_secs(1)).await;
         root.ok("RoleDelete", json!({"role": "shop"})).await;
     });
+    assert_eq!(waited.status, 403);
 }
 
 #[tokio::test(start_paused = true)]

@@ -148,6 +148,7 @@ owner PUT /messages {"topic":"$","messages":[3,4]}
 owner GET /messages/{topic}?all_states=true
 owner POST /take {"topic":"$","ack_within_ms":600000}
 owner POST /take {"topic":"$","wait_ms":1}
+owner POST /wait {"topic":"$","wait_ms":1}
 owner POST /extend {"topic":"$","deliveries":[2],"ack_within_ms":600000}
 owner POST /nack {"topic":"$","deliveries":[2]}
 owner POST /redrive {"topic":"$"}
@@ -339,7 +340,10 @@ async fn only_a_user_who_may_read_and_write_takes_messages() {
             ("GET /message/shop?ack_within_ms=1000&wait_ms=1", ""),
             ("POST /executeCommand", r#"{"command":"POP shop"}"#),
             ("POST /take", r#"{"topic":"shop"}"#),
+            ("POST /wait", r#"{"topic":"shop","wait_ms":1}"#),
             ("POST /redrive", r#"{"topic":"shop"}"#),
+            // The limit would move the messages to a topic that the user may be able to read.
+            ("PATCH /topic/shop", r#"{"max_age_ms":1000}"#),
         ] {
             assert_eq!(alice.http(line, body).await.status, 403, "{kind}: {line}");
         }

@@ -1,9 +1,12 @@
 //! The routes of the queue: their two styles, their encodings, and the life of a job.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_cluster::process::WAIT_MAX;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::client::{assert_fails, fields_of, send_line};
 use crate::cluster::{Cluster, Member};
@@ -219,4 +222,26 @@ async fn a_full_topic_and_a_long_batch_are_rejected() {
     assert_fails(member, &batch(10_001), 400, Some("TooManyMessages")).await;
     let sent = fields_of(member, &batch(10_000)).await;
     assert_eq!(sent["ids"], json!(Vec::from_iter(1..=10_000)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_takes_nothing_and_passes_an_unused_message_to_the_next_consumer() {
+    let cluster = start().await;
+    let member = &cluster.members[0];
+    assert_eq!(fields_of(member, r#"POST /wait {"topic":"t","wait_ms":1}"#).await["ready"], false);
+
+    let wait = async || {
+        let fields = fields_of(member, r#"POST /wait {"topic":"t","wait_ms":60000}"#).await;
+        assert_eq!(fields["ready"], true);
+        Instant::now()
+    };
+    let send = async {
+        sleep(Duration::from_secs(1)).await;
+        fields_of(member, r#"PUT /messages {"topic":"t","messages":[1]}"#).await;
+    };
+    let (first, second, ()) = tokio::join!(wait(), wait(), send);
+
+    let gap = first.max(second) - first.min(second);
+    assert!((200..300).contains(&gap.as_millis()), "the message must wake one at a time: {gap:?}");
+    assert_eq!(messages_of(member, r#"POST /take {"topic":"t"}"#).await[0]["message"], 1);
 }

@@ -1,4 +1,4 @@
-//! `/message`, `/messages` and `/take`: sending, taking and listing messages.
+//! `/message`, `/messages`, `/take` and `/wait`: sending, taking and listing messages.
 //!
 //! A take may wait for a message (`wait_ms`), as over gRPC: see [`crate::api::queue`].
 
@@ -31,6 +31,7 @@ use crate::rest::{Parsed, PathTail, Reply, parse, response};
 const MESSAGE_EXAMPLE: &str = r#"{"topic":"jobs","message":"first"}, or any JSON as the message"#;
 const MESSAGES_EXAMPLE: &str = r#"{"topic":"jobs","messages":["first","second"]}"#;
 const TAKE_EXAMPLE: &str = r#"{"topic":"jobs","max":10,"ack_within_ms":30000}"#;
+const WAIT_EXAMPLE: &str = r#"{"topic":"jobs","wait_ms":30000}"#;
 
 /// The body of `PUT /message`.
 #[derive(Deserialize)]
@@ -171,7 +172,7 @@ pub(crate) async fn take(call: Call, request: Request) -> Reply {
     Ok(listed(&call, messages, move |json, message| write_message(json, message, encoding)))
 }
 
-/// Takes messages, and waits for the first one if the request says so.
+/// Takes messages, and waits for the first one if the request has a wait time.
 async fn execute(
     call: &Call,
     session: Option<RequestHeader>,
@@ -195,6 +196,29 @@ async fn execute(
         TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt: first_attempt };
     let taken = queue::take_wait(call, session, request).await;
     Ok(taken.map_err(ApiError::with_grpc_text)?.messages)
+}
+
+/// The body of `POST /wait`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wait {
+    topic: String,
+    wait_ms: u64,
+}
+
+/// Handles `POST /wait`, which takes nothing.
+pub(crate) async fn wait(call: Call, request: Request) -> Reply {
+    let Parsed { body, .. } = Parsed::of(&call, request).await?;
+    let wait = parse(&call, body, |body| request::json(body, WAIT_EXAMPLE)).await?;
+    let Wait { topic, wait_ms } = wait;
+
+    let wait = request::wait_of(&call, wait_ms)?;
+    let is_ready = queue::wait(&call, &topic, wait).await.map_err(ApiError::with_grpc_text)?;
+
+    let body = response::fields(StatusCode::OK, |json| {
+        json.field("ready", is_ready);
+    });
+    Ok(body.line(&call))
 }
 
 /// The query parameters of `GET /messages/T`.

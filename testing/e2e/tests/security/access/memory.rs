@@ -132,6 +132,7 @@ DELETE /topic/{*topic}! /topic/none
 PUT /messages /messages {"topic":"bank","messages":[1]}
 GET /messages/{*topic} /messages/large?all_states=true
 POST /take /take {"topic":"large","wait_ms":60000,"ack_within_ms":1}
+POST /wait /wait {"topic":"large","wait_ms":60000}
 POST /ack! /ack {"topic":"bank","delivery":1}
 POST /extend /extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
 POST /nack /nack {"topic":"bank","deliveries":[1]}
