@@ -121,7 +121,8 @@ fn alerts(names: &[&str]) -> Vec<Value> {
 
 /// Returns the check that a query has a result that is a number.
 fn has_values(query: &str) -> Value {
-    check(&format!("group(({query}) > -Inf)"), ["{}".to_owned()])
+    // A comparison of each series would exceed the 10,000 samples that promtool keeps in memory.
+    check(&format!("group(max({query}) > -Inf)"), ["{}".to_owned()])
 }
 
 fn check(query: &str, labels: impl IntoIterator<Item = String>) -> Value {
