@@ -60,8 +60,7 @@ impl CheckedState {
 
         let mut bytes = keys.to_vec();
         topics.write_to(&mut bytes).expect("a vector accepts all bytes");
-        let [.., first, second, third, fourth] = quorate_codec::fnv1a(bytes).to_le_bytes();
-        [first, second, third, fourth]
+        crc32c::crc32c(&bytes).to_le_bytes()
     }
 }
 
