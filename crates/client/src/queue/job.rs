@@ -81,7 +81,7 @@ impl Job {
     }
 
     /// Declares that the work has not begun. Once the handler returns, the message regains its
-    /// place, and this delivery does not count.
+    /// position, and this delivery does not count.
     ///
     /// Also stop the worker, because it would take the message again at once.
     pub fn release(self) {

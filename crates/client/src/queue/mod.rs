@@ -296,8 +296,8 @@ impl Client {
         self.send_nack(request).await
     }
 
-    /// Gives back deliveries whose work has not begun. Each message keeps its place, and this
-    /// delivery does not count. Returns the numbers that were not valid, like [`Self::ack`].
+    /// Gives back deliveries whose work has not begun. Each message keeps its position, and
+    /// this delivery does not count. Returns the numbers that were not valid, like [`Self::ack`].
     ///
     /// # Errors
     ///

@@ -78,13 +78,13 @@ pub struct Head<'a> {
     pub auth: &'a quorate_auth::View,
     /// The topics.
     pub topics: &'a quorate_queue::Snapshot,
-    /// The place of the messages' contents.
+    /// The location of the messages' contents.
     pub contents: Contents,
     /// The section of the next release, if the cluster version has it.
     pub proposers: Option<Proposers>,
 }
 
-/// The place at which the contents of the messages are stored.
+/// The location at which the contents of the messages are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
     /// The section of the topics has them. A backup and a whole snapshot need no other file.

@@ -201,7 +201,7 @@ impl Output {
     }
 }
 
-/// Returns the failure for a topic without a message, which a script can tell from an error.
+/// Returns the failure for a topic without a message. Its exit code differs from that of an error.
 fn no_message(topic: &str, hint: &str) -> Failure {
     Failure::new(format!("there is no message in '{topic}'; {hint}")).with_code(EMPTY)
 }
