@@ -49,6 +49,9 @@ class Model:
         if route == "POST /take":
             client, number, *_ = request.headers["quorate-request"].split("-")
             reply = await self._take(f"{client}-{number}", body)
+        elif route == "POST /wait":
+            await self._wait(body)
+            reply = {"ready": bool(self.waiting)}
         else:
             reply = self._apply(route, body)
         while route in self.held:
@@ -70,12 +73,18 @@ class Model:
                     self.waiting[taken[0]] = taken[1]
         return {"role": "Leader", "term": 1, "usage_max": int(self.is_upgraded)}
 
-    async def _take(self, ticket: str, body: Body) -> Body:
+    async def _wait(self, body: Body) -> None:
         end = time.monotonic() + body.get("wait_ms", 0) / 1000
         self.polls += 1
-        while not self.waiting and ticket not in self._replies and time.monotonic() < end:
-            await asyncio.sleep(0.002 if self.polls < 10 else 0.2)
-        self.polls -= 1
+        try:
+            while not self.waiting and time.monotonic() < end:
+                await asyncio.sleep(0.002 if self.polls < 10 else 0.2)
+        finally:
+            self.polls -= 1
+
+    async def _take(self, ticket: str, body: Body) -> Body:
+        if ticket not in self._replies:
+            await self._wait(body)
 
         if ticket not in self._replies:
             ids = sorted(self.waiting)[: body["max"]]

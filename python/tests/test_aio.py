@@ -22,8 +22,8 @@ from members import TIMEOUT, Members, wait_for
 import quorate
 from quorate import LockLost, QuorateError, Refused, aio
 from quorate.aio._runtime import AsyncRuntime
+from quorate._queue.topic import Topic
 from quorate._session import INDEX
-from quorate.aio._polls import Polls
 
 #: A time that no test waits for. An expiry can therefore not hide a claim or a delivery.
 HOUR = 3600
@@ -61,7 +61,7 @@ async def cancel_at_each_step(
 
 
 def waits(client: aio.Cluster) -> int:
-    """Returns the number of calls and polls that `close` would interrupt."""
+    """Returns the number of calls that `close` would interrupt."""
     return len(client._runtime.activities)
 
 
@@ -70,13 +70,13 @@ async def test_a_thousand_cancelled_gets_lose_no_message(
     members: Members, client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     returned: List[object] = []
-    release = Polls.release
+    nack = Topic.nack
 
-    async def record(polls: Polls, received: Any) -> None:
-        returned.append(received)
-        await release(polls, received)
+    async def record(topic: Topic[Any], taken: List[int], **options: Any) -> List[int]:
+        returned.extend(taken)
+        return await nack(topic, taken, **options)
 
-    monkeypatch.setattr(Polls, "release", record)
+    monkeypatch.setattr(Topic, "nack", record)
     sent: List[int] = []
     received: List[int] = []
     cancelled, goal = 0, math.inf
@@ -96,8 +96,7 @@ async def test_a_thousand_cancelled_gets_lose_no_message(
                 received.append(await get)
             except asyncio.CancelledError:
                 cancelled += 1
-            # Otherwise, the next call would adopt the poll, and nothing would be released.
-            await q.close()
+        await q.close()
 
     async def kill_leader() -> None:
         nonlocal goal
@@ -171,7 +170,7 @@ async def test_waiting_calls_delay_nothing_and_end_at_once(
     q, d = aio.Queue(client, prefix), aio.DistDict(client, prefix=prefix)
     assert await q.empty()
     gets = [asyncio.ensure_future(q.get()) for _ in range(200)]
-    await until(lambda: waits(client) == 2 * 200)
+    await until(lambda: waits(client) == 200)
     begun = time.monotonic()
     await asyncio.gather(*(d.set(str(number), "x") for number in range(100)))
     await q.put("one")
@@ -227,6 +226,37 @@ def test_an_exit_without_close_loses_no_message(members: Members, prefix: str) -
     subprocess.run([sys.executable, "-c", script, prefix], env=env, check=True, timeout=TIMEOUT)
     with quorate.Queue(members.endpoints, prefix, timeout=TIMEOUT) as q:
         assert q.get_nowait() == "kept" and q.stats().bytes == 0
+
+
+def test_a_process_that_dies_after_a_cancellation_holds_no_message(
+    members: Members, prefix: str
+) -> None:
+    script = """if True:
+        import asyncio, contextlib, sys
+        from quorate import aio
+
+        async def main():
+            q = aio.Queue(None, sys.argv[1])
+            await q.empty()
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(q.get(), 1)
+
+            # The loop is blocked from here on, so no cleanup can run.
+            print("cancelled", flush=True)
+            sys.stdin.read()
+
+        asyncio.run(main())
+    """
+    env = {**os.environ, "QUORATE_ENDPOINTS": ",".join(members.endpoints)}
+    command, pipe = [sys.executable, "-c", script, prefix], subprocess.PIPE
+    with quorate.Queue(members.endpoints, prefix, timeout=TIMEOUT) as q:
+        with subprocess.Popen(command, env=env, stdin=pipe, stdout=pipe) as consumer:
+            assert consumer.stdout is not None and consumer.stdout.readline() == b"cancelled\n"
+            q.put_many(["first", "second"])
+            consumer.kill()
+
+        delivery = q.take(ack_within=HOUR, block=False)
+        assert (delivery.message, delivery.count) == ("first", 1)
 
 
 @in_loop

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import resource
+import sys
 import threading
 from typing import Any, Iterator, List
 
@@ -142,13 +143,13 @@ def test_the_end_of_the_loop_completes_the_cleanup(model: Model, is_cancelled: b
 
 
 @in_loop
-async def test_the_next_get_adopts_a_cancelled_poll(model: Model) -> None:
+async def test_a_cancelled_wait_leaves_no_take_behind(model: Model) -> None:
     async with aio.Queue(model.endpoint, "jobs") as q:
-        for _ in range(5):
+        for waits in range(5):
             get = asyncio.ensure_future(q.get())
-            await asyncio.sleep(0)
-            await until(lambda: model.polls)
+            await until(lambda: len(model.bodies("POST /wait")) > waits)
             await cancel(get)
+            await until(lambda: not model.polls)
         assert len(model.bodies("POST /take")) == 1
         await q.put_many([1, 2, 3])
         assert [await q.get(), await q.get_nowait(), await q.get()] == [1, 2, 3]
@@ -159,12 +160,13 @@ async def test_a_refused_release_leaves_the_message_to_expire(
     model: Model, caplog: pytest.LogCaptureFixture
 ) -> None:
     model.failing["POST /nack"] = NOT_FINALIZED
+    model.held.add("POST /take")
+    model.add(b"1")
     async with aio.Queue(model.endpoint, "jobs") as q:
         get = asyncio.ensure_future(q.get())
-        await until(lambda: model.polls)
-        await cancel(get)
-        model.add(b"1")
         await until(lambda: model.running)
+        await cancel(get)
+        model.held.clear()
     assert model.running and "expires" in caplog.text
 
 
@@ -179,7 +181,7 @@ async def test_a_thousand_consumers_wait_without_threads(
     async with aio.Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:
         await q._topic.open()
         gets = [asyncio.ensure_future(q.get()) for _ in range(1000)]
-        await until(lambda: model.polls >= 1000)
+        await until(lambda: len(model.bodies("POST /wait")) >= 1000)
         assert threading.active_count() < 10
         await q.put(7)
         (done,), waiting = await asyncio.wait(gets, return_when=asyncio.FIRST_COMPLETED)
@@ -256,6 +258,22 @@ async def test_an_asynchronous_worker_stops(model: Model, is_cancelled: bool) ->
             stop.set()
             await worker
     assert not model.running and len(model.waiting) == (4 if is_cancelled else 1)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling")
+@in_loop
+async def test_a_handler_that_raises_a_cancellation_only_fails_its_job(model: Model) -> None:
+    stop = asyncio.Event()
+
+    async def handle(job: Delivery[Any]) -> None:
+        if job.message == 1:
+            raise asyncio.CancelledError
+        stop.set()
+
+    model.add(b"1", b"2")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        await q.work(handle, stop=stop)
+    assert len(model.bodies("POST /nack")) == len(model.bodies("POST /ack")) == 1
 
 
 def test_the_backoff_doubles_up_to_its_limit() -> None:

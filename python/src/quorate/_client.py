@@ -312,16 +312,12 @@ class Call:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.end()
+
+    def end(self) -> None:
+        """Records that the call will not be sent again."""
         if self.ticket is not None:
             self.ticket.end()
-
-    def stop_waiting(self) -> None:
-        """Makes the next attempts of a take return at once."""
-        if self.is_waiting_take:
-            # The shortest wait closes the request, so that no earlier attempt can take a message
-            # later. Zero would be a different request, which cannot reuse the sequence number.
-            self.body = {**self.body, "wait_ms": 1}
-            self.is_waiting_take = False
 
     def next_request(self) -> Request:
         """Counts an attempt, and returns its request."""

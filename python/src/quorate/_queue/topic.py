@@ -209,6 +209,12 @@ class Topic(Generic[V]):
         call.is_waiting_take = wait > 0
         return call
 
+    async def wait(self, seconds: float) -> bool:
+        """Waits for a message without taking it. Returns ``False`` if the topic stays empty."""
+        body = {"topic": self.name, "wait_ms": milliseconds("timeout", seconds)}
+        answer = await self.client.call("POST", "/wait", body=body, waits=seconds, is_new=True)
+        return bool(self._expect(answer)["ready"])
+
     async def receive(self, call: Call) -> Received:
         return list(self._expect(await self.client.execute(call))["messages"])
 

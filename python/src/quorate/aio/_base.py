@@ -94,6 +94,14 @@ class Closable:
             activity.ended.set_result(None)
 
 
+def is_own_cancellation() -> bool:
+    """Returns whether nobody has cancelled the current task. Only Python 3.11 and later know."""
+    if sys.version_info >= (3, 11):
+        task = asyncio.current_task()
+        return task is not None and task.cancelling() == 0
+    return False
+
+
 def _uncancel(task: asyncio.Task[Any]) -> int:
     """Withdraws one cancellation. Returns the number of others, if Python counts them."""
     if sys.version_info >= (3, 11):

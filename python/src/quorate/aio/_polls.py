@@ -1,11 +1,8 @@
 """Takes that a cancellation cannot separate from their messages.
 
-Each take runs in its own task, a *poll*, and asks for an acknowledgement. If its caller is
-cancelled, the poll continues as an *orphan*. The next equal take adopts it, so a loop around
-``wait_for`` writes nothing to the log. An orphan that receives messages releases them.
-
-An *interrupted* poll repeats its request with the shortest wait. That reveals whether the first
-attempt has taken messages, and prevents it from taking any later.
+A consumer waits with ``POST /wait``, which takes nothing, so a cancellation there has no effect on
+the topic. The take itself is short. It runs in its own task, and asks for an acknowledgement. If
+its caller is cancelled, the take finishes, and its messages are released.
 
 Invariants:
 
@@ -16,145 +13,82 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import time
-from typing import Any, Dict, List, Set
+from typing import Any, Set
 
+from .._client import Call
 from .._queue.topic import LOG, Received, Take, Topic
+from .._runtime import Deadline
 from ..errors import QuorateError
-from ._runtime import Activity, AsyncRuntime, Job, persist
+from ._runtime import AsyncRuntime, Job, persist
+
+#: The wait of a take. Unlike a take without a wait, it writes nothing if the topic is empty.
+_SHORTEST_WAIT_SECONDS = 0.001
 
 
 class Polls:
-    """The polls of one queue object."""
+    """The takes of one queue object."""
 
-    def __init__(self, owner: object, runtime: AsyncRuntime, topic: Topic[Any]) -> None:
-        self.owner = owner
-        self.runtime = runtime
-        self.topic = topic
-        #: The orphans that can be adopted, oldest first.
-        self.orphans: Dict[_Poll, None] = {}
+    def __init__(self, runtime: AsyncRuntime, topic: Topic[Any]) -> None:
+        self._runtime = runtime
+        self._topic = topic
+        #: True if the topic was empty at the last request. The next call then begins by waiting.
+        self._is_idle = False
         #: The tasks that release messages, or may have to.
         self._releases: Set[asyncio.Task[Any]] = set()
 
     async def take(self, take: Take, wait: float) -> Received:
         """Takes messages, and waits up to ``wait`` seconds for them."""
-        poll = await self._adopt_or_start(take, wait)
+        deadline = Deadline(wait)
+        must_wait = self._is_idle and wait > 0
+
+        while True:
+            # A release may refill the topic, so a wait must not report an empty one before it.
+            if self._releases:
+                await asyncio.wait(self._releases)
+            if must_wait and not await self._topic.wait(max(deadline.left(), 0.0)):
+                return []
+
+            received = await self._take_now(take)
+            self._is_idle = not received
+            if received or deadline.left() <= 0:
+                return received
+            must_wait = True
+
+    async def _take_now(self, take: Take) -> Received:
+        call = self._topic.take_call(take, _SHORTEST_WAIT_SECONDS)
+        job = Job(lambda: self._receive(call), "quorate-take")
+        job.task.add_done_callback(lambda _: call.end())
+
         try:
-            await asyncio.wait([poll.task])
+            return await job.result()
         except asyncio.CancelledError:
-            self._abandon(poll)
+            if call.sent == 0:
+                job.cancel()
+
+            release = self._runtime.clean_up(lambda: self._release(job.task)).task
+            self._releases.add(release)
+            release.add_done_callback(self._releases.discard)
             raise
 
-        received = poll.task.result()
-        if received:
-            # The topic is not idle, so the orphans would only delay its messages.
-            self.interrupt_orphans()
-        return received
-
-    def interrupt_orphans(self) -> None:
-        for orphan in list(self.orphans):
-            orphan.interrupt()
-
-    def await_before_takes(self, task: asyncio.Task[Any]) -> None:
-        self._releases.add(task)
-        task.add_done_callback(self._releases.discard)
-
-    async def release(self, received: Received) -> None:
+    async def _receive(self, call: Call) -> Received:
         try:
-            await self.topic.nack(_numbers(received), is_unprocessed=True)
-        except QuorateError as error:
-            LOG.warning("the message of a cancelled call returns only when it expires: %s", error)
-
-    async def _adopt_or_start(self, take: Take, wait: float) -> _Poll:
-        if self._releases:
-            await asyncio.wait(self._releases)
-
-        latest_end = time.monotonic() + wait
-        for orphan in self.orphans:
-            if wait > 0 and orphan.take == take and orphan.ends_at <= latest_end:
-                del self.orphans[orphan]
-                orphan.is_wanted = True
-                return orphan
-
-        # An orphan could otherwise take the first message, and leave the second to this call.
-        self.interrupt_orphans()
-        if self._releases:
-            await asyncio.wait(self._releases)
-        return _Poll(self, take, wait)
-
-    def _abandon(self, poll: _Poll) -> None:
-        poll.is_wanted = False
-        if not poll.task.done():
-            if not poll.is_interrupted:
-                self.orphans[poll] = None
-        elif not poll.task.cancelled() and poll.task.exception() is None:
-            if received := poll.task.result():
-                self.await_before_takes(self.runtime.clean_up(lambda: self.release(received)).task)
-
-
-class _Poll:
-    """One take in its own task."""
-
-    def __init__(self, polls: Polls, take: Take, wait: float) -> None:
-        self.take = take
-        self.ends_at = time.monotonic() + wait
-        #: True while a caller waits for the result.
-        self.is_wanted = True
-        self.is_interrupted = False
-        self._polls = polls
-        self._wait = wait
-        self._has_begun = False
-        self.task = Job(self._run, "quorate-take").task
-
-        activity = Activity(polls.owner, self.task, self.interrupt, self.task)
-        polls.runtime.activities.add(activity)
-        self.task.add_done_callback(lambda _: polls.runtime.activities.discard(activity))
-
-    def interrupt(self) -> None:
-        """Ends the wait. The poll then releases whatever it has taken."""
-        if not self.is_interrupted:
-            self._give_up()
-            if self._has_begun:
-                self.task.cancel()
-
-    def _give_up(self) -> None:
-        self.is_interrupted = True
-        self._polls.orphans.pop(self, None)
-        self._polls.await_before_takes(self.task)
-
-    async def _run(self) -> Received:
-        self._has_begun = True
-        try:
-            received = [] if self.is_interrupted else await self._receive()
-        except QuorateError:
-            if self.is_wanted and not self.is_interrupted:
-                raise
-            # If the take has succeeded nevertheless, its delivery expires.
-            return []
-        finally:
-            self._polls.orphans.pop(self, None)
-
-        if self.is_wanted and not self.is_interrupted:
-            return received
-        if received:
-            self._give_up()
-            self._polls.interrupt_orphans()
-            await persist(lambda: self._polls.release(received))
-        return []
-
-    async def _receive(self) -> Received:
-        topic = self._polls.topic
-        with topic.take_call(self.take, self._wait) as call:
-            try:
-                return await topic.receive(call)
-            except asyncio.CancelledError:
-                self._give_up()
-
+            return await self._topic.receive(call)
+        except asyncio.CancelledError:
             if call.sent == 0:
                 return []
-            call.stop_waiting()
-            return await persist(lambda: topic.receive(call))
 
+        # The end of `asyncio.run` has cancelled the request. Only a retry reveals what it took.
+        return await persist(lambda: self._topic.receive(call))
 
-def _numbers(received: Received) -> List[int]:
-    return [fields["delivery"] for fields in received]
+    async def _release(self, take: asyncio.Task[Received]) -> None:
+        await asyncio.wait([take])
+
+        # If a failed take has succeeded nevertheless, its delivery expires.
+        if take.cancelled() or take.exception() is not None:
+            return
+
+        numbers = [fields["delivery"] for fields in take.result()]
+        try:
+            await self._topic.nack(numbers, is_unprocessed=True)
+        except QuorateError as error:
+            LOG.warning("the message of a cancelled call returns only when it expires: %s", error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from typing import Any, Awaitable, Callable, Generic, Iterable, Literal, TypeVar, overload
 
@@ -10,7 +11,7 @@ from .._queue.topic import LOG, Received, Take, Topic, numbers
 from .._queue.worker import Stop, Worker
 from ..codecs import Codec
 from ..errors import QuorateError
-from ._base import ClusterUser, Endpoints
+from ._base import ClusterUser, Endpoints, is_own_cancellation
 from ._polls import Polls
 
 V = TypeVar("V")
@@ -53,7 +54,7 @@ class Queue(ClusterUser, Generic[V]):
     ) -> None:
         super().__init__(endpoints, timeout)
         self._topic: Topic[V] = Topic(self._client, topic, codec, quoted)
-        self._topic.poll = Polls(self, self._runtime, self._topic).take
+        self._topic.poll = Polls(self._runtime, self._topic).take
 
     @property
     def topic(self) -> str:
@@ -147,7 +148,13 @@ class Queue(ClusterUser, Generic[V]):
             result = handler(delivery)
             if not inspect.isawaitable(result):
                 raise TypeError("the handler returned no awaitable; define it with async def")
-            await result
+            try:
+                await result
+            except asyncio.CancelledError as error:
+                # For example, the handler has awaited a task that it has cancelled itself.
+                if is_own_cancellation():
+                    raise RuntimeError("the handler raised CancelledError") from error
+                raise
 
         worker = Worker(self._topic, handle, ack_within, backoff, stop)
         await self._wait(worker.run(concurrency))
