@@ -36,6 +36,8 @@ pub(crate) struct Content {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub(crate) key: Key,
+    /// The topic that is charged for its space. It differs from `key.topic` after a second move.
+    pub(crate) first_topic: u64,
     pub(crate) delivery_count: u32,
     pub(crate) reason: Reason,
 }

@@ -181,7 +181,7 @@ fn describe(state: &State, topic: &Topic) -> v1::Topic {
         oldest_sent_at: sent_at(data.messages.iter().next()),
         next_sent_at: sent_at(topic.waiting_messages().next()),
         settings: has_settings.then(|| state.settings_to_proto(data.settings)),
-        dead_usage: state.dead_usage(data.created),
+        dead_usage: totals.dead.usage(),
     }
 }
 

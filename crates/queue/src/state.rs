@@ -117,6 +117,8 @@ struct Indexed {
     bytes: u64,
     /// The topic from which a dead letter came.
     origin: Option<u64>,
+    /// The other topic that is charged for a dead letter.
+    charged: Option<u64>,
     progress: Progress,
 }
 
@@ -294,7 +296,7 @@ impl State {
         self.get_topic(created).map_or_else(String::new, |topic| topic.data.name.to_string())
     }
 
-    fn index(&mut self, Indexed { key, bytes, origin, progress }: Indexed) {
+    fn index(&mut self, Indexed { key, bytes, origin, charged, progress }: Indexed) {
         let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
         let totals = &mut topic.totals;
         totals.largest = if totals.all.messages == 0 { bytes } else { totals.largest.max(bytes) };
@@ -325,14 +327,15 @@ impl State {
 
                 *self.notices.available.entry(key.topic).or_default() += 1;
                 self.notices.has_new_schedule |= topic.data.settings.max_age_ms > 0;
+
+                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
+                    source.dead_letters.insert(key);
+                }
             }
         }
 
-        if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
-            source.totals.dead.add(bytes);
-            if progress.stage == Stage::Waiting {
-                source.dead_letters.insert(key);
-            }
+        if let Some(first) = charged.and_then(|charged| self.topics.get_mut(&charged)) {
+            first.totals.dead.add(bytes);
         }
     }
 
@@ -355,7 +358,7 @@ impl State {
     }
 
     /// Removes a message from the indexes outside its own topic.
-    fn unindex_shared(&mut self, Indexed { key, bytes, origin, progress }: Indexed) {
+    fn unindex_shared(&mut self, Indexed { key, bytes, origin, charged, progress }: Indexed) {
         if progress.delivery != 0 {
             self.deliveries.remove(&progress.delivery);
         }
@@ -370,22 +373,31 @@ impl State {
             Stage::InFlight { timer, .. } => {
                 self.timers.remove(&timer);
             }
-            Stage::Waiting => {}
+            Stage::Waiting => {
+                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
+                    source.dead_letters.remove(&key);
+                }
+            }
         }
 
-        if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
-            source.totals.dead.subtract(bytes);
-            source.dead_letters.remove(&key);
+        if let Some(first) = charged.and_then(|charged| self.topics.get_mut(&charged)) {
+            first.totals.dead.subtract(bytes);
         }
     }
 }
 
 impl Indexed {
     fn of(topic: u64, message: &Message) -> Self {
+        let origin = message.content.origin.as_deref();
+
+        // Dead-letter topics may form a cycle, in which a message returns to its first topic.
+        let charged = origin.map(|origin| origin.first_topic).filter(|first| *first != topic);
+
         Self {
             key: Key { topic, id: message.id },
             bytes: number(message.content.body.len()),
-            origin: message.content.origin.as_ref().map(|origin| origin.key.topic),
+            origin: origin.map(|origin| origin.key.topic),
+            charged,
             progress: message.progress,
         }
     }

@@ -83,7 +83,7 @@ pub(crate) struct Totals {
     pub(crate) all: Amount,
     pub(crate) waiting: Amount,
     pub(crate) in_flight: u64,
-    /// The messages in other topics that are dead letters of this one, in all stages.
+    /// The messages in other topics that were first sent to this one, in all stages.
     pub(crate) dead: Amount,
     /// An upper bound on the size of each message. It can differ between members.
     pub(crate) largest: u64,

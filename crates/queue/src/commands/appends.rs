@@ -178,7 +178,7 @@ impl State {
 
             let has_own_limit = topic.data.settings.max_bytes > 0;
             let unlimited_usage = if has_own_limit { 0 } else { topic_usage };
-            let charged = unlimited_usage + self.dead_usage(*created);
+            let charged = unlimited_usage + topic.totals.dead.usage();
             if free.saturating_mul(FREE_SPACE_FACTOR) < charged {
                 return Err(Error::TopicsFull);
             }

@@ -2,7 +2,7 @@
 //!
 //! A moved message gets a new ID, as in SQS. A move ignores the limits on space, because a refusal
 //! could only lose the message or keep it circling. Instead, dead letters are charged to the topic
-//! from which they came, and so stop its producers.
+//! to which they were sent, and so stop its producers.
 
 use std::sync::Arc;
 
@@ -15,30 +15,7 @@ use crate::hash::Change;
 use crate::messages::{Content, Key, Message, Origin, Progress, number};
 use crate::state::State;
 
-/// The number of consecutive moves for which a message is charged to its first topic. The limit
-/// bounds the cost of an append.
-const CHARGED_MOVES_MAX: usize = 4;
-
 impl State {
-    /// Returns the usage of a topic's dead letters. A dead-letter topic may pass its messages on to
-    /// another one, so its own dead letters are included.
-    pub(crate) fn dead_usage(&self, created: u64) -> u64 {
-        let mut sources = [0; CHARGED_MOVES_MAX];
-        let mut next = created;
-        let mut usage = 0;
-
-        for position in 0..CHARGED_MOVES_MAX {
-            // The topics may form a cycle.
-            let is_new = !sources.contains(&next);
-            let Some(source) = self.get_topic(next).filter(|_| is_new) else { break };
-
-            sources[position] = next;
-            usage += source.totals.dead.usage();
-            next = source.data.settings.dead_letter_topic;
-        }
-        usage
-    }
-
     /// Moves a message to the dead-letter topic of its topic. Without one, discards it.
     pub(crate) fn dead_letter(&mut self, key: Key, reason: Reason) {
         let target = self.topic(key.topic).data.settings.dead_letter_topic;
@@ -50,7 +27,11 @@ impl State {
 
         let message = self.remove_unconsumed(key);
         if target > 0 {
-            let origin = Some(Arc::new(Origin { key, delivery_count, reason }));
+            // A dead-letter topic may pass its messages on, but has no producers to stop.
+            let earlier = message.content.origin.as_deref();
+            let first_topic = earlier.map_or(key.topic, |origin| origin.first_topic);
+
+            let origin = Some(Arc::new(Origin { key, first_topic, delivery_count, reason }));
             self.arrive(target, Content { origin, ..message.content }, delivery);
         }
     }

@@ -159,9 +159,10 @@ fn write_content(Message { id, content, .. }: &Message, out: &mut Output<'_>) ->
     out.varints(&[*id, content.revision, content.sent_at])?;
     match content.origin.as_deref() {
         None => out.varints(&[0])?,
-        Some(&Origin { key, delivery_count, reason }) => {
+        Some(&Origin { key, first_topic, delivery_count, reason }) => {
             let is_too_old = reason == Reason::MaxAge;
             out.varints(&[key.topic, key.id, delivery_count.into(), is_too_old.into()])?;
+            out.varints(&[first_topic])?;
         }
     }
 
@@ -369,7 +370,7 @@ fn read_content(input: &mut Input<'_>) -> Result<Content, RestoreError> {
 
 fn read_origin(input: &mut Input<'_>, topic: u64) -> Result<Origin, RestoreError> {
     let invalid = || damaged("the origin of a dead letter is invalid");
-    let [id, delivery_count, is_too_old] = input.varints()?;
+    let [id, delivery_count, is_too_old, first_topic] = input.varints()?;
 
     let reason = match is_too_old {
         0 => Reason::MaxDeliveries,
@@ -377,5 +378,5 @@ fn read_origin(input: &mut Input<'_>, topic: u64) -> Result<Origin, RestoreError
         _ => return Err(invalid()),
     };
     let delivery_count = u32::try_from(delivery_count).map_err(|_| invalid())?;
-    Ok(Origin { key: Key { topic, id }, delivery_count, reason })
+    Ok(Origin { key: Key { topic, id }, first_topic, delivery_count, reason })
 }

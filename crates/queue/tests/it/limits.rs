@@ -238,9 +238,12 @@ fn dead_letters_stop_only_the_producers_of_their_source() {
 fn dead_letters_that_move_on_are_still_charged_to_their_source() {
     let mut topics = with_topic(with_dead_letters(1));
     create(&mut topics, "other").unwrap();
+    update(&mut topics, "other", with_dead_letters(1)).unwrap();
     let onward = TopicSettings { dead_letter_topic: Some("last".into()), ..with_dead_letters(1) };
     update(&mut topics, "d", onward).unwrap();
 
     assert_eq!(fill_with_dead_letters(&mut topics, &["t", "d"]), Error::TopicsFull);
+    topics = load_whole(&bytes_of(&topics)).unwrap();
+    assert_eq!(append(&mut topics, &batch("t", 1, 1000)), Err(Error::TopicsFull));
     assert_eq!(append(&mut topics, &batch("other", 50, 1000)), Ok(()));
 }

@@ -86,6 +86,8 @@ struct Item {
     content: Message,
     /// The topic whose dead letter it is.
     source: Option<u64>,
+    /// The topic in which a dead letter began.
+    first_topic: Option<u64>,
     /// The revision of its arrival.
     revision: u64,
     /// The command of its arrival.
@@ -309,6 +311,7 @@ impl Model {
 
         let moved = self.arrive(target, Message { dead_letter, ..item.content });
         moved.source = Some(key.topic);
+        moved.first_topic = item.first_topic.or(Some(key.topic));
         moved.delivery = item.delivery.filter(|delivery| delivery.topic == key.topic);
     }
 
@@ -317,6 +320,7 @@ impl Model {
         let item = Item {
             content,
             source: None,
+            first_topic: None,
             revision: self.revision(),
             command: self.command,
             stage: Stage::Waiting,

@@ -1,11 +1,9 @@
 //! The limits on the space of topics.
 
-use std::iter::successors;
-
 use quorate_proto::v1::AppendRequest;
 use quorate_queue::Error;
 
-use super::{Item, Key, Model, number};
+use super::{Key, Model, number};
 
 /// The usage of an empty topic, and that of an empty message.
 const TOPIC_BYTES: u64 = 1024;
@@ -13,9 +11,6 @@ const MESSAGE_BYTES: u64 = 192;
 
 /// The factor by which a topic without its own limit may exceed the free space.
 const FREE_SPACE_FACTOR: u64 = 7;
-
-/// The number of consecutive moves for which a dead letter is charged to its first topic.
-const CHARGED_MOVES_MAX: usize = 4;
 
 /// The size of a topic.
 #[derive(Clone, Copy)]
@@ -83,17 +78,11 @@ impl Model {
         Ok(())
     }
 
-    /// Returns the usage of the dead letters of a topic, and of the topics to which they move.
+    /// Returns the usage of the dead letters that began in a topic, and are now in others.
     pub(super) fn dead_usage(&self, created: u64) -> u64 {
-        let target_of = |topic: &u64| {
-            let name = self.topics[topic].settings.dead_letter_topic.as_ref()?;
-            self.find(name).ok()
-        };
-        let sources: Vec<_> =
-            successors(Some(created), target_of).take(CHARGED_MOVES_MAX).collect();
-
-        let is_charged = |item: &&Item| item.source.is_some_and(|source| sources.contains(&source));
-        self.items.values().filter(is_charged).map(|item| MESSAGE_BYTES + item.bytes()).sum()
+        let elsewhere = self.items.iter().filter(|(key, _)| key.topic != created);
+        let charged = elsewhere.filter(|(_, item)| item.first_topic == Some(created));
+        charged.map(|(_, item)| MESSAGE_BYTES + item.bytes()).sum()
     }
 
     fn change_of(&self, created: u64, appends: &[AppendRequest], acknowledged: &[Key]) -> Change {
