@@ -73,16 +73,23 @@ impl Restore {
 
         let saved = backup.topics.reader().topic(&self.topic).map_err(|_| self.missing())?;
         let settings = self.settings_for_target(&saved);
-        let is_new = self.prepare_target(&session.client, &settings).await?;
+
+        // After a redrive, a topic can exceed its own limit. That must not stop its restore.
+        let max_bytes = settings.max_bytes.map(|limit| limit.max(saved.total_bytes));
+        let widened = TopicSettings { max_bytes, ..settings.clone() };
+        let is_new = self.prepare_target(&session.client, &widened).await?;
 
         let total = saved.length + saved.delayed + saved.in_flight;
         let restored = self.send_messages(&session.client, &backup, total).await?;
 
         let target = self.target();
+        if is_new && settings != widened {
+            session.client.update_topic(target, TopicOptions::from(settings.clone())).await?;
+        }
+
+        // A maximum age would otherwise remove the restored messages unnoticed.
         if is_new && settings != TopicSettings::default() {
-            // A maximum age would otherwise remove the restored messages unnoticed.
             let described = settings::describe(&settings).join(" ");
-            session.client.update_topic(target, TopicOptions::from(settings)).await?;
             note(&format!("'{target}' has the saved settings: {described}."));
         }
 
@@ -133,9 +140,7 @@ impl Restore {
     ) -> Result<bool, Failure> {
         let target = self.target();
 
-        // The saved messages may exceed these limits, such as after a redrive. They are set last.
-        let unlimited = TopicSettings { max_bytes: None, max_age_ms: None, ..settings.clone() };
-        let created = client.create_topic_with(target, TopicOptions::from(unlimited)).await;
+        let created = client.create_topic_with(target, TopicOptions::from(settings.clone())).await;
         let Err(error) = created else { return Ok(true) };
         if error.kind() != Some(ErrorKind::TopicExists) {
             return Err(error.into());
@@ -149,9 +154,6 @@ impl Restore {
         }
 
         note(&format!("'{target}' already exists, and keeps its current settings."));
-        if *settings != TopicSettings::default() {
-            note(&format!("The saved settings are: {}.", settings::describe(settings).join(" ")));
-        }
         Ok(false)
     }
 
