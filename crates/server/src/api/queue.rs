@@ -206,7 +206,8 @@ pub(crate) async fn wait(call: &Call, topic: &str, wait: Duration) -> Result<boo
         tokio::select! {
             woken = timeout_at(deadline, waiter.woken()) => match woken {
                 Ok(()) => woken_by = Some(waiter),
-                Err(_) => return Ok(false),
+                // A message may have woken only a consumer that has not taken it yet.
+                Err(_) => return Ok(call.member.data.topics.length(topic) != Ok(0)),
             },
             error = call.revocation(access) => return Err(error),
             error = call.member.drained() => return Err(error),
