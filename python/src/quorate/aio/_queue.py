@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import itertools
 from typing import Any, Awaitable, Callable, Generic, Iterable, Literal, TypeVar, overload
 
 from .._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
@@ -89,7 +90,8 @@ class Queue(ClusterUser, Generic[V]):
         # Nothing is awaited from here on. A cancellation during the acknowledgement would lose
         # the messages, because the cluster may already have removed them.
         taken = numbers(self._topic.deliveries(received), self.topic)
-        self._runtime.clean_up(lambda: self._acknowledge(taken))
+        attempts = itertools.count()
+        self._runtime.clean_up(lambda: self._acknowledge(taken, is_repeated=next(attempts) > 0))
         return self._topic.messages(received)
 
     async def take(
@@ -196,9 +198,10 @@ class Queue(ClusterUser, Generic[V]):
     async def _next(self, take: Take, block: bool, timeout: float | None) -> Received:
         return await self._wait(self._topic.next(take, block, timeout))
 
-    async def _acknowledge(self, taken: list[int]) -> None:
+    async def _acknowledge(self, taken: list[int], is_repeated: bool) -> None:
         try:
-            if await self._topic.ack(taken):
+            # A cancelled attempt may have ended the deliveries already.
+            if await self._topic.ack(taken) and not is_repeated:
                 LOG.warning("a message of %r was acknowledged late, and may repeat", self.topic)
         except QuorateError as error:
             LOG.warning("a message of %r may repeat; its ack failed: %s", self.topic, error)
