@@ -167,7 +167,7 @@ impl Survey {
         fills.into_iter().max_by(|one, other| one.ratio().total_cmp(&other.ratio()))
     }
 
-    /// Returns the use of the shared space by the messages that the topic's own limit does not stop.
+    /// Returns the use of the shared space by the messages that no limit of the topic stops.
     fn unlimited_fill(&self, topic: &Topic) -> Option<Fill> {
         let has_own_limit = max_bytes(topic) > 0;
         let usage = if has_own_limit { 0 } else { topic.usage };
