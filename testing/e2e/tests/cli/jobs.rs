@@ -146,7 +146,7 @@ fn a_program_that_cannot_start_uses_no_delivery() {
     let shell = Shell::start();
     shell.succeeds("send t a b c");
 
-    shell.fails("take t --exec ./missing --until-empty", 2, "unexpected argument");
+    shell.fails("take t --exec ./missing --its-flag", 2, "unexpected argument");
     shell.fails("take t --exec --concurrency 2 -- ./missing", 127, "cannot run './missing'");
 
     // JSON omits a count of zero.

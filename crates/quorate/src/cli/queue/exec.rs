@@ -36,8 +36,8 @@ pub(super) struct Exec {
     #[arg(long, requires = "program")]
     exec: bool,
 
-    /// With --exec, the program and its arguments; write -- before it
-    #[arg(last = true, requires = "exec")]
+    /// With --exec, the program and its arguments; write -- before it if it has flags
+    #[arg(requires = "exec")]
     program: Vec<OsString>,
 
     /// With --exec, the number of programs that run at the same time [default: 1]
