@@ -55,6 +55,10 @@ include-operation-id = "takeMessages"
 parameters = { "body.wait_ms" = 1 }
 
 [[operations]]
+include-operation-id = "waitForMessage"
+parameters = { "body.wait_ms" = 1 }
+
+[[operations]]
 include-operation-id = "acquireLock"
 parameters = { wait_ms = 1 }
 "#;
