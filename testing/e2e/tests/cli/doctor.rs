@@ -59,6 +59,13 @@ fn a_member_is_neither_mistaken_for_another_nor_for_its_http_port() {
         vec![format!("--listen-client-http-urls=http://{}", ports::free_address())];
     cluster.members[2].flags = vec![format!("--advertise-client-urls={url}")];
     cluster.start_all();
+
+    // A member is ready before its URLs are committed. The read makes n1 apply them.
+    for member in &cluster.members {
+        member.process.as_ref().unwrap().stderr.wait_for("published local member");
+    }
+    assert_eq!(run(&["get", "key", "--endpoints", &url]).stdout, "");
+
     let outcome = run(&["doctor", "--endpoints", &url]);
     for text in
         ["2 of 3 voters serve", "n3 does not respond (its URL reaches", "n1 has no /metrics"]
