@@ -29,6 +29,8 @@ fn fuzzed_responses_match_the_document() {
         .args(["--checks", CHECKS, "--phases", "examples,coverage,fuzzing"])
         // A watch stream never ends.
         .args(["--exclude-path", "/watch"])
+        // No setting keeps the phase `coverage` from sending the longest wait, which is a minute.
+        .args(["--exclude-path", "/wait"])
         .args(["--max-examples", &examples, "--seed", "1", "--no-color"])
         .stdin(Stdio::null())
         .output()
@@ -52,10 +54,6 @@ expected-statuses = ["2xx", "3xx", "4xx", "507"]
 
 [[operations]]
 include-operation-id = "takeMessages"
-parameters = { "body.wait_ms" = 1 }
-
-[[operations]]
-include-operation-id = "waitForMessage"
 parameters = { "body.wait_ms" = 1 }
 
 [[operations]]
