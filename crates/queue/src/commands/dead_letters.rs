@@ -2,7 +2,7 @@
 //!
 //! A moved message gets a new ID, as in SQS. A move ignores the limits on space, because a refusal
 //! could only lose the message or keep it circling. Instead, dead letters are charged to the topic
-//! to which they were sent, and so stop its producers.
+//! in which they began, and so stop its producers.
 
 use std::sync::Arc;
 

@@ -147,7 +147,7 @@ impl Survey {
         self.fill(topic).is_some_and(Fill::is_full)
     }
 
-    /// Returns the use of the nearest limit. An empty topic has none: it causes no shortage.
+    /// Returns the use of the nearest limit. A topic without messages and dead letters has none.
     fn fill(&self, topic: &Topic) -> Option<Fill> {
         let messages = message_count(topic);
         let limit = max_bytes(topic);
