@@ -23,14 +23,13 @@ fn fuzzed_responses_match_the_document() {
     let examples = env::var("QUORATE_FUZZ_EXAMPLES").unwrap_or_else(|_| "10".into());
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("schemathesis.toml"), SETTINGS).unwrap();
+    std::fs::write(directory.path().join("hooks.py"), HOOKS).unwrap();
     let fuzzed = Command::new(&program)
         .current_dir(directory.path())
         .args(["run", &format!("http://127.0.0.1:{port}/openapi.json")])
         .args(["--checks", CHECKS, "--phases", "examples,coverage,fuzzing"])
         // A watch stream never ends.
         .args(["--exclude-path", "/watch"])
-        // No setting keeps the phase `coverage` from sending the longest wait, which is a minute.
-        .args(["--exclude-path", "/wait"])
         .args(["--max-examples", &examples, "--seed", "1", "--no-color"])
         .stdin(Stdio::null())
         .output()
@@ -46,19 +45,26 @@ fn fuzzed_responses_match_the_document() {
     }
 }
 
-/// The fuzzer's settings. It reuses ids from responses, so it could wait a minute for its own lock
-/// or at its own topic. It can also limit a topic to a few bytes, after which 507 is correct.
+/// The fuzzer's settings. It can limit a topic to a few bytes, after which 507 is correct.
 const SETTINGS: &str = r#"
+hooks = "hooks"
+
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "507"]
+"#;
 
-[[operations]]
-include-operation-id = "takeMessages"
-parameters = { "body.wait_ms" = 1 }
+/// Shortens each valid wait. The fuzzer reuses names from responses, so it could wait a minute for
+/// its own lock or at its own topic. Its phase `coverage` ignores a fixed value in the settings.
+const HOOKS: &str = r#"
+import schemathesis
 
-[[operations]]
-include-operation-id = "acquireLock"
-parameters = { wait_ms = 1 }
+@schemathesis.hook
+def before_call(context, case, kwargs):
+    for fields in (case.query, case.body):
+        if isinstance(fields, dict):
+            wait = str(fields.get("wait_ms"))
+            if wait.isascii() and wait.isdigit() and 1 < int(wait) <= 60000:
+                fields["wait_ms"] = 1
 "#;
 
 /// The checks for each response. A 503 fails them, because a healthy cluster never sends one.
