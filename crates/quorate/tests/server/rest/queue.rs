@@ -245,3 +245,25 @@ async fn a_wait_takes_nothing_and_passes_an_unused_message_to_the_next_consumer(
     assert!((200..300).contains(&gap.as_millis()), "the message must wake one at a time: {gap:?}");
     assert_eq!(messages_of(member, r#"POST /take {"topic":"t"}"#).await[0]["message"], 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_that_ends_behind_another_consumer_reports_the_message() {
+    let cluster = start().await;
+    let member = &cluster.members[0];
+
+    let first = fields_of(member, r#"POST /wait {"topic":"t","wait_ms":60000}"#);
+    let second = async {
+        sleep(Duration::from_secs(1)).await;
+        fields_of(member, r#"POST /wait {"topic":"t","wait_ms":1100}"#).await
+    };
+
+    // The second wait ends 100 ms after the send, while the message is still left to the first.
+    let send = async {
+        sleep(Duration::from_secs(2)).await;
+        fields_of(member, r#"PUT /messages {"topic":"t","messages":[1]}"#).await;
+    };
+    let (first, second, ()) = tokio::join!(first, second, send);
+
+    assert_eq!(first["ready"], true);
+    assert_eq!(second["ready"], true);
+}
