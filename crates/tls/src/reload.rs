@@ -16,7 +16,11 @@ use crate::tls::{Shared, State};
 use crate::trust::{Remote, Trust};
 use crate::{Certificate, Error, TlsConfig};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time between two reads while no file changes. A change is confirmed within a second.
+const POLL_INTERVAL: Duration = Duration::from_millis(750);
+
+/// The time between a read that has found a change, and the one that confirms it.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The parsed contents of all files.
 #[derive(Clone)]
@@ -126,7 +130,9 @@ impl Reloader {
     /// Polls until the last `Tls` and its last stream are dropped.
     pub(crate) fn run(mut self, shared: &Weak<Shared>) {
         loop {
-            thread::sleep(POLL_INTERVAL);
+            let is_settled = self.seen == self.handled;
+            thread::sleep(if is_settled { POLL_INTERVAL } else { CONFIRM_INTERVAL });
+
             let Some(shared) = shared.upgrade() else { return };
             self.poll(&shared, Instant::now());
         }
