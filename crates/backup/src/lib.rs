@@ -26,3 +26,4 @@ pub use restore::{Executor, Moment, Point, Reader, Restored, Source, Verified, f
 pub use target::{Entry, Error, Key, LISTING_MAX, Target};
 pub use upload::lead;
 pub use upload::member::{Limits, Member, Notice, Progress, Settings, Task, View};
+pub use upload::values::{Gap, Values};

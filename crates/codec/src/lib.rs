@@ -1,4 +1,5 @@
-//! The varint encoding, the hashes and the [`ReplyMode`] that quorate's state machines share.
+//! The varint encoding, the hashes, the [`ReplyMode`] and the [`ValueFile`] that quorate's state
+//! machines share.
 //!
 //! Logs and snapshots store the results of these functions, so the results must never change.
 //!
@@ -7,6 +8,10 @@
 //! shortest encoding, so equal values always have equal bytes.
 //!
 //! The hashes detect accidental differences between members. They are not cryptographic.
+
+mod value_file;
+
+pub use value_file::{NewValueFile, NewValueFiles, ValueFile, ValueFileBody};
 
 /// The maximum length of a varint.
 pub const VARINT_BYTES_MAX: usize = 10;

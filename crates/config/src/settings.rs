@@ -188,7 +188,8 @@ pub struct Settings {
     pub cors: Option<String>,
 
     /// Size of the stored data above which writes are rejected; a negative number disables the
-    /// quota [default: about half of the memory, or of QUORATE_MEMORY_LIMIT]
+    /// quota. The keys must also fit into half of the memory, or of QUORATE_MEMORY_LIMIT
+    /// [default: about 60 % of the volume]
     #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES",
           value_parser = units::parse_quota)]
     pub quota_backend_bytes: Option<i64>,

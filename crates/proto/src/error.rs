@@ -197,6 +197,9 @@ error_kinds! {
     Stopped: Unavailable, "etcdserver: server stopped";
     LoadingSnapshot: Unavailable,
         "quorate: this member is loading a snapshot; retry, or use another member";
+    UnreadableValue: Unavailable,
+        "quorate: a value is unreadable on this member's disk; retry, or use another member. If \
+         there is none, the member's log names the lost keys";
     MalformedCommand: Internal, "quorate: cannot decode the command";
 
     // Errors that only etcd or its gRPC proxy sends

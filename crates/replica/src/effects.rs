@@ -16,6 +16,7 @@ use crate::replica::apply_job::ApplyJob;
 use crate::replica::limits::Limits;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::SnapshotJob;
+use crate::state_machine::Failure;
 use crate::state_machine::RawStateMachine;
 
 /// The settings for opening a replica.
@@ -228,6 +229,25 @@ pub enum Notice {
         /// The damage.
         error: SnapshotError,
     },
+    /// A value file is damaged, missing or unreadable. It will be repaired.
+    ValuesDamaged {
+        /// The path of the file.
+        path: String,
+        /// The damage.
+        cause: String,
+    },
+    /// A damaged value file was replaced.
+    ValuesRepaired {
+        /// The number of files that are still damaged.
+        remaining: usize,
+    },
+    /// A value file could not be rewritten. The old files remain in use.
+    NotRewritten {
+        /// The cause.
+        error: io::Error,
+    },
+    /// The state machine could not apply an entry, so its state is replaced with a peer's.
+    StateFailed(Failure),
     /// A peer cannot send its snapshot, because its files are damaged.
     SenderDamaged {
         /// The peer.
@@ -262,7 +282,10 @@ impl Notice {
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         match self {
-            Self::Taken { .. } | Self::Installed { .. } | Self::Upgraded { .. } => false,
+            Self::Taken { .. }
+            | Self::Installed { .. }
+            | Self::Upgraded { .. }
+            | Self::ValuesRepaired { .. } => false,
             Self::Log(_)
             | Self::Quarantined { .. }
             | Self::DamageCovered { .. }
@@ -281,6 +304,9 @@ impl Notice {
             | Self::NotUnderstood { .. }
             | Self::NotRestored { .. }
             | Self::SnapshotDamaged { .. }
+            | Self::ValuesDamaged { .. }
+            | Self::NotRewritten { .. }
+            | Self::StateFailed(_)
             | Self::SenderDamaged { .. }
             | Self::NotPruned { .. }
             | Self::SlowDisk { .. }
@@ -407,6 +433,22 @@ impl fmt::Display for Notice {
                 }
                 f.write_str(". If this member still needs the file, it rewrites it from memory")
             }
+            Self::ValuesDamaged { path, cause } => write!(
+                f,
+                "{path} is damaged ({cause}); check the disk. Its lost values will be fetched from \
+                 another member"
+            ),
+            Self::ValuesRepaired { remaining } => {
+                write!(f, "repaired a damaged value file; {remaining} remain")
+            }
+            Self::NotRewritten { error } => {
+                write!(f, "cannot rewrite a value file, so its space is freed later: {error}")
+            }
+            Self::StateFailed(Failure { index, cause }) => write!(
+                f,
+                "cannot apply entry {index}, because {cause}; this member serves again once it has \
+                 fetched a peer's snapshot"
+            ),
             Self::SenderDamaged { sender } => write!(
                 f,
                 "member {:x} cannot send its snapshot, because a file is damaged; check the disk \
@@ -586,6 +628,13 @@ pub enum Fatal {
     /// The log cannot be read any more.
     #[error("the log cannot be read: {0}")]
     Read(#[from] quorate_log::ReadError),
+    /// The state machine could not apply an entry, and no peer can replace its state.
+    #[error(
+        "cannot apply the committed entry {}, because {}. No other member has a copy. Run 'quorate \
+         snapshot salvage' on the data directory to save all other data, or restore a backup",
+        .0.index, .0.cause
+    )]
+    StateFailed(Failure),
     /// The cluster needs a later release. Nothing of that version was applied.
     #[error(transparent)]
     Version(#[from] UnsupportedVersion),

@@ -149,17 +149,17 @@ pub use replica::limits::Limits;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;
-pub use snapshot::fetch::assembly::{Assembly, Fetched};
+pub use snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 pub use snapshot::job::{SnapshotDone, SnapshotJob};
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
-pub use startup::bootstrap;
 pub use startup::contested::{CONTESTED, CONTESTED_TIMEOUTS};
 pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
 pub use startup::salvage::{Salvaged, salvage};
 pub use startup::survivor::{Precedence, Survivor};
+pub use startup::{bootstrap, bootstrap_checkpoint};
 pub use state_machine::{
-    Base, Checkpoint, Command, DeltaReader, EncodeDelta, History, RawStateMachine, ReplyMode,
-    WriteSnapshot, typed,
+    Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, NewValueFile,
+    NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody, WriteSnapshot, typed,
 };

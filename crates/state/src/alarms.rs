@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
+use quorate_proto::entry::RaiseAlarm;
 use sha2::{Digest, Sha256};
+
+use crate::tasks::Resource;
 
 /// The number of alarms above which clients cannot activate more. They may name any member id.
 pub const ALARMS_MAX: usize = 256;
@@ -18,13 +21,37 @@ const QUOTA_TAG: u8 = 0;
 /// The tag of [`Cause::Operator`], whose encoded quota is 0.
 const OPERATOR_TAG: u8 = 1;
 
+/// The tag of [`Cause::Disk`]. It needs cluster version 0.3.
+const DISK_TAG: u8 = 2;
+
 /// The reason for an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The member exceeded this quota.
+    /// The member exceeded this quota of memory.
     Quota(u64),
+    /// The member exceeded this quota of stored data.
+    Disk(u64),
     /// A client activated the alarm, so only a client removes it.
     Operator,
+}
+
+impl Cause {
+    /// Returns the cause that an entry names.
+    #[must_use]
+    pub fn of(alarm: RaiseAlarm) -> Self {
+        if alarm.is_disk() { Self::Disk(alarm.quota) } else { Self::Quota(alarm.quota) }
+    }
+
+    /// Returns the exceeded quota, if it is one of this resource.
+    #[must_use]
+    pub fn quota_of(self, resource: Resource) -> Option<u64> {
+        match (self, resource) {
+            (Self::Quota(quota), Resource::Memory) | (Self::Disk(quota), Resource::Disk) => {
+                Some(quota)
+            }
+            (Self::Quota(_) | Self::Disk(_) | Self::Operator, _) => None,
+        }
+    }
 }
 
 /// The active alarms by member id.
@@ -50,9 +77,9 @@ impl Alarms {
     }
 
     /// Records that a member exceeds its quota, unless it has an operator's alarm.
-    pub(crate) fn raise(&mut self, member: u64, quota: u64) {
+    pub(crate) fn raise(&mut self, member: u64, cause: Cause) {
         if self.of(member) != Some(Cause::Operator) {
-            self.0.insert(member, Cause::Quota(quota));
+            self.0.insert(member, cause);
         }
     }
 
@@ -86,6 +113,10 @@ impl Alarms {
                     bytes.put_u8(QUOTA_TAG);
                     bytes.put_u64_le(quota);
                 }
+                Cause::Disk(quota) => {
+                    bytes.put_u8(DISK_TAG);
+                    bytes.put_u64_le(quota);
+                }
                 Cause::Operator => {
                     bytes.put_u8(OPERATOR_TAG);
                     bytes.put_u64_le(0);
@@ -109,6 +140,7 @@ impl Alarms {
 
             let cause = match tag {
                 QUOTA_TAG => Cause::Quota(quota),
+                DISK_TAG => Cause::Disk(quota),
                 OPERATOR_TAG => Cause::Operator,
                 _ => return None,
             };
@@ -136,7 +168,7 @@ mod tests {
     fn only_a_client_removes_an_operators_alarm() {
         let mut alarms = Alarms::default();
         alarms.activate(1);
-        alarms.raise(1, 5);
+        alarms.raise(1, Cause::Quota(5));
         alarms.clear(1);
         assert_eq!(alarms.of(1), Some(Cause::Operator));
 
@@ -148,12 +180,13 @@ mod tests {
     fn alarms_are_bounded_and_round_trip() {
         let mut alarms = Alarms::default();
         (1..1000).for_each(|member| alarms.activate(member));
-        alarms.raise(0, 5);
-        assert_eq!(alarms.iter().count(), ALARMS_MAX + 1);
+        alarms.raise(0, Cause::Quota(5));
+        alarms.raise(1000, Cause::Disk(6));
+        assert_eq!(alarms.iter().count(), ALARMS_MAX + 2);
 
         let bytes = alarms.encode();
         assert_eq!(Alarms::decode(&bytes), Some(alarms));
         assert_eq!(Alarms::decode(&bytes[1..]), None);
-        assert_eq!(Alarms::decode(&[2; ALARM_BYTES]), None);
+        assert_eq!(Alarms::decode(&[3; ALARM_BYTES]), None);
     }
 }

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::AppendRequest;
 use quorate_replica::Release;
-use quorate_store::{Cost, Reader, WorkLimit, is_short_txn};
+use quorate_store::{Cost, Reader, WorkLimit, Write, is_short_txn};
 
 use crate::tasks::Usage;
 use crate::{Entry, Operation};
@@ -137,6 +137,23 @@ impl Entry {
             return WorkLimit::Unlimited;
         }
         self.steps_reserved.map_or(WorkLimit::Bounded, WorkLimit::Reserved)
+    }
+
+    /// Returns the entry's change to the keys, if that may need their values.
+    #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation uses a value")]
+    pub fn write(&self) -> Option<Write<'_>> {
+        match &self.operation {
+            Operation::Put(put) => Some(Write::Put(put)),
+            Operation::DeleteRange(deletion) => Some(Write::DeleteRange(deletion)),
+            _ => self.txn().map(Write::Txn),
+        }
+    }
+
+    /// Returns whether the entry may need a value that is in a file.
+    #[must_use]
+    pub fn may_read_files(&self, store: &Reader) -> bool {
+        self.write().is_some_and(|write| store.may_read_files(write))
     }
 
     /// Returns whether the entry may copy several values, and so add far more than one request.

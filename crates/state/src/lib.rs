@@ -49,6 +49,7 @@ pub use recovery::{
     Backups, Lineage, RELEASE_WITH_BUMP, RELEASE_WITH_LINEAGE, REVISION_BUMP, REVISION_FLOOR_MAX,
     Span, bump_at,
 };
+pub use snapshot::RELEASE_WITH_VALUE_FILES;
 pub use tasks::Ticker;
 pub use time::{RELEASE_WITH_TIMES, Times};
 

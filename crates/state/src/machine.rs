@@ -6,27 +6,27 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_auth::Auth;
-use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish, RaiseAlarm};
+use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
 use quorate_proto::etcdserverpb::TxnResponse;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
 use quorate_queue::{Proposal, Rules, Topics};
 use quorate_raft::{EntryId, Term};
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
-    Base, Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, Version,
-    WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, Failure, History, RawStateMachine, ReplyMode,
+    ValueFile, Version, WriteSnapshot,
 };
-use quorate_store::{Store, WorkLimit};
+use quorate_store::{Snapshot, Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
 use crate::jobs::rules_of;
 use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
-use crate::snapshot::{self, Contents, Head, LoadStore};
+use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore};
 use crate::{
-    Alarms, Backups, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE, RELEASE_WITH_TIMES,
-    Reply, Response, Times, entry,
+    Alarms, Backups, Cause, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE,
+    RELEASE_WITH_TIMES, RELEASE_WITH_VALUE_FILES, Reply, Response, Times, entry,
 };
 
 /// The response to an operation that returns no data.
@@ -36,6 +36,9 @@ const DONE: Response = Response::Done(Empty {});
 /// at least eight bytes.
 const UNSAVED_PAIRS: usize = 1 << 18;
 const _: () = assert!(Limits::STANDARD.reply_bytes_max < 8 * UNSAVED_PAIRS as u64);
+
+/// The error of an entry that needs a value from a damaged file.
+const UNREADABLE: Error = Error::Store(quorate_store::Error::Unreadable);
 
 /// The published attributes by member id, shared with request handlers.
 pub type Attributes = Arc<RwLock<BTreeMap<u64, Publish>>>;
@@ -52,6 +55,8 @@ pub struct ServerState {
     version: Version,
     /// The state that the next release adds. It is empty without the feature `next-release`.
     proposers: Proposers,
+    /// The entry that could not be applied. No later one is, until the state is restored.
+    failure: Option<Failure>,
 }
 
 /// The parts of the state that have changed, for waking the tasks that wait for them. The store
@@ -80,6 +85,8 @@ struct Data {
     /// True from a restore until its revision is raised.
     awaits_bump: bool,
     changes: Changes,
+    /// True if the current entry has not had the effect that it has on other members.
+    has_failed: bool,
 }
 
 /// The parameters with which one operation runs.
@@ -90,6 +97,8 @@ struct Execution {
     reply_mode: ReplyMode,
     /// The number of pairs after which the reply may omit the others.
     pairs_max: usize,
+    /// True if a session saves the reply, which is then a part of the state.
+    is_saved: bool,
     work_limit: WorkLimit,
     /// The rules of the topics at the entry's index.
     rules: Rules,
@@ -109,6 +118,7 @@ impl ServerState {
             backups: Backups::default(),
             awaits_bump: false,
             changes: Changes::default(),
+            has_failed: false,
         };
 
         Self {
@@ -119,6 +129,7 @@ impl ServerState {
             load_store: snapshot::load_store,
             version: Version::FIRST,
             proposers: Proposers::default(),
+            failure: None,
         }
     }
 
@@ -184,9 +195,57 @@ impl ServerState {
         self.version
     }
 
-    /// Returns the estimated memory of the store, the topics and the users.
+    /// Returns whether large values leave the memory under the current cluster version.
+    pub fn has_value_files(&self) -> bool {
+        RELEASE_WITH_VALUE_FILES <= self.version.release
+    }
+
+    /// Returns the estimated memory of the store, the topics and the users. It excludes the large
+    /// values that only wait for the next checkpoint.
     pub fn usage(&self) -> u64 {
-        self.store().usage() + self.topics().usage() + self.auth().usage()
+        let unflushed = if self.has_value_files() { self.store().status().large.memory } else { 0 };
+        self.store().usage().saturating_sub(unflushed) + self.topics().usage() + self.auth().usage()
+    }
+
+    /// Returns the part of [`Self::usage`] that old versions of keys and the list of changes need.
+    pub fn history_usage(&self) -> u64 {
+        let status = self.store().status();
+        let old_memory = status.large.memory - status.large_live.memory;
+        let unflushed = if self.has_value_files() { old_memory } else { 0 };
+        (status.usage.values - status.usage_live).saturating_sub(unflushed)
+    }
+
+    /// Captures the store in the format of the cluster version.
+    pub fn store_snapshot(&self) -> Snapshot {
+        self.in_current_format(self.store().snapshot())
+    }
+
+    /// Captures the state like [`RawStateMachine::snapshot`], but without the large values up to
+    /// the revision `covered`. Value files must supply those to [`Self::restore_spooled`].
+    pub fn snapshot_after(&self, covered: i64) -> WriteSnapshot {
+        let topics = Arc::new(self.topics().snapshot());
+        let keys = Keys::with_values_after(self.store_snapshot(), covered);
+        self.capture(topics, Contents::InSection, keys)
+    }
+
+    /// Restores the output of [`Self::snapshot_after`], with the files of a spool.
+    ///
+    /// # Errors
+    /// Fails if the input is unreadable or damaged, or if the files leave a gap.
+    pub fn restore_spooled(
+        &mut self,
+        values: Vec<ValueFile>,
+        from: &mut dyn Read,
+    ) -> io::Result<()> {
+        self.restore_files(Files { chains: Vec::new(), values, is_durable: false }, from)
+    }
+
+    /// Moves large values to the store's spool. See [`Store::spill`].
+    ///
+    /// # Errors
+    /// Fails if the spool fails.
+    pub fn spill(&mut self) -> io::Result<()> {
+        self.data.store.spill()
     }
 
     /// Returns the parts that a backup contains.
@@ -204,9 +263,12 @@ impl ServerState {
     /// Applies one command. Returns its reply if a client of this member waits for it.
     ///
     /// # Errors
-    /// Returns [`Error::Unknown`] if this release does not know the command. The state must then
-    /// apply no later one.
+    /// Returns [`Error::Unknown`] if this release does not know the command, and the store's error
+    /// if the command needs an unreadable value. The state must then apply no later one.
     pub fn try_apply(&mut self, command: &Command) -> Result<Option<Reply>, Error> {
+        if self.failure.is_some() {
+            return Err(UNREADABLE);
+        }
         if RELEASE_WITH_LINEAGE <= self.version.release {
             self.lineage.record(command);
         }
@@ -223,6 +285,12 @@ impl ServerState {
             Err(_) => None,
         };
         self.store().record_entry(steps_before);
+
+        if std::mem::take(&mut self.data.has_failed) {
+            let cause = "it needs a value from a damaged file".to_owned();
+            self.failure = Some(Failure { index: command.index, cause });
+            return Err(UNREADABLE);
+        }
 
         // One step for each entry lets a compaction keep up with the writes.
         self.data.store.free_step();
@@ -275,6 +343,7 @@ impl ServerState {
             term: command.term,
             reply_mode: command.reply_mode,
             pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
+            is_saved: session.is_some(),
             work_limit: entry.work_limit(release),
             rules: rules_of(release),
             proposal: Proposal { time: entry.time, usage_max: entry.topics_usage_max },
@@ -302,12 +371,42 @@ impl ServerState {
         }
     }
 
-    /// Captures everything except the `topics`, and the store, which `keys` writes.
+    fn restore_files(&mut self, files: Files, head: &mut dyn Read) -> io::Result<()> {
+        // Read everything first, so that a damaged checkpoint changes nothing.
+        let sessions = SessionTable::read(head, Limits::STANDARD)?;
+        let loaded = snapshot::read(head, files, self.store(), self.load_store)?;
+
+        // The users come first, because no reader may see the new keys with the old permissions.
+        let data = &mut self.data;
+        data.auth.replace(loaded.auth);
+        data.store.replace(loaded.store);
+        data.topics.replace(loaded.topics);
+        data.alarms = loaded.alarms;
+        *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
+        data.backups = loaded.backups;
+        data.awaits_bump = loaded.awaits_bump;
+
+        // Any part may have changed. A pause is not a part of the state, so none is reported.
+        data.changes = Changes { auth: true, alarms: true, pause: false, backups: true };
+
+        self.sessions = sessions;
+        self.times = loaded.times;
+        self.lineage = loaded.lineage;
+        self.proposers = loaded.proposers;
+        self.failure = None;
+        Ok(())
+    }
+
+    fn in_current_format(&self, store: Snapshot) -> Snapshot {
+        if self.has_value_files() { store.omitting_values() } else { store }
+    }
+
+    /// Captures everything except the `topics` and the `keys`.
     fn capture(
         &self,
         topics: Arc<quorate_queue::Snapshot>,
         contents: Contents,
-        keys: WriteSnapshot,
+        keys: Keys<'static>,
     ) -> WriteSnapshot {
         // The result is written while later entries are applied, so it must own all parts.
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
@@ -332,8 +431,7 @@ impl ServerState {
                 contents,
                 proposers,
             };
-            let no_deltas = Vec::new();
-            head.write(out, no_deltas, keys)
+            head.write(out, keys)
         }))
     }
 }
@@ -364,6 +462,13 @@ impl Data {
         }
 
         let reply = self.execute(entry.operation, execution);
+
+        // A reply that only a client receives may fail here, like one that the network loses.
+        let is_incomplete = self.store.take_incomplete_reply();
+        if is_incomplete || matches!(reply, Err(UNREADABLE)) {
+            self.has_failed = execution.is_saved || !is_incomplete;
+            return Err(UNREADABLE);
+        }
 
         // Each user's leases without keys are limited, so the store must know their user.
         if let Ok(Response::LeaseGrant(granted)) = &reply
@@ -418,8 +523,8 @@ impl Data {
             }
             Operation::Publish(member) => self.publish(member),
 
-            Operation::RaiseAlarm(RaiseAlarm { member, quota }) => {
-                self.change_alarms(|alarms| alarms.raise(member, quota))
+            Operation::RaiseAlarm(alarm) => {
+                self.change_alarms(|alarms| alarms.raise(alarm.member, Cause::of(alarm)))
             }
             Operation::ClearAlarm(alarm) => self.change_alarms(|alarms| alarms.clear(alarm.member)),
             Operation::ActivateAlarm(alarm) => {
@@ -525,8 +630,13 @@ impl RawStateMachine for ServerState {
         assert!(!self.store().status().is_discarded, "a discarded state applies nothing");
 
         for command in commands {
+            let applied = self.try_apply(command);
+            if self.failure.is_some() {
+                return;
+            }
+
             // Other members may know the entry, so skipping it would make the states diverge.
-            let Ok(reply) = self.try_apply(command) else {
+            let Ok(reply) = applied else {
                 panic!(
                     "entry {} has a command that cluster version {} does not know, so it was not \
                      applied. Start this member with the newest release that any member has run, \
@@ -546,7 +656,7 @@ impl RawStateMachine for ServerState {
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
-        entry::is_short(command, self.topics())
+        entry::is_short(command, self.store(), self.topics())
     }
 
     fn maintain(&mut self) -> bool {
@@ -554,17 +664,34 @@ impl RawStateMachine for ServerState {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        let store = self.store().snapshot();
-        let topics = Arc::new(self.topics().snapshot());
-        self.capture(topics, Contents::InSection, Box::new(move |out| store.write_to(out)))
+        self.snapshot_after(0)
     }
 
-    /// Captures the store's revisions as chain 0, the contents of the messages as chain 1, and
-    /// everything else as the head.
+    fn retains_too_much(&self) -> bool {
+        self.has_value_files() && self.store().has_flush_backlog()
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.has_value_files() && self.store().wants_flush()
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        // The replica has either written these files for this store, or restored it from them.
+        self.data.store.adopt(files, spares).expect("the files of a checkpoint have no gap");
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.failure.clone()
+    }
+
+    /// Captures the store's revisions as chain 0, the contents of the messages as chain 1, the
+    /// large values as value files, and everything else as the head.
     fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
         let end_of = |chain: usize| stored.get(chain).copied().unwrap_or(0);
         let stored_revision = end_of(0).cast_signed();
         let store = self.data.store.checkpoint(stored_revision);
+        let store = self.in_current_format(store);
+        let values = self.has_value_files().then(|| self.data.store.flush(&store));
 
         // The head has the leases and the compacted revision, which change without a new revision.
         let store_head = store.head();
@@ -572,7 +699,7 @@ impl RawStateMachine for ServerState {
         let status = store.view().status();
         let base = store.base().map(|content| Base {
             revision: status.compacted.cast_unsigned(),
-            bytes: status.bytes_live.cast_unsigned(),
+            bytes: store.base_bytes_estimate(),
             content,
         });
         let history = History {
@@ -587,42 +714,22 @@ impl RawStateMachine for ServerState {
         let topics = Arc::new(self.topics().snapshot());
         let messages = snapshot::chains::messages(&topics, end_of(1));
 
-        let keys: WriteSnapshot = Box::new(move |out| out.write_all(&store_head));
-        let head = self.capture(topics, Contents::InChain, keys);
-        Checkpoint { head, chains: vec![Some(history), messages] }
+        let head = self.capture(topics, Contents::InChain, Keys::encoded(store_head));
+        Checkpoint { head, chains: vec![Some(history), messages], values }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.restore_checkpoint(Vec::new(), from)
+        self.restore_checkpoint(Vec::new(), Vec::new(), from)
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        // Read everything first, so that a damaged checkpoint changes nothing.
-        let sessions = SessionTable::read(head, Limits::STANDARD)?;
-        let loaded = snapshot::read(head, chains, self.load_store)?;
-
-        // The users come first, because no reader may see the new keys with the old permissions.
-        let data = &mut self.data;
-        data.auth.replace(loaded.auth);
-        data.store.replace(loaded.store);
-        data.topics.replace(loaded.topics);
-        data.alarms = loaded.alarms;
-        *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
-        data.backups = loaded.backups;
-        data.awaits_bump = loaded.awaits_bump;
-
-        // Any part may have changed. A pause is not a part of the state, so none is reported.
-        data.changes = Changes { auth: true, alarms: true, pause: false, backups: true };
-
-        self.sessions = sessions;
-        self.times = loaded.times;
-        self.lineage = loaded.lineage;
-        self.proposers = loaded.proposers;
-        Ok(())
+        let is_durable = !values.is_empty();
+        self.restore_files(Files { chains, values, is_durable }, head)
     }
 
     /// Keeps the users, so that callers are still checked.

@@ -61,6 +61,8 @@ pub enum Error {
     /// A transaction needs more steps than its proposer has reserved. The proposer reserves more
     /// and retries, so no client receives this error, and no session saves it.
     Underestimated,
+    /// A value is in a damaged file. Only this member is affected, so no session saves this error.
+    Unreadable,
     /// A put sets both `value` and `ignore_value`.
     ValueProvided,
     /// A reader received a transaction that writes, which must be proposed instead. etcd has no
@@ -112,6 +114,7 @@ impl Error {
             Self::TooDeep => ErrorKind::TxnTooDeep,
             Self::TooManyOps => ErrorKind::TooManyOps,
             Self::Underestimated => ErrorKind::TooManyRequests,
+            Self::Unreadable => ErrorKind::UnreadableValue,
             Self::ValueProvided => ErrorKind::ValueProvided,
             Self::WritesInRead => ErrorKind::WritesInRead,
         }
@@ -120,6 +123,12 @@ impl Error {
     /// Returns the gRPC status code.
     pub fn code(&self) -> Code {
         self.kind().code()
+    }
+}
+
+impl From<Error> for std::io::Error {
+    fn from(error: Error) -> Self {
+        Self::other(error)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::Error;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::Version;
 use crate::mvcc::{ReadContext, Walk};
+use crate::values::load::Loader;
 
 /// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,12 +124,17 @@ impl StateHash {
 /// only readable versions, in key order, so the progress of physical compaction has no effect.
 pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u32, Error> {
     let revision = context.status.revision_to_read(revision)?;
-    let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new() };
+    let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new(), stub: None };
     content.hash.compact(context.status.compacted);
 
     let revisions = Revisions { after: 0, through: revision, compacted: context.status.compacted };
     let mut walk = Walk::new(revisions);
-    while context.walk(&mut walk, &mut content) {}
+    let mut loader = Loader::for_scan();
+    while context.walk(&mut walk, &mut content) {
+        if let Some(stub) = content.stub.take() {
+            content.add(&loader.load_in(context, &stub)?);
+        }
+    }
 
     Ok(content.hash.short())
 }
@@ -138,6 +144,8 @@ struct ContentHasher {
     hash: StateHash,
     /// The current key.
     key: Vec<u8>,
+    /// The version at which the walk has paused, because its value must be loaded without the lock.
+    stub: Option<Version>,
 }
 
 impl HistoryVisitor for ContentHasher {
@@ -147,6 +155,18 @@ impl HistoryVisitor for ContentHasher {
     }
 
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
+        if version.is_stub() {
+            self.stub = Some(version.clone());
+            return ControlFlow::Break(());
+        }
+
+        self.add(version);
+        ControlFlow::Continue(())
+    }
+}
+
+impl ContentHasher {
+    fn add(&mut self, version: &Version) {
         let metadata = version.metadata();
         let position = (version.revision(), metadata.sub);
         if version.is_tombstone() {
@@ -155,7 +175,6 @@ impl HistoryVisitor for ContentHasher {
             self.hash.set(position, &self.key, version.value(&metadata), metadata.lease);
             self.hash.generation(metadata.create_revision, metadata.version);
         }
-        ControlFlow::Continue(())
     }
 }
 

@@ -17,6 +17,7 @@
 //! - A list of the uncompacted changes in revision order serves watchers and compactions.
 //! - A compaction advances the oldest readable revision immediately. Later commands and
 //!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.
+//! - Large values leave the memory once a checkpoint has written them to [`ValueFiles`].
 //! - A [`WatchStream`] has cursors that read the changes to key ranges from the history.
 //! - A lease deletes its keys when it ends. Its time exists only in the leader's [`Lessor`].
 //! - A [`Snapshot`] is a view that is serialized incrementally. It contains only readable versions,
@@ -26,6 +27,8 @@
 //!
 //! - The result of a command depends only on earlier commands. It never depends on clocks,
 //!   randomness, hash map order, member settings or readers.
+//! - A failed read of a file is never a result. After [`Error::Unreadable`], the caller must not
+//!   apply further commands, because other members have applied this one.
 //! - Commands are atomic. A command that fails does so before its first change.
 //! - No command causes a panic, even if it was not validated.
 //!
@@ -43,6 +46,7 @@ mod mvcc;
 mod ops;
 mod snapshot;
 mod store;
+mod values;
 mod view;
 mod watch;
 
@@ -55,15 +59,21 @@ pub use mvcc::records::Record;
 pub use mvcc::usage::Usage;
 pub use ops::cost::Cost;
 pub use ops::cursor::RangeCursor;
+pub use ops::prefetch::Write;
 pub use ops::range::has_filter;
-pub use ops::summary::KeySummary;
+pub use ops::summary::{FirstKey, KeySummary};
 pub use ops::txn::{is_read_only, is_short_txn};
 pub use ops::work::{TXN_STEPS_MAX, WorkLimit};
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
-    Batch, Decoder, Delta, Estimate, Import, ImportError, Loaded, RestoreError, Snapshot, load,
+    Batch, Decoder, Delta, Estimate, Import, ImportError, Loaded, RestoreError, Snapshot, Values,
+    load,
 };
 pub use store::{AdvanceError, Store};
+pub use values::files::{FilesStatus, LostValue, ValueFiles};
+pub use values::spool::{MemorySpool, Spool};
+pub use values::unloaded::{HasPairs, Unloaded};
+pub use values::{ValueLimits, ValueSize};
 pub use view::{Reader, View};
 pub use watch::{
     Dispatched, Event, Events, Lag, Notification, WatchError, WatchLimits, WatchStatus, WatchStep,

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_proto::entry::{LeasedTxn, LeasedTxnResponse, NewLease};
@@ -18,29 +19,48 @@ use crate::lease::{self, LEASE_TTL_MAX, Lease, Lessor, set_lease};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
-use crate::mvcc::{Shared, Status};
+use crate::mvcc::version::Version;
+use crate::mvcc::{Keys, Shared, Status};
 use crate::ops::range::header;
 use crate::ops::txn;
 use crate::ops::write::{
-    Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
+    Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, put_response,
+    revoke,
 };
-use crate::snapshot::{self, Delta, Loaded};
-use crate::{Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits, WorkLimit};
+use crate::snapshot::{self, Delta, Loaded, Values};
+use crate::values::flush::Flushes;
+use crate::{
+    Error, Reader, ReplyMode, RestoreError, Snapshot, ValueFiles, ValueLimits, WatchLimits,
+    WorkLimit,
+};
 
 /// The state machine. One thread applies the log to it, and other threads use a
 /// [`reader`](Self::reader). The header of a response contains only the revision.
+///
+/// A command that needs a value from a file blocks on the disk. The methods that move values into
+/// files are in `values/flush.rs`.
 #[derive(Debug)]
 pub struct Store {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     hash: StateHash,
     compactor: Compactor,
+    pub(crate) flushes: Flushes,
 }
 
 impl Store {
     /// Creates an empty store at revision 1.
     pub fn new() -> Self {
-        let shared = Arc::new(Shared::new());
-        Self { shared, hash: StateHash::new(), compactor: Compactor::new(-1) }
+        Self::with_value_limits(ValueLimits::STANDARD)
+    }
+
+    /// Creates an empty store with other limits for its large values.
+    pub fn with_value_limits(limits: ValueLimits) -> Self {
+        Self {
+            shared: Arc::new(Shared::new(limits)),
+            hash: StateHash::new(),
+            compactor: Compactor::new(-1),
+            flushes: Flushes::default(),
+        }
     }
 
     /// Sets the limits of the watches, before any stream is opened.
@@ -53,7 +73,8 @@ impl Store {
     /// Sets a key. Without a reply, the response lacks the previous value.
     ///
     /// # Errors
-    /// Fails if the lease does not exist, or a key whose value or lease the put keeps.
+    /// Fails if the lease does not exist, or a key whose value or lease the put keeps. Also fails
+    /// if the kept value is unreadable.
     pub fn put(
         &mut self,
         request: &PutRequest,
@@ -64,7 +85,24 @@ impl Store {
         check_ignore_flags(&versions, versions.status.revision, request)?;
 
         let mut change = Change::new(&self.shared, versions.status, &mut self.hash);
-        let response = put(&mut versions, &mut change, request, reply_mode);
+        change.pairs_left = usize::MAX;
+
+        // No file is read under the lock. Most puts read none, and take the lock only once.
+        if request.ignore_value {
+            drop(versions);
+            change.load_kept(request)?;
+            versions = self.shared.write();
+        }
+
+        let previous = put(&mut versions, &mut change, request, reply_mode);
+        let response = if previous.as_ref().is_some_and(Version::is_stub) {
+            drop(versions);
+            let response = put_response(&mut change, previous.as_ref());
+            versions = self.shared.write();
+            response
+        } else {
+            put_response(&mut change, previous.as_ref())
+        };
         change.publish(&mut versions);
 
         self.shared.activity.on_put(request);
@@ -104,7 +142,8 @@ impl Store {
     }
 
     /// Applies a transaction like [`txn`](Self::txn), but stops reading once the response has
-    /// `pairs_max` pairs. The response is complete only if it has fewer.
+    /// `pairs_max` pairs. Eight bytes from a file are one pair too. The response is therefore
+    /// complete if its encoding has fewer than eight bytes for each of `pairs_max`.
     ///
     /// # Errors
     /// Fails like [`txn`](Self::txn), or if the work exceeds `work_limit`. No error depends on
@@ -217,6 +256,14 @@ impl Store {
         Ok(())
     }
 
+    /// Returns whether a reply since the last call lacks a value, because its file is damaged. The
+    /// command itself has been applied as on all other members.
+    pub fn take_incomplete_reply(&mut self) -> bool {
+        // The flag is nearly never set, and a load is cheaper than an atomic change.
+        let flag = &self.shared.has_incomplete_reply;
+        flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
+    }
+
     /// Returns a read handle for use on other threads.
     pub fn reader(&self) -> Reader {
         Reader::new(Arc::clone(&self.shared))
@@ -295,15 +342,43 @@ impl Store {
         last: &mut dyn Read,
     ) -> Result<(), RestoreError> {
         let deltas = deltas.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
-        self.replace(snapshot::load(deltas, last)?);
+        self.replace(snapshot::load(deltas, last, self.values_in(ValueFiles::default(), false))?);
         Ok(())
     }
 
+    /// Replaces the whole state like [`restore`](Self::restore), from a snapshot that omits the
+    /// values in the `files` of a spool.
+    ///
+    /// # Errors
+    /// Fails like [`load`](crate::load). The store is then unchanged.
+    pub fn restore_spooled(
+        &mut self,
+        files: ValueFiles,
+        input: &mut dyn Read,
+    ) -> Result<(), RestoreError> {
+        let no_deltas = Vec::<Delta<std::iter::Empty<_>>>::new();
+        self.replace(snapshot::load(no_deltas, input, self.values_in(files, false))?);
+        Ok(())
+    }
+
+    /// Describes the large values of a state that will be [loaded](crate::load) for this store.
+    pub fn values_in(&self, files: ValueFiles, is_durable: bool) -> Values {
+        Values { files, is_durable, inline_bytes_max: self.shared.inline_bytes_max }
+    }
+
     /// Replaces the whole state with a loaded one.
-    pub fn replace(&mut self, Loaded { tree, history, status, hash, stored, leases }: Loaded) {
-        self.shared.replace(tree, history, status, hash, Some(leases));
-        self.hash = hash;
-        self.compactor = Compactor::new(status.compacted);
+    ///
+    /// # Panics
+    /// Panics if it was loaded with the [`Values`] of a store that has another limit.
+    pub fn replace(&mut self, loaded: Loaded) {
+        let Loaded { keys, has_durable_files, inline_bytes_max, stored, leases } = loaded;
+        assert_eq!(inline_bytes_max, self.shared.inline_bytes_max, "the sizes need one limit");
+
+        self.hash = keys.hash;
+        self.compactor = Compactor::new(keys.status.compacted);
+        self.flushes.reset(keys.files.through(), has_durable_files);
+        self.shared.unflushed_bytes.store(keys.status.large.memory, Ordering::Relaxed);
+        self.shared.replace(keys, Some(leases));
         self.retain_tombstones(stored);
     }
 
@@ -313,7 +388,13 @@ impl Store {
     /// The leases stay, because the access to a lease depends on its keys.
     pub fn discard(&mut self) {
         let status = Status { is_discarded: true, ..self.status() };
-        self.shared.replace(Tree::new(), History::discarded(), status, self.hash, None);
+        let history = History::discarded();
+        let files = ValueFiles::default();
+
+        self.flushes.reset(0, false);
+        self.shared.unflushed_bytes.store(0, Ordering::Relaxed);
+        self.shared
+            .replace(Keys { tree: Tree::new(), history, files, status, hash: self.hash }, None);
     }
 
     /// Returns whether a view still retains the versions from before a discard or a restore.
@@ -344,14 +425,17 @@ impl Store {
         self.compactor.freed()
     }
 
-    /// Frees a few compacted versions. A call after each write lets a compaction keep up.
-    pub fn free_step(&mut self) {
-        self.compactor.step(&self.shared);
+    /// Frees a few compacted versions and flushed values. A call after each write lets both keep
+    /// up. Returns whether more can be freed.
+    pub fn free_step(&mut self) -> bool {
+        let has_more_evictions = self.flushes.evictor.step(&self.shared);
+        let has_more_garbage = self.compactor.step(&self.shared);
+        has_more_evictions || has_more_garbage
     }
 
-    /// Frees compacted versions for a fraction of a millisecond. Returns whether more can be freed.
+    /// Repeats [`Self::free_step`] for about a millisecond. Returns whether more can be freed.
     pub fn free_compacted(&mut self) -> bool {
-        (0..FREE_STEPS).all(|_| self.compactor.step(&self.shared))
+        (0..FREE_STEPS).all(|_| self.free_step())
     }
 
     /// Increases the revision by `by` without changing any key, and compacts all earlier history.

@@ -12,13 +12,16 @@ use crate::mvcc::records::{self, Record};
 use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
 use crate::ops::range::{SizeLimit, get, is_get, range, sorts_values};
 use crate::ops::txn;
+use crate::values::unloaded::Stubs;
 use crate::{
-    Activity, Dispatched, Error, Interrupt, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch,
+    Activity, Dispatched, Error, FilesStatus, HasPairs, Interrupt, LeaseStatus, LostValue,
+    Snapshot, Unloaded, ValueLimits, WatchStatus, WatchStream, watch,
 };
 
 /// A handle that reads a store from any thread while commands are applied.
 ///
-/// Its estimates of a [`Cost`](crate::Cost) are in `ops/cost.rs`.
+/// Its estimates of a [`Cost`](crate::Cost) are in `ops/cost.rs`. The methods that prepare a write
+/// are in `ops/prefetch.rs`, and those that load events are in `watch/event.rs`.
 #[derive(Clone, Debug)]
 pub struct Reader {
     pub(crate) shared: Arc<Shared>,
@@ -57,21 +60,33 @@ impl Reader {
         if interrupt.is_raised() { None } else { Some(result) }
     }
 
-    /// Executes a range request against the current state.
+    /// Executes a range request against the current state. It may block on the disk.
     ///
     /// # Errors
-    /// Fails if the revision is compacted or in the future, a sort option is invalid, or the
-    /// response is too large.
+    /// Fails if the revision is compacted or in the future, a sort option is invalid, the response
+    /// is too large, or a value is unreadable.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.range_unloaded(request)?.load()
+    }
+
+    /// Finds the pairs of a range request. Only a sort by value reads files.
+    ///
+    /// # Errors
+    /// Fails like [`range`](Self::range).
+    pub fn range_unloaded(&self, request: &RangeRequest) -> Result<Unloaded<RangeResponse>, Error> {
         if !is_get(request) {
-            return self.view().range(request);
+            return self.view().range_unloaded(request);
         }
 
         self.shared.activity.ranges.add(1);
         // A single key is read without releasing the lock, so no view is needed to pin the
         // revision.
         let versions = self.shared.read();
-        get(|key, revision| versions.tree.at(key, revision), &versions.status, request)
+        let at = |key: &[u8], revision| versions.tree.at(key, revision);
+
+        let mut stubs = Stubs::default();
+        let response = get(at, &versions.status, request, &mut stubs)?;
+        Ok(Unloaded::new(response, stubs, &self.shared, || Arc::clone(&versions.files)))
     }
 
     /// Executes a [read-only](crate::is_read_only) transaction against the current state.
@@ -83,18 +98,31 @@ impl Reader {
         self.view().txn(request)
     }
 
-    /// Returns whether a read should finish within about a millisecond. The server moves longer
-    /// reads to a blocking thread, so that they do not delay other clients.
+    /// Finds the pairs of a read-only transaction. Only sorts and comparisons by value read files.
+    ///
+    /// # Errors
+    /// Fails like [`txn`](Self::txn).
+    pub fn txn_unloaded(&self, request: &TxnRequest) -> Result<Unloaded<TxnResponse>, Error> {
+        self.view().txn_unloaded(request)
+    }
+
+    /// Returns whether [`Self::range_unloaded`] should finish within about a millisecond. The
+    /// server moves longer reads to a blocking thread, so that they do not delay other clients.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
         if is_get(request) {
             return true;
         }
-        !sorts_old_values(request) && self.cost_of_range(request).steps <= SHORT_STEPS_MAX
+        let may_read_files = sorts_values(request) && self.has_files();
+        !may_read_files
+            && !sorts_old_values(request)
+            && self.cost_of_range(request).steps <= SHORT_STEPS_MAX
     }
 
-    /// Returns whether a read-only transaction should finish within about a millisecond.
+    /// Returns whether [`Self::txn_unloaded`] should finish within about a millisecond.
     pub fn is_short_txn(&self, request: &TxnRequest) -> bool {
-        !has_sort_of_old_values(request) && self.cost_of_txn(request).steps <= SHORT_STEPS_MAX
+        !self.orders_stored_values(request)
+            && !has_sort_of_old_values(request)
+            && self.cost_of_txn(request).steps <= SHORT_STEPS_MAX
     }
 
     /// Pins the current revision, in constant time.
@@ -192,6 +220,50 @@ impl Reader {
         &self.shared.activity
     }
 
+    /// Returns whether any value may be in a file.
+    pub fn has_files(&self) -> bool {
+        !self.shared.read().files.is_empty()
+    }
+
+    /// Returns the totals of the value files. Its time grows with their number.
+    pub fn files_status(&self) -> FilesStatus {
+        let versions = self.shared.read();
+        let files = Arc::clone(&versions.files);
+        let evicted = versions.evicted;
+        drop(versions);
+
+        files.status(evicted, &self.shared.value_limits())
+    }
+
+    /// Returns the readable versions whose values the last repair could not find, in revision
+    /// order. Only a checkpoint attempts a repair, so new damage appears after the next one.
+    pub fn lost_values(&self) -> Vec<LostValue> {
+        let files = Arc::clone(&self.shared.read().files);
+        let mut lost = files.lost_values();
+
+        // A compaction may have removed some of them since.
+        lost.retain(|LostValue { key, revision }| self.shared.read().is_readable(key, *revision));
+        lost
+    }
+
+    /// Returns the memory of the cache in bytes.
+    pub fn cached_bytes(&self) -> u64 {
+        self.shared.cache.bytes()
+    }
+
+    /// Returns the limits of the value files and of their cache.
+    pub fn value_limits(&self) -> ValueLimits {
+        self.shared.value_limits()
+    }
+
+    /// Changes those limits, for example because the member has received more memory.
+    ///
+    /// # Panics
+    /// Panics if [`ValueLimits::inline_bytes_max`] differs from the store's.
+    pub fn set_value_limits(&self, limits: ValueLimits) {
+        self.shared.set_value_limits(limits);
+    }
+
     /// Returns the number of open views.
     pub fn open_views(&self) -> usize {
         self.shared.open_views()
@@ -258,10 +330,16 @@ impl View {
     /// Executes a range request.
     ///
     /// # Errors
-    /// Fails if the revision is outside the view's history, a sort option is invalid, or the
-    /// response is too large.
+    /// Fails if the revision is outside the view's history, a sort option is invalid, the response
+    /// is too large, or a value is unreadable.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        range(&self.context(), request, Some(&mut { self.size_limit }))
+        self.range_unloaded(request)?.load()
+    }
+
+    fn range_unloaded(&self, request: &RangeRequest) -> Result<Unloaded<RangeResponse>, Error> {
+        let mut stubs = Stubs::default();
+        let response = range(&self.context(), request, Some(&mut { self.size_limit }), &mut stubs)?;
+        Ok(self.unloaded(response, stubs))
     }
 
     /// Executes a [read-only](crate::is_read_only) transaction.
@@ -270,8 +348,20 @@ impl View {
     /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
     /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+        self.txn_unloaded(request)?.load()
+    }
+
+    fn txn_unloaded(&self, request: &TxnRequest) -> Result<Unloaded<TxnResponse>, Error> {
         self.status.check_readable()?;
-        txn::read(&self.context(), request, &mut { self.size_limit })
+
+        let mut stubs = Stubs::default();
+        let response = txn::read(&self.context(), request, &mut { self.size_limit }, &mut stubs)?;
+        Ok(self.unloaded(response, stubs))
+    }
+
+    /// Combines a response from this view with the files that have its missing values.
+    pub(crate) fn unloaded<T: HasPairs>(&self, response: T, stubs: Stubs) -> Unloaded<T> {
+        Unloaded::new(response, stubs, &self.shared, || self.context().files())
     }
 
     /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's
@@ -279,14 +369,14 @@ impl View {
     /// the same hash. This method reads all keys, in bounded steps.
     ///
     /// # Errors
-    /// Fails if the revision is outside the view's history.
+    /// Fails if the revision is outside the view's history, or if a value is unreadable.
     pub fn content_hash(&self, revision: i64) -> Result<u32, Error> {
         content_hash(&self.context(), revision)
     }
 
     /// Returns all readable versions in revision order. This reads all keys several times, and
-    /// needs a few bytes of memory for each version.
-    pub fn records(&self) -> impl Iterator<Item = Record> {
+    /// needs a few bytes of memory for each version. An unreadable value yields an error.
+    pub fn records(&self) -> impl Iterator<Item = Result<Record, Error>> {
         records::all(self.context())
     }
 
@@ -295,7 +385,10 @@ impl View {
     ///
     /// # Errors
     /// Fails if the revision is outside the view's history.
-    pub fn hashed_records(&self, revision: i64) -> Result<impl Iterator<Item = Record>, Error> {
+    pub fn hashed_records(
+        &self,
+        revision: i64,
+    ) -> Result<impl Iterator<Item = Result<Record, Error>>, Error> {
         Ok(records::hashed(self.context(), self.status.revision_to_read(revision)?))
     }
 

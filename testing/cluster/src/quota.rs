@@ -25,7 +25,9 @@ pub async fn wait_for_alarm(url: &str, is_active: bool) {
     let client = Client::connect([url], Options::new()).unwrap();
     wait_for(&format!("{url} has an alarm: {is_active}"), async || {
         let errors = client.status(&endpoint).await.ok()?.errors;
-        let are_alarms = errors.iter().all(|error| error.contains("alarm:NOSPACE"));
+        let is_alarm =
+            |error: &String| error.contains("alarm:NOSPACE") || error.contains("is short");
+        let are_alarms = errors.iter().all(is_alarm);
         (are_alarms && errors.is_empty() != is_active).then_some(())
     })
     .await;

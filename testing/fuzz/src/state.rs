@@ -20,7 +20,7 @@ use quorate_proto::v1::{
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
 use quorate_state::{Entry, Error, Principal, Reply, ServerState};
 use quorate_store::{Reader, WatchStep};
@@ -75,9 +75,10 @@ impl RawStateMachine for Tolerant {
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        self.0.restore_checkpoint(chains, head)
+        self.0.restore_checkpoint(chains, values, head)
     }
 }
 
@@ -111,7 +112,7 @@ pub(crate) fn commands() -> Vec<Bytes> {
         Entry::new(LeasedTxn { ttl: 60, txn: txn(), random: 1 }),
         Entry::new(Publish::default()),
         Entry::new(TrimSessions { bytes_max: 1 << 20 }),
-        Entry::new(RaiseAlarm { member: 1, quota: 1 }),
+        Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: None }),
         Entry::new(ClearAlarm { member: 1 }),
     ];
     [key_commands(), others.iter().map(Entry::encode).collect(), user_commands()].concat()

@@ -20,6 +20,7 @@ pub(crate) fn text() -> String {
         Profile::LeaseDrift,
         Profile::Coordination,
         Profile::Jobs,
+        Profile::Values,
         Profile::Backup,
     ];
     for profile in profiles {
@@ -54,6 +55,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Coordination => "like standard, but every run has watchers, leases and locks",
         Profile::Jobs => "like coordination, with delays, dead letters and transactions of topics",
         Profile::Backup => "only the continuous backup: its target, its clocks and its restores",
+        Profile::Values => "like standard, with values in tiny files that are often damaged",
         Profile::Only(kind) => kind.about(),
     }
 }

@@ -101,6 +101,7 @@ impl BatchReport<'_> {
             | Profile::Coordination
             | Profile::Jobs
             | Profile::Backup
+            | Profile::Values
             | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {

@@ -46,6 +46,13 @@ pub trait Workload: Clone + Debug + Sync {
         Ok(())
     }
 
+    /// Returns whether a member can answer a query. If not, its client tries another member. Only
+    /// the built-in workload uses this.
+    #[doc(hidden)]
+    fn can_answer(&self, _machine: &Self::Machine, _query: &Self::Query) -> bool {
+        true
+    }
+
     /// Returns a state machine in its initial state. Called each time a member starts.
     fn machine(&self) -> Self::Machine;
 

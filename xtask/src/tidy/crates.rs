@@ -15,7 +15,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("queue", &["proto", "codec"]),
     ("auth", &["proto", "codec"]),
     ("state", &["codec", "raft", "replica", "store", "queue", "auth", "proto"]),
-    ("backup", &["codec", "raft", "log", "replica", "state", "proto"]),
+    ("backup", &["codec", "raft", "log", "replica", "store", "state", "proto"]),
     ("tls", &[]),
     ("net", &["tls"]),
     ("proto", &[]),

@@ -8,7 +8,7 @@ use quorate_replica::Version;
 use quorate_state::Lineage;
 use quorate_state::time::ClockSteps;
 
-use super::names::LogObject;
+use super::names::{Folder, Kind, LogObject};
 use crate::View;
 
 /// The largest part of a checkpoint that a reader accepts.
@@ -26,9 +26,9 @@ pub(crate) struct Manifest {
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {
     /// The size of the encoded state.
-    pub(crate) bytes: u64,
-    /// The size of each part except the last one.
-    pub(crate) part_bytes: u64,
+    pub(crate) size: Size,
+    /// The files with its large values, in order and without gaps. The state has the later ones.
+    pub(crate) values: Vec<StoredValues>,
     pub(crate) version: Version,
     /// True if the uploader knew that the log before this checkpoint is incomplete.
     pub(crate) begins_period: bool,
@@ -36,12 +36,77 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub(crate) fn parts(&self) -> u64 {
+    /// Returns the folders that a restore reads: those of the values, then the checkpoint's own.
+    pub(crate) fn contents(&self, folder: Folder) -> impl Iterator<Item = Content> {
+        let values = self.values.iter().map(|values| values.content);
+        values.chain([Content { folder, size: self.size }])
+    }
+
+    /// Returns the size of all those folders.
+    pub(crate) fn bytes(&self) -> u64 {
+        let values = self.values.iter().map(|values| values.content.size.bytes);
+        values.fold(self.size.bytes, u64::saturating_add)
+    }
+}
+
+/// A value file in the archive. It begins after the previous one of its checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredValues {
+    pub(crate) content: Content,
+    /// The last revision of its range.
+    pub(crate) through: i64,
+    /// The length of its values.
+    pub(crate) value_bytes: u64,
+}
+
+/// A folder with numbered parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) folder: Folder,
+    pub(crate) size: Size,
+}
+
+/// The size of a folder's content, and its division into parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) bytes: u64,
+    /// The size of each part except the last one.
+    pub(crate) part_bytes: u64,
+}
+
+impl Size {
+    pub(crate) fn parts(self) -> u64 {
         self.bytes.div_ceil(self.part_bytes)
     }
 
-    pub(crate) fn bytes_of(&self, part: u64) -> u64 {
+    pub(crate) fn bytes_of(self, part: u64) -> u64 {
         self.part_bytes.min(self.bytes - part * self.part_bytes)
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let total = take_varint(bytes)?;
+        let part_bytes = take_varint(bytes).filter(|size| (1..=PART_BYTES_MAX).contains(size))?;
+        Some(Self { bytes: total, part_bytes })
+    }
+}
+
+impl StoredValues {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Content { folder, size } = self.content;
+        let stem = folder.stem();
+        put(out, [stem.len() as u64]);
+        out.extend(stem.bytes());
+        put(out, [size.bytes, size.part_bytes, self.through.cast_unsigned(), self.value_bytes]);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let stem = str::from_utf8(take_slice(bytes)?).ok()?;
+        let folder = Folder::parse(stem).filter(|folder| folder.kind == Kind::Values)?;
+        Some(Self {
+            content: Content { folder, size: Size::decode(bytes)? },
+            through: take_varint(bytes)?.try_into().ok()?,
+            value_bytes: take_varint(bytes)?,
+        })
     }
 }
 
@@ -98,11 +163,13 @@ impl Manifest {
         put(&mut out, [lineage.len() as u64]);
         out.extend(lineage);
 
-        if let Some(Checkpoint { bytes, part_bytes, version, begins_period, state }) =
-            &self.checkpoint
-        {
-            put(&mut out, [*bytes, *part_bytes, version.to_number(), (*begins_period).into()]);
+        if let Some(Checkpoint { size, values, version, begins_period, state }) = &self.checkpoint {
+            put(
+                &mut out,
+                [size.bytes, size.part_bytes, version.to_number(), (*begins_period).into()],
+            );
             state.encode(&mut out);
+            values.iter().for_each(|values| values.encode(&mut out));
         }
         out
     }
@@ -113,14 +180,17 @@ impl Manifest {
             return Some(Self { lineage, checkpoint: None });
         }
 
-        let checkpoint = Checkpoint {
-            bytes: take_varint(&mut bytes)?,
-            part_bytes: take_varint(&mut bytes).filter(|it| (1..=PART_BYTES_MAX).contains(it))?,
+        let mut checkpoint = Checkpoint {
+            size: Size::decode(&mut bytes)?,
+            values: Vec::new(),
             version: Version::from_number(take_varint(&mut bytes)?),
             begins_period: take_varint(&mut bytes)? != 0,
             state: Summary::decode(&mut bytes)?,
         };
-        bytes.is_empty().then_some(Self { lineage, checkpoint: Some(checkpoint) })
+        while !bytes.is_empty() {
+            checkpoint.values.push(StoredValues::decode(&mut bytes)?);
+        }
+        Some(Self { lineage, checkpoint: Some(checkpoint) })
     }
 }
 

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use self::content::{Checkpoint, Log, Manifest};
+use self::content::{Checkpoint, Content, Log, Manifest};
 use self::names::{Folder, Kind, LogObject, MANIFEST};
 use crate::{Error, Key, Target};
 
-/// The largest manifest. The longest lineage needs a tenth of it.
-const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+/// The largest manifest. The longest lineage needs 100 kB, and each value file 100 bytes.
+const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 
 /// The number of deletions that run at once.
 const DELETIONS_MAX: usize = 16;
@@ -33,13 +33,16 @@ pub(crate) struct Listing {
     /// The checkpoints that are being uploaded or deleted, or whose upload was interrupted.
     pub(crate) incomplete: Vec<Folder>,
     pub(crate) segments: Vec<Folder>,
+    /// The value files. No checkpoint may list them yet, or any more.
+    pub(crate) values: Vec<Folder>,
     /// Some of the names that no leader with this key has written.
     pub(crate) unknown: Vec<String>,
 }
 
 impl Listing {
     pub(crate) fn folders(&self) -> impl Iterator<Item = Folder> {
-        self.checkpoints.iter().chain(&self.incomplete).chain(&self.segments).copied()
+        let checkpoints = self.checkpoints.iter().chain(&self.incomplete);
+        checkpoints.chain(&self.segments).chain(&self.values).copied()
     }
 }
 
@@ -102,6 +105,7 @@ impl<'a, T: Target> Archive<'a, T> {
                 Kind::Checkpoint if manifests.contains(&folder) => listing.checkpoints.push(folder),
                 Kind::Checkpoint => listing.incomplete.push(folder),
                 Kind::Segment => listing.segments.push(folder),
+                Kind::Values => listing.values.push(folder),
             }
         }
         Ok(listing)
@@ -122,14 +126,16 @@ impl<'a, T: Target> Archive<'a, T> {
         Ok(objects)
     }
 
-    /// Returns true if a checkpoint has a manifest, and all its parts with their sizes.
-    pub(crate) async fn has_all_parts(&self, folder: Folder) -> Result<bool, Error> {
-        let Some(checkpoint) = self.get_checkpoint(folder).await? else { return Ok(false) };
+    /// Returns true if a folder has all its parts, with their sizes.
+    pub(crate) async fn has_all_parts(
+        &self,
+        Content { folder, size }: Content,
+    ) -> Result<bool, Error> {
         let entries = self.target.list(&self.folder_path(folder)).await?;
         let found = BTreeSet::from_iter(entries.iter().map(|it| (it.name.as_str(), it.bytes)));
 
-        Ok((0..checkpoint.parts()).all(|part| {
-            let bytes = checkpoint.bytes_of(part) + self.key.overhead();
+        Ok((0..size.parts()).all(|part| {
+            let bytes = size.bytes_of(part) + self.key.overhead();
             found.contains(&(part_name(part).as_str(), Some(bytes)))
         }))
     }
@@ -145,11 +151,10 @@ impl<'a, T: Target> Archive<'a, T> {
 
     pub(crate) async fn get_part(
         &self,
-        folder: Folder,
-        checkpoint: &Checkpoint,
+        Content { folder, size }: Content,
         part: u64,
     ) -> Result<Option<Bytes>, Error> {
-        let bytes = checkpoint.bytes_of(part);
+        let bytes = size.bytes_of(part);
         let content = self.get(&self.part_path(folder, part), bytes + self.key.overhead()).await?;
         Ok(content.filter(|content| content.len() as u64 == bytes))
     }

@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Checkpoint,
     /// Log objects that one leader has uploaded in sequence.
     Segment,
+    /// The parts of one value file, which several checkpoints may use.
+    Values,
 }
 
 impl Kind {
@@ -45,14 +47,15 @@ impl Kind {
         match self {
             Self::Checkpoint => "checkpoint",
             Self::Segment => "log",
+            Self::Values => "values",
         }
     }
 }
 
-/// A checkpoint or a segment. Folders are ordered by their indexes.
+/// A checkpoint, a segment or a value file. Folders are ordered by their indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Folder {
-    /// The last entry of a checkpoint, or the first one of a segment.
+    /// The first entry of a segment, or else the last one of the captured state.
     pub(crate) index: u64,
     /// The archive's uptime at the creation. See `ArchiveRecord::uptime_ms`.
     pub(crate) uptime_ms: u64,
@@ -83,7 +86,9 @@ impl Folder {
         Some(Self {
             index: parse_index(index)?,
             uptime_ms: uptime_ms.parse().ok()?,
-            kind: [Kind::Checkpoint, Kind::Segment].into_iter().find(|it| it.word() == kind)?,
+            kind: [Kind::Checkpoint, Kind::Segment, Kind::Values]
+                .into_iter()
+                .find(|it| it.word() == kind)?,
             term: u64::from_str_radix(term, 16).ok()?,
             revision: revision.parse().ok()?,
             nonce: u32::from_str_radix(nonce, 16).ok()?,

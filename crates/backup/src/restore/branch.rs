@@ -48,7 +48,7 @@ impl StoredCheckpoint {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.manifest.as_ref().map_or(0, |manifest| manifest.bytes)
+        self.manifest.as_ref().map_or(0, Checkpoint::bytes)
     }
 }
 

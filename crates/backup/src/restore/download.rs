@@ -10,8 +10,8 @@ use quorate_log::Block;
 
 use super::{Executor, Reader};
 use crate::archive::Archive;
-use crate::archive::content::{Checkpoint, Log};
-use crate::archive::names::{Folder, LogObject};
+use crate::archive::content::{Content, Log};
+use crate::archive::names::LogObject;
 use crate::{Error, Target};
 
 /// The number of log objects that are downloaded at once, and their size unless there is only one.
@@ -81,33 +81,33 @@ impl<'r, 'a, T: Target, E: Executor> Logs<'r, 'a, T, E> {
     }
 }
 
-/// The encoded state of a checkpoint.
+/// The encoded state of a checkpoint, or one of its value files.
 pub(super) struct Parts<'r, 'a, T, E> {
     reader: &'r Reader<'a, T, E>,
     archive: &'r Archive<'a, T>,
-    folder: Folder,
-    checkpoint: &'r Checkpoint,
+    content: Content,
     waiting: Range<u64>,
     downloaded: VecDeque<Bytes>,
     /// The error of the target, which proves no damage.
     pub(super) failure: Option<Error>,
+    /// True if a part was missing, damaged or forged.
+    pub(super) is_damaged: bool,
 }
 
 impl<'r, 'a, T: Target, E: Executor> Parts<'r, 'a, T, E> {
     pub(super) fn new(
         reader: &'r Reader<'a, T, E>,
         archive: &'r Archive<'a, T>,
-        folder: Folder,
-        checkpoint: &'r Checkpoint,
+        content: Content,
     ) -> Self {
-        let waiting = 0..checkpoint.parts();
+        let waiting = 0..content.size.parts();
         let downloaded = VecDeque::new();
-        Self { reader, archive, folder, checkpoint, waiting, downloaded, failure: None }
+        Self { reader, archive, content, waiting, downloaded, failure: None, is_damaged: false }
     }
 
     fn download(&mut self) -> io::Result<()> {
         let batch = Vec::from_iter(self.waiting.by_ref().take(PARTS_MAX));
-        let get = |number: &u64| self.archive.get_part(self.folder, self.checkpoint, *number);
+        let get = |number: &u64| self.archive.get_part(self.content, *number);
         let parts = self.reader.executor.block_on(join_all(batch.iter().map(get)));
 
         for (number, part) in batch.iter().zip(parts) {
@@ -115,6 +115,7 @@ impl<'r, 'a, T: Target, E: Executor> Parts<'r, 'a, T, E> {
                 part.map_err(|error| io::Error::other(self.failure.insert(error).clone()))?;
             let damaged =
                 || io::Error::other(format!("part {number} is unreadable, damaged or forged"));
+            self.is_damaged = part.is_none();
             let part = part.ok_or_else(damaged)?;
 
             self.reader.on_download(part.len() as u64);

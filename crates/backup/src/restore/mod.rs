@@ -77,7 +77,7 @@ pub struct Reader<'a, T, E> {
     target: &'a T,
     executor: &'a E,
     key: &'a dyn Key,
-    new_state: fn() -> ServerState,
+    new_state: &'a dyn Fn() -> ServerState,
     on_progress: &'a dyn Fn(u64, u64),
     /// The bytes that were downloaded, and the most that will be.
     done: Cell<u64>,
@@ -96,7 +96,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         target: &'a T,
         executor: &'a E,
         key: &'a dyn Key,
-        new_state: fn() -> ServerState,
+        new_state: &'a dyn Fn() -> ServerState,
     ) -> Self {
         let on_progress = &|_, _| {};
         Self { target, executor, key, new_state, on_progress, done: 0.into(), total: 0.into() }

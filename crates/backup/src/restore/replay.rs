@@ -6,13 +6,14 @@
 use std::io::Read;
 
 use quorate_log::{Block, Entry, EntryKind};
-use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
+use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, ValueFile, Version};
 use quorate_state::{RELEASE, ServerState};
+use quorate_store::Spool;
 
 use super::branch::{Branch, StoredCheckpoint};
 use super::download::{Logs, Parts};
 use super::{Executor, Point, Reader};
-use crate::archive::content::Log;
+use crate::archive::content::{Checkpoint, Content, Log};
 use crate::archive::names::Folder;
 use crate::{Error, Target};
 
@@ -73,15 +74,16 @@ struct Digest {
     path: String,
 }
 
-/// The encoding of a state.
+/// The encoding of a state, and the files with its large values.
 pub(super) struct Saved {
     version: Version,
+    values: Vec<ValueFile>,
     bytes: Vec<u8>,
 }
 
 impl Saved {
     pub(super) fn load(self, empty: ServerState) -> Result<ServerState, Error> {
-        load_state(empty, self.version, &mut &self.bytes[..]).map_err(Error::new)
+        load_state(empty, self.version, self.values, &mut &self.bytes[..]).map_err(Error::new)
     }
 }
 
@@ -94,8 +96,15 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let path = branch.archive.folder_path(checkpoint.folder);
         let Some(manifest) = &checkpoint.manifest else { return Ok(Err(Fault::damaged(path))) };
 
-        let mut parts = Parts::new(self, &branch.archive, checkpoint.folder, manifest);
-        let loaded = load_state((self.new_state)(), manifest.version, &mut parts);
+        let empty = (self.new_state)();
+        let values = match self.load_values(branch, manifest, &*empty.store().spool())? {
+            Ok(values) => values,
+            Err(fault) => return Ok(Err(fault)),
+        };
+
+        let content = Content { folder: checkpoint.folder, size: manifest.size };
+        let mut parts = Parts::new(self, &branch.archive, content);
+        let loaded = load_state(empty, manifest.version, values, &mut parts);
         if let Some(error) = parts.failure {
             return Err(error);
         }
@@ -114,6 +123,33 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 warnings: Vec::new(),
             }),
         })
+    }
+
+    /// Copies the value files of a checkpoint to a spool.
+    fn load_values(
+        &self,
+        branch: &Branch<'a, T>,
+        checkpoint: &Checkpoint,
+        spool: &dyn Spool,
+    ) -> Result<Result<Vec<ValueFile>, Fault>, Error> {
+        let mut files: Vec<ValueFile> = Vec::new();
+
+        for stored in &checkpoint.values {
+            let mut parts = Parts::new(self, &branch.archive, stored.content);
+            let body = match spool.copy(&mut parts) {
+                Ok(body) => body,
+                Err(error) if parts.is_damaged => {
+                    let path = branch.archive.folder_path(stored.content.folder);
+                    return Ok(Err(Fault::Unusable { path, cause: error.to_string() }));
+                }
+                Err(error) => return Err(parts.failure.unwrap_or_else(|| Error::new(error))),
+            };
+
+            let after = files.last().map_or(0, |file| file.through);
+            files.push(ValueFile { after, through: stored.through.cast_unsigned(), body });
+        }
+
+        Ok(Ok(files))
     }
 
     /// Applies the log until the replay has reached `goal`.
@@ -142,6 +178,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             if let Err(fault) = replay.apply(&log, &branch.archive.log_path(object), goal) {
                 return Ok(Err(fault));
             }
+            replay.state.spill().map_err(Error::new)?;
         }
 
         let is_done = replay.has_reached(goal) || end <= replay.index;
@@ -179,9 +216,12 @@ impl Replay {
     }
 
     pub(super) fn save(&self) -> Result<Saved, Error> {
+        let values = self.state.store().value_files();
+        let covered = values.last().map_or(0, |file| file.through.cast_signed());
+
         let mut bytes = Vec::new();
-        self.state.snapshot()(&mut bytes).map_err(Error::new)?;
-        Ok(Saved { version: self.state.cluster_version(), bytes })
+        self.state.snapshot_after(covered)(&mut bytes).map_err(Error::new)?;
+        Ok(Saved { version: self.state.cluster_version(), values, bytes })
     }
 
     pub(super) fn into_state(self) -> ServerState {
@@ -235,8 +275,13 @@ impl Replay {
                 body: entry.body,
                 reply_mode: ReplyMode::NoReply,
             };
-            let unknown = |_| format!("entry {} has a command that is unknown", command.index);
-            self.state.try_apply(&command).map_err(unknown)?;
+            if self.state.try_apply(&command).is_err() {
+                let cause = match self.state.failure() {
+                    Some(failure) => format!("cannot be applied, because {}", failure.cause),
+                    None => "has a command that is unknown".to_owned(),
+                };
+                return Err(format!("entry {} {cause}", command.index));
+            }
             self.time = self.state.times().current().or(self.time);
         }
         Ok(())
@@ -259,10 +304,11 @@ impl Replay {
 fn load_state(
     mut state: ServerState,
     version: Version,
+    values: Vec<ValueFile>,
     from: &mut dyn Read,
 ) -> Result<ServerState, String> {
     let version = supported(version)?;
-    state.restore(from).map_err(|error| error.to_string())?;
+    state.restore_spooled(values, from).map_err(|error| error.to_string())?;
     state.set_version(version);
     Ok(state)
 }

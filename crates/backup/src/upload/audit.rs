@@ -17,7 +17,7 @@ use super::member::{Member, Notice};
 use super::{Interrupt, UPLOAD_INTERVAL, Uploader};
 use crate::Target;
 use crate::archive::Listing;
-use crate::archive::content::Checkpoint;
+use crate::archive::content::{Content, StoredValues};
 use crate::archive::coverage::Coverage;
 use crate::archive::names::{Folder, Kind, LogObject};
 
@@ -44,9 +44,19 @@ pub(super) struct Audit {
 #[derive(Debug)]
 struct ListingPass {
     folders: Vec<Folder>,
+    /// The value files that remain, each with a checkpoint that lists it.
+    values: Vec<(Folder, Content)>,
+    /// The value files that this pass has taken on. Many checkpoints share them.
+    known_values: BTreeSet<Folder>,
     coverage: Coverage,
     /// The index up to which the log was promised when the pass began.
     promised: u64,
+}
+
+impl ListingPass {
+    fn is_finished(&self) -> bool {
+        self.folders.is_empty() && self.values.is_empty()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -55,15 +65,17 @@ struct ReadingPass {
     /// The rest of the current folder.
     logs: Vec<LogObject>,
     parts: Option<Parts>,
+    /// The value files that this pass has taken on. Many checkpoints share them.
+    values: BTreeSet<Folder>,
     next_pass_at: Duration,
 }
 
-/// A checkpoint, of which the first `unread` parts remain.
+/// The unread parts of a checkpoint and of its value files.
 #[derive(Debug)]
 struct Parts {
-    folder: Folder,
-    checkpoint: Checkpoint,
-    unread: u64,
+    checkpoint: Folder,
+    /// Each folder, with the number of its first parts that remain. None has 0.
+    unread: Vec<(Content, u64)>,
 }
 
 impl Audit {
@@ -73,11 +85,13 @@ impl Audit {
         self.known = Default::default();
         self.reading.logs.clear();
         self.reading.parts = None;
+        self.reading.values.clear();
     }
 
     /// Returns true if a folder has disappeared, although the retention has not deleted anything.
     fn misses_folder(&mut self, listing: &Listing, period: &RestorablePeriod) -> bool {
-        let folders = listing.checkpoints.iter().chain(&listing.segments).copied().collect();
+        let folders = listing.checkpoints.iter().chain(&listing.segments).chain(&listing.values);
+        let folders = folders.copied().collect();
         let (before, first_index) =
             std::mem::replace(&mut self.known, (folders, period.first_index));
         first_index == period.first_index && !before.is_subset(&self.known.0)
@@ -114,15 +128,17 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let unfinished = audit.listing.take().filter(|_| !is_urgent);
         let pass = audit.listing.insert(unfinished.unwrap_or_else(|| ListingPass {
             folders: promised_folders(listing, &period),
+            values: Vec::new(),
+            known_values: BTreeSet::new(),
             coverage: Coverage::default(),
             promised: period.last_index,
         }));
 
         self.list_next_folder(pass).await?;
-        while is_urgent && !pass.folders.is_empty() {
+        while is_urgent && !pass.is_finished() {
             self.list_next_folder(pass).await?;
         }
-        if let Some(pass) = audit.listing.take_if(|pass| pass.folders.is_empty()) {
+        if let Some(pass) = audit.listing.take_if(|pass| pass.is_finished()) {
             self.check_coverage(&pass.coverage, 0, pass.promised)?;
         }
         Ok(())
@@ -162,6 +178,14 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     }
 
     async fn list_next_folder(&self, pass: &mut ListingPass) -> Result<(), Interrupt> {
+        if let Some(&(checkpoint, content)) = pass.values.last() {
+            if self.is_promised(checkpoint) && !self.archive().has_all_parts(content).await? {
+                self.on_damaged_content(checkpoint, content.folder).await?;
+            }
+            pass.values.pop();
+            return Ok(());
+        }
+
         let Some(&folder) = pass.folders.last() else { return Ok(()) };
         match folder.kind {
             Kind::Segment => {
@@ -169,11 +193,10 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
                     pass.coverage.add(object.entries());
                 }
             }
-            Kind::Checkpoint => {
-                if self.is_promised(folder) && !self.archive().has_all_parts(folder).await? {
-                    self.on_damaged_checkpoint(folder)?;
-                }
+            Kind::Checkpoint if self.is_promised(folder) => {
+                self.list_checkpoint(pass, folder).await?
             }
+            Kind::Checkpoint | Kind::Values => {}
         }
 
         // After a failure of the target, the folder is listed again.
@@ -181,7 +204,29 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Ok(())
     }
 
-    /// Reads the next few objects. Returns true if a log object is damaged.
+    /// Lists the parts of a checkpoint, and adds its value files to the pass.
+    async fn list_checkpoint(
+        &self,
+        pass: &mut ListingPass,
+        folder: Folder,
+    ) -> Result<(), Interrupt> {
+        let archive = self.archive();
+        let Some(checkpoint) = archive.get_checkpoint(folder).await? else {
+            return self.on_damaged_checkpoint(folder);
+        };
+        if !archive.has_all_parts(Content { folder, size: checkpoint.size }).await? {
+            return self.on_damaged_checkpoint(folder);
+        }
+
+        for StoredValues { content, .. } in checkpoint.values {
+            if pass.known_values.insert(content.folder) {
+                pass.values.push((folder, content));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the next few objects. Returns true if one is damaged.
     async fn advance_reading(
         &self,
         pass: &mut ReadingPass,
@@ -196,8 +241,11 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
                     return Ok(true);
                 }
             } else if let Some(parts) = &mut pass.parts {
-                self.read_part(parts).await?;
-                pass.parts.take_if(|parts| parts.unread == 0);
+                let is_intact = self.read_part(parts).await?;
+                pass.parts.take_if(|parts| parts.unread.is_empty());
+                if !is_intact {
+                    return Ok(true);
+                }
             } else if let Some(&folder) = pass.folders.last() {
                 self.begin_folder(pass, folder, listing).await?;
                 pass.folders.pop();
@@ -214,6 +262,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let Some(period) = self.period().filter(|_| pass.next_pass_at <= now) else { return false };
         pass.next_pass_at = now.saturating_add(self.retention() / READING_PASSES_MAX);
         pass.folders = promised_folders(listing, &period);
+        pass.values.clear();
 
         // If each leader began at the same end, short terms would never reach the other one.
         let start = self.member.random().checked_rem(pass.folders.len() as u64).unwrap_or(0);
@@ -236,11 +285,17 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             Kind::Segment => pass.logs = self.list_segment(folder).await?,
             Kind::Checkpoint => match self.archive().get_checkpoint(folder).await? {
                 Some(checkpoint) => {
-                    let parts = Parts { folder, unread: checkpoint.parts(), checkpoint };
-                    pass.parts = Some(parts).filter(|parts| 0 < parts.unread);
+                    let contents = checkpoint.contents(folder);
+                    let new = contents
+                        .filter(|new| new.folder == folder || pass.values.insert(new.folder));
+                    let counted = new.map(|content| (content, content.size.parts()));
+                    let unread: Vec<_> = counted.filter(|(_, parts)| 0 < *parts).collect();
+                    pass.parts =
+                        (!unread.is_empty()).then_some(Parts { checkpoint: folder, unread });
                 }
                 None => self.on_damaged_checkpoint(folder)?,
             },
+            Kind::Values => {}
         }
         Ok(())
     }
@@ -258,17 +313,25 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Ok(false)
     }
 
-    async fn read_part(&self, parts: &mut Parts) -> Result<(), Interrupt> {
-        let Parts { folder, checkpoint, unread } = parts;
-        if !self.is_promised(*folder) {
-            *unread = 0;
-        } else if self.archive().get_part(*folder, checkpoint, *unread - 1).await?.is_some() {
-            *unread -= 1;
-        } else {
-            *unread = 0;
-            self.on_damaged_checkpoint(*folder)?;
+    /// Reads the next part. Returns false if the period needs it, and it is damaged.
+    async fn read_part(&self, parts: &mut Parts) -> Result<bool, Interrupt> {
+        let Parts { checkpoint, unread } = parts;
+        let Some((content, count)) = unread.last_mut().filter(|_| self.is_promised(*checkpoint))
+        else {
+            unread.clear();
+            return Ok(true);
+        };
+
+        if self.archive().get_part(*content, *count - 1).await?.is_some() {
+            *count -= 1;
+            unread.pop_if(|(_, count)| *count == 0);
+            return Ok(true);
         }
-        Ok(())
+
+        // The other value files may belong to intact checkpoints too, so the pass still reads them.
+        self.on_damaged_content(*checkpoint, content.folder).await?;
+        unread.pop();
+        Ok(false)
     }
 
     fn is_promised(&self, checkpoint: Folder) -> bool {

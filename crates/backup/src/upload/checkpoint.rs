@@ -1,4 +1,4 @@
-//! The upload of a checkpoint: its parts, and then its manifest.
+//! The upload of a checkpoint: its new value files, its parts, and then its manifest.
 
 use std::io::Read;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::log::Volume;
 use super::member::{Member, Notice};
 use super::retention::age;
 use super::{Interrupt, Uploader};
-use crate::archive::content::{Checkpoint, Manifest, Summary};
+use crate::archive::content::{Checkpoint, Content, Manifest, Size, Summary};
 use crate::archive::names::{Folder, Kind};
 use crate::{Error, Target};
 
@@ -28,7 +28,7 @@ pub(super) struct Newest {
 
 impl Newest {
     pub(super) fn new(folder: Folder, checkpoint: &Checkpoint) -> Self {
-        Self { folder, bytes: checkpoint.bytes, digest: checkpoint.state.digest }
+        Self { folder, bytes: checkpoint.bytes(), digest: checkpoint.state.digest }
     }
 }
 
@@ -61,22 +61,27 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     /// Deletes the parts of uploads that a failure or an election has interrupted.
     async fn delete_incomplete(&self) -> Result<(), Interrupt> {
         let (listing, _) = self.list().await?;
-        for folder in listing.incomplete {
-            // A target that forbids deletions must still receive checkpoints.
+
+        // A target that forbids deletions must still receive checkpoints.
+        for &folder in &listing.incomplete {
             self.archive().delete_folder(folder).await.ok();
         }
+        self.delete_unused_values(&listing).await.ok();
         Ok(())
     }
 
     async fn upload_checkpoint(&self) -> Result<(), Interrupt> {
         let archive = self.archive();
+        let values = self.upload_values().await?;
+        let last_covered = values.last().map_or(0, |values| values.through);
+
         let covered = self.state.borrow().log.since_checkpoint;
-        let (view, content) = self.member.capture().await?;
+        let (view, content) = self.member.capture(last_covered).await?;
         let folder = self.new_folder(Kind::Checkpoint, view.index(), &view)?;
 
         let checkpoint = Checkpoint {
-            bytes: self.upload_parts(folder, content).await?,
-            part_bytes: self.settings.limits.part_bytes,
+            size: self.upload_parts(folder, content).await?.size,
+            values,
             version: view.version,
             begins_period: self.period().is_none(),
             state: Summary::of(&view),
@@ -87,7 +92,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
         // The upload may have taken hours, in which the target was replaced or got another writer.
         self.list().await?;
-        if !archive.has_all_parts(folder).await? {
+        if !self.is_complete(folder).await? {
             archive.delete_manifest(folder).await?;
             let text = "a checkpoint lost parts during its upload; check who changes the target";
             return Err(Error::new(text).into());
@@ -99,8 +104,25 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Ok(())
     }
 
-    /// Uploads a snapshot, one part at a time. Returns its size.
-    async fn upload_parts(&self, folder: Folder, mut content: impl Read) -> Result<u64, Error> {
+    /// Returns true if a checkpoint and its value files have their manifests and all their parts.
+    async fn is_complete(&self, folder: Folder) -> Result<bool, Error> {
+        let archive = self.archive();
+        let Some(checkpoint) = archive.get_checkpoint(folder).await? else { return Ok(false) };
+
+        for content in checkpoint.contents(folder) {
+            if !archive.has_all_parts(content).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Uploads a snapshot or a value file, one part at a time.
+    pub(super) async fn upload_parts(
+        &self,
+        folder: Folder,
+        mut content: impl Read,
+    ) -> Result<Content, Error> {
         let mut total = 0;
         for number in 0.. {
             let mut part = Vec::new();
@@ -114,13 +136,17 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             total += part.len() as u64;
             self.archive().put_part(folder, number, part).await?;
         }
-        Ok(total)
+        Ok(Content {
+            folder,
+            size: Size { bytes: total, part_bytes: self.settings.limits.part_bytes },
+        })
     }
 
     /// Adopts a checkpoint. `covered` is the part of the log that it replaces.
     fn on_uploaded(&self, newest: Newest, covered: Volume) {
         let mut state = self.state.borrow_mut();
         state.newest = Some(newest);
+        state.values.on_checkpoint();
         state.log.since_checkpoint.bytes -= covered.bytes;
         state.log.since_checkpoint.objects -= covered.objects;
 

@@ -12,7 +12,7 @@ use quorate_replica::{RawStateMachine, Version};
 use quorate_state::time::ClockSteps;
 use quorate_state::{Backups, Lineage, ServerState};
 
-use crate::Error;
+use crate::{Error, Gap, Values};
 
 /// The steps that the uploads ask of their member. The member may have lost its leadership.
 pub trait Member {
@@ -37,8 +37,18 @@ pub trait Member {
     /// Describes the local state.
     fn view(&self) -> impl Future<Output = Result<View, Error>>;
 
-    /// Describes the local state, and returns its snapshot. A slow reader must not retain memory.
-    fn capture(&self) -> impl Future<Output = Result<(View, impl Read), Error>>;
+    /// Describes the local state, and returns its [`ServerState::snapshot_after`] the revision
+    /// `covered`. A slow reader must not retain memory.
+    fn capture(&self, covered: i64) -> impl Future<Output = Result<(View, impl Read), Error>>;
+
+    /// Describes the local state, and returns [`Gap::first_values`] for it, like [`Self::capture`].
+    fn capture_values(
+        &self,
+        gap: Gap,
+    ) -> impl Future<Output = Result<Option<(View, Values<impl Read>)>, Error>>;
+
+    /// Returns [`quorate_store::View::large_bytes_by_range`] for the local state.
+    fn large_bytes(&self, ends: Vec<i64>) -> impl Future<Output = Result<Vec<u64>, Error>>;
 
     /// Returns the first few megabytes of the applied entries in a range. Returns `None` if the log
     /// no longer has the first one.

@@ -2,8 +2,8 @@
 //!
 //! Two loops run side by side, so that a large checkpoint never delays the log. One uploads the
 //! applied entries (`log.rs`). The other checks the archive (`audit.rs`), deletes expired objects
-//! (`retention.rs`), and adds checkpoints (`checkpoint.rs`). If either finds a loss or another
-//! writer, both end, and the leader opens the archive again (`open.rs`).
+//! (`retention.rs`), and adds checkpoints (`checkpoint.rs`, `values.rs`). If either finds a loss
+//! or another writer, both end, and the leader opens the archive again (`open.rs`).
 
 mod audit;
 mod checkpoint;
@@ -11,6 +11,7 @@ mod log;
 pub(crate) mod member;
 mod open;
 mod retention;
+pub(crate) mod values;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -108,6 +109,7 @@ struct State {
     /// The objects that were found damaged. Listings still show them.
     damaged_logs: BTreeSet<LogObject>,
     damaged_checkpoints: BTreeSet<Folder>,
+    values: values::Known,
     /// The index after which the next opening uploads the log again.
     lost_after: Option<u64>,
     progress: Progress,
@@ -270,6 +272,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
                 state.lost_after = None;
                 state.damaged_logs.clear();
                 state.damaged_checkpoints.clear();
+                state.values = values::Known::default();
             }
         }
 

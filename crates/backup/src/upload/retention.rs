@@ -110,17 +110,26 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     }
 
     /// Downloads a whole checkpoint. Returns true if all of it is authentic.
-    async fn read_back(&self, folder: Folder) -> Result<bool, Error> {
+    async fn read_back(&self, folder: Folder) -> Result<bool, Interrupt> {
         if self.state.borrow().damaged_checkpoints.contains(&folder) {
             return Ok(false);
         }
 
         let archive = self.archive();
         let Some(checkpoint) = archive.get_checkpoint(folder).await? else { return Ok(false) };
-        for part in 0..checkpoint.parts() {
-            if archive.get_part(folder, &checkpoint, part).await?.is_none() {
-                return Ok(false);
+        for content in checkpoint.contents(folder) {
+            // Most value files belong to many checkpoints. The audit reads them again.
+            if self.state.borrow().values.was_read(content.folder) {
+                continue;
             }
+
+            for part in 0..content.size.parts() {
+                if archive.get_part(content, part).await?.is_none() {
+                    self.on_damaged_content(folder, content.folder).await?;
+                    return Ok(false);
+                }
+            }
+            self.state.borrow_mut().values.on_read(content.folder);
         }
         Ok(true)
     }
@@ -162,6 +171,9 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         for &folder in listing.checkpoints.iter().chain(&listing.incomplete).filter(is_earlier) {
             archive.delete_folder(folder).await?;
         }
+
+        let (rest, _) = self.list().await?;
+        self.delete_unused_values(&rest).await?;
 
         self.state.borrow_mut().damaged_checkpoints.retain(|it| base.index <= it.index);
         Ok(())

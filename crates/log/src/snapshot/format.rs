@@ -46,7 +46,7 @@ impl NameKind {
     }
 }
 
-/// The id of a snapshot or of a delta of a checkpoint. Both have the same file format.
+/// The id of a snapshot, or of a delta or a value file of a checkpoint. All have one file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
     /// The last entry that the file covers.
@@ -55,11 +55,25 @@ pub struct FileId {
     pub after: Option<u64>,
     /// The number of a delta's chain, or 0 for a snapshot. Each chain has its own revisions.
     pub chain: u8,
+    /// The last revision of a value file, or 0 for other files. Two checkpoints of one entry may
+    /// divide their values differently, and one's file must not replace the other's.
+    pub through: u64,
+}
+
+impl FileId {
+    /// The number that takes the role of the chain for a value file.
+    pub const VALUES: u8 = u8::MAX;
+
+    /// Returns the name of the complete file.
+    #[must_use]
+    pub fn name(self) -> String {
+        file_name(NameKind::Complete, self)
+    }
 }
 
 impl From<EntryId> for FileId {
     fn from(last_included: EntryId) -> Self {
-        Self { last_included, after: None, chain: 0 }
+        Self { last_included, after: None, chain: 0, through: 0 }
     }
 }
 
@@ -71,6 +85,10 @@ pub(crate) fn file_name(kind: NameKind, id: FileId) -> String {
     match (id.after, id.chain) {
         (None, _) => format!("snapshot-{index:016x}-{term:016x}{ending}"),
         (Some(after), 0) => format!("delta-{index:016x}-{term:016x}-{after:016x}{ending}"),
+        (Some(after), FileId::VALUES) => {
+            let through = id.through;
+            format!("values-{index:016x}-{term:016x}-{after:016x}-{through:016x}{ending}")
+        }
         (Some(after), chain) => {
             format!("delta-{index:016x}-{term:016x}-{after:016x}-{chain:016x}{ending}")
         }
@@ -85,10 +103,14 @@ pub(crate) fn parse_name(name: &str) -> Option<(NameKind, FileId)> {
     let index = number()?;
     let term = number()?;
     let after = number();
-    let chain = u8::try_from(number().unwrap_or(0)).ok()?;
+    let (chain, through) = if name.starts_with("values-") {
+        (FileId::VALUES, number()?)
+    } else {
+        (u8::try_from(number().unwrap_or(0)).ok()?, 0)
+    };
 
     let last_included = EntryId::new(Term::new(term), Index::new(index));
-    let id = FileId { last_included, after, chain };
+    let id = FileId { last_included, after, chain, through };
     (file_name(kind, id) == name).then_some((kind, id))
 }
 
@@ -285,6 +307,12 @@ impl Layout {
         offset.saturating_sub(self.body_start).div_ceil(CHUNK_BYTES).min(self.chunks)
     }
 
+    /// Returns the offset in the file of the body's byte at `offset`.
+    pub(crate) const fn locate(&self, offset: u64) -> u64 {
+        let headers = offset / wide(PAYLOAD_BYTES) + 1;
+        self.body_start + offset + headers * wide(CHUNK_HEADER_BYTES)
+    }
+
     /// Returns the total payload size.
     pub(crate) const fn body_bytes(&self) -> u64 {
         self.footer_start - self.body_start - self.chunks * wide(CHUNK_HEADER_BYTES)
@@ -311,7 +339,7 @@ mod tests {
     #[test]
     fn file_names_round_trip_and_other_names_are_rejected() {
         let last_included = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
-        let delta = |chain| FileId { last_included, after: Some(7), chain };
+        let delta = |chain| FileId { last_included, after: Some(7), chain, through: 0 };
         for kind in NameKind::ALL {
             for id in [last_included.into(), delta(0), delta(1), delta(u8::MAX)] {
                 assert_eq!(parse_name(&file_name(kind, id)), Some((kind, id)));

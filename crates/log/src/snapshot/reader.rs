@@ -1,8 +1,8 @@
 //! Reading snapshot files.
 //!
-//! **Invariants.** An open file has a valid header, metadata, footer and length. No byte of the
-//! body is returned before its chunk's checksum is verified. The checksums are chained, so each one
-//! also verifies the order of the chunks.
+//! **Invariants.** An open file has a valid header, metadata, footer and length. A reader returns
+//! no byte of the body before its chunk's checksum is verified. The checksums are chained, so each
+//! one also verifies the order of the chunks.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -16,7 +16,8 @@ use crate::options::Identity;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{
     CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, HEADER_BYTES, Header, HeaderError, Layout,
-    NameKind, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name, stored_checksum,
+    NameKind, PAYLOAD_BYTES, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name,
+    stored_checksum,
 };
 
 /// A complete snapshot. It stays readable after its file is removed from the directory.
@@ -139,6 +140,32 @@ impl<D: Disk> SnapshotFile<D> {
     pub fn reader(&self) -> SnapshotReader<D> {
         let chunks = Chunks::new(&self.path, self.layout, self.head.crc);
         SnapshotReader { file: Arc::clone(&self.file), footer: self.footer, chunks, at: 0 }
+    }
+
+    /// Fills `buffer` with the body's bytes at `offset`, without verifying them. It is for a body
+    /// with checksums of its own, of which a reader needs less than a chunk.
+    ///
+    /// # Errors
+    /// If the disk fails, or if the body or the file ends too early.
+    pub fn read_body_at(
+        &self,
+        mut buffer: &mut [u8],
+        mut offset: u64,
+    ) -> Result<(), SnapshotError> {
+        if self.body_bytes() < offset.saturating_add(wide(buffer.len())) {
+            let end = self.layout.footer_start;
+            return Err(SnapshotError::damaged(&self.path, end, SnapshotDamage::Truncated));
+        }
+
+        while !buffer.is_empty() {
+            let chunk_rest = PAYLOAD_BYTES - narrow(offset % wide(PAYLOAD_BYTES));
+            let (part, rest) = buffer.split_at_mut(chunk_rest.min(buffer.len()));
+            read_all(&*self.file, &self.path, part, self.layout.locate(offset))?;
+
+            offset += wide(part.len());
+            buffer = rest;
+        }
+        Ok(())
     }
 
     /// Reads and verifies the whole body.

@@ -109,6 +109,12 @@ impl Network {
         }
     }
 
+    /// Returns the disk of a member, for a test that inspects or damages its files.
+    #[must_use]
+    pub fn disk_of(&self, id: u64) -> MemDisk {
+        self.disks.get(&id).unwrap_or_else(|| self.unknown(id)).clone()
+    }
+
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
         self.disks.keys().copied()
     }
@@ -123,8 +129,7 @@ impl Network {
     }
 
     pub(crate) fn disk(&self, id: NodeId) -> Storage {
-        let disk = self.disks.get(&id.value()).unwrap_or_else(|| self.unknown(id.value()));
-        Storage::Memory(disk.clone())
+        Storage::Memory(self.disk_of(id.value()))
     }
 
     /// Returns the receiving side of a call, if `to` runs and `from` reaches it.

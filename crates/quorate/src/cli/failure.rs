@@ -12,7 +12,8 @@ pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key"
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
 pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space on it, because \
     deleting keys does not help; if the quota is exceeded, delete keys and run 'quorate compact', \
-    or raise --quota-backend-bytes; 'quorate du' shows the keys and topics that use the quota";
+    or add memory or disk space, or raise --quota-backend-bytes; 'quorate status' shows what is \
+    short, and 'quorate du' shows the keys and topics that use the quota";
 
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";

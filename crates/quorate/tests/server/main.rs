@@ -13,3 +13,4 @@ mod queue;
 mod rest;
 mod timeouts;
 mod topic_reports;
+mod values;

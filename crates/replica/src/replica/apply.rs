@@ -14,7 +14,7 @@ use crate::membership::Members;
 use crate::membership::version::Version;
 use crate::replica::Replica;
 use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
-use crate::state_machine::{RawStateMachine, WriteSnapshot};
+use crate::state_machine::{Failure, RawStateMachine, WriteSnapshot};
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,
@@ -58,7 +58,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns whether the state machine is idle although it has work.
     pub(crate) fn has_machine_work(&self) -> bool {
-        self.machine.is_some() && (self.can_apply() || self.can_back_up() || self.needs_maintenance)
+        let has_work = self.can_apply() || self.can_back_up() || self.can_adopt();
+        self.machine.is_some() && (has_work || self.needs_maintenance)
     }
 
     fn can_back_up(&self) -> bool {
@@ -71,7 +72,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
-        if let Some(task) = self.begin_restore(now).or_else(|| self.begin_capture()) {
+        // A capture describes the changes to the adopted files, so the adoption precedes it.
+        let task = self.begin_restore(now).or_else(|| self.begin_adoption());
+        if let Some(task) = task.or_else(|| self.begin_capture()) {
             return Ok(Some(task));
         }
 
@@ -100,6 +103,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub fn apply_done(&mut self, now: Instant, done: ApplyDone<M>) -> Result<(), Fatal> {
         let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
         self.retains_too_much = !is_discarded && machine.retains_too_much();
+        self.wants_checkpoint = !is_discarded && machine.wants_checkpoint();
         self.is_machine_full = !is_discarded && machine.is_full();
         self.machine = Some(machine);
         self.is_discarded = is_discarded;
@@ -124,8 +128,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
             Outcome::Restored(result) => self.on_restored(now, result)?,
+            Outcome::Failed(failure) => self.on_failed(failure)?,
         }
 
+        Ok(())
+    }
+
+    /// Handles an entry that the state machine could not apply. The member now lacks its state, and
+    /// so fetches a peer's.
+    fn on_failed(&mut self, failure: Failure) -> Result<(), Fatal> {
+        if self.raft.peers().next().is_none() {
+            return Err(Fatal::StateFailed(failure));
+        }
+
+        self.failed_index = failure.index;
+        self.effects.notices.push(Notice::StateFailed(failure));
         Ok(())
     }
 

@@ -12,7 +12,9 @@ use crate::membership::Members;
 use crate::membership::version::Version;
 use crate::proposals::Awaited;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::state_machine::{Checkpoint, Command, RawStateMachine, ReplyMode, WriteSnapshot};
+use crate::state_machine::{
+    Checkpoint, Command, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
+};
 
 /// The maximum number and total size of the entries in a short job.
 const SHORT_ENTRIES_MAX: u32 = 256;
@@ -39,6 +41,8 @@ pub(crate) enum Task<D: Disk> {
     Replay(ReadJob<D>),
     /// Captures the state for a checkpoint whose chains end at these revisions.
     Capture(Vec<u64>),
+    /// Passes the value files of the newest checkpoint to the state machine.
+    Adopt { files: Vec<ValueFile>, spares: Vec<ValueFile> },
     /// Replaces the state with a peer's checkpoint.
     Restore(StoredCheckpoint<D>, Version),
     /// Captures the whole state, which ends with this entry, for a backup.
@@ -70,6 +74,8 @@ pub(crate) enum Outcome<R> {
     Applied(Result<Applied<R>, ReadError>),
     Captured(Checkpoint),
     Restored(io::Result<()>),
+    /// An entry could not be applied, so the state was discarded.
+    Failed(Failure),
 }
 
 /// Entries that the state machine has applied.
@@ -108,12 +114,16 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
         let Self { mut machine, task, awaited, has_digest, mut is_discarded } = self;
-        let outcome = match task {
+        let mut outcome = match task {
             Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks, awaited))),
             Task::Replay(read) => {
                 Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(&stored)),
+            Task::Adopt { files, spares } => {
+                machine.adopt(files, spares);
+                Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
+            }
             Task::Backup(applied, version, BackupRequest(receive)) => {
                 receive(applied, version, machine.snapshot());
                 Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
@@ -126,6 +136,13 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
                 Outcome::Restored(result)
             }
         };
+
+        // The replies and digests of this job are lost with the state.
+        if !is_discarded && let Some(failure) = machine.failure() {
+            is_discarded = machine.discard();
+            assert!(is_discarded, "a state machine that can fail can discard its state");
+            outcome = Outcome::Failed(failure);
+        }
 
         let has_digest = has_digest || (!is_discarded && machine.digest() != 0);
         let needs_maintenance = !is_discarded && machine.maintain();

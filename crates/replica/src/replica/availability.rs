@@ -372,7 +372,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let (term, appended) = self.monitor.leader_commit;
         let appended = (term == self.raft.term()).then_some(appended);
         let read = self.reads.back().map(|read| read.index);
-        let needs_snapshot = self.snapshots.fetch.is_some() || self.install.is_some();
+        let needs_snapshot = self.snapshots.is_fetching_state() || self.install.is_some();
         let fetched = needs_snapshot.then(|| self.applied.index.next());
         [appended, read, fetched].into_iter().flatten().fold(self.raft.commit_index(), Index::max)
     }

@@ -74,8 +74,13 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     pub(crate) needs_maintenance: bool,
     /// The result of [`RawStateMachine::retains_too_much`] after the last job.
     pub(crate) retains_too_much: bool,
-    /// True if a restore failed after the state machine had discarded its state.
+    /// The result of [`RawStateMachine::wants_checkpoint`] after the last job.
+    pub(crate) wants_checkpoint: bool,
+    /// True if the state machine has discarded its state, after which a restore or an entry failed.
     pub(crate) is_discarded: bool,
+    /// The last entry that the state machine has failed to apply. Readers may have seen all earlier
+    /// ones, so the state that replaces it must not be older.
+    pub(crate) failed_index: Index,
     /// The backups that wait for the state machine.
     backups: VecDeque<apply_job::BackupRequest>,
     /// The peer's checkpoint that is being installed.
@@ -171,7 +176,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             is_machine_full: false,
             needs_maintenance: false,
             retains_too_much: false,
+            wants_checkpoint: false,
             is_discarded: false,
+            failed_index: Index::ZERO,
             backups: VecDeque::new(),
             install: None,
             reading_for: BTreeSet::new(),

@@ -60,6 +60,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         self.maybe_take_snapshot(now);
         self.poll_verification(now);
+        self.poll_repair(now);
         if self.snapshots.is_requested {
             self.poll_machine(now, is_blocking)?;
         }

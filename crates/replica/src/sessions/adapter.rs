@@ -8,7 +8,7 @@ use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::membership::version::Version;
 use crate::state_machine::{
-    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
 
 /// A state machine that applies each client request once. See [the module](super).
@@ -82,12 +82,40 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
             // Build the reply even if no client waits here: a retry may reach this member later.
             let inner = Command { body, reply_mode: ReplyMode::Reply, ..*command };
             machine.apply(std::slice::from_ref(&inner), replies);
-            let reply = replies.pop().expect("the state machine returns every requested reply");
+            let reply = replies.pop();
             assert!(replies.is_empty(), "one reply to one command");
-            reply
+
+            let has_reply_or_failure = reply.is_some() || machine.failure().is_some();
+            assert!(has_reply_or_failure, "the state machine returns every requested reply");
+            Attempt(reply)
         };
 
-        self.table.apply_once(command, header, &command.body[begin..], apply)
+        let result = self.table.apply_once(command, header, &command.body[begin..], apply)?;
+        result.map(|attempt| attempt.0).transpose()
+    }
+}
+
+/// The reply to a session command, unless the state machine has [failed](RawStateMachine::failure).
+/// The table is then discarded together with that state.
+struct Attempt<R>(Option<R>);
+
+impl<R: SavedReply> SavedReply for Attempt<R> {
+    fn saved_len(&self) -> usize {
+        self.0.as_ref().map_or(0, R::saved_len)
+    }
+
+    fn save(&self, out: &mut Vec<u8>) {
+        if let Some(reply) = &self.0 {
+            reply.save(out);
+        }
+    }
+
+    fn load(bytes: &[u8]) -> Option<Self> {
+        R::load(bytes).map(|reply| Self(Some(reply)))
+    }
+
+    fn is_final(&self) -> bool {
+        self.0.as_ref().is_some_and(R::is_final)
     }
 }
 
@@ -105,6 +133,12 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
 
             self.apply_plain(&commands[run..position], replies);
             run = position + 1;
+
+            // A saved reply would take the position of one that the failed command lacks.
+            if self.machine.failure().is_some() {
+                return;
+            }
+
             match opened {
                 Envelope::Unwrapped => {}
                 Envelope::Plain { begin } => {
@@ -155,21 +189,34 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     }
 
     fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
-        let Checkpoint { head, chains } = self.machine.checkpoint(stored);
-        Checkpoint { head: self.table.followed_by(head), chains }
+        let checkpoint = self.machine.checkpoint(stored);
+        Checkpoint { head: self.table.followed_by(checkpoint.head), ..checkpoint }
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.machine.wants_checkpoint()
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        self.machine.adopt(files, spares);
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.machine.failure()
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.restore_checkpoint(Vec::new(), from)
+        self.restore_checkpoint(Vec::new(), Vec::new(), from)
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
         let table = SessionTable::read(from, self.table.limits())?;
-        self.machine.restore_checkpoint(chains, from)?;
+        self.machine.restore_checkpoint(chains, values, from)?;
         self.table = table;
         Ok(())
     }

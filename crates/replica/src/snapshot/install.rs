@@ -138,6 +138,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.checks.on_snapshot();
         if self.snapshots.last_included().index < last_included.index {
             self.snapshots.set_newest(checkpoint);
+        } else if self.snapshots.last_included() == last_included {
+            self.snapshots.replace_newest(checkpoint);
         }
 
         self.effects.notices.push(Notice::Installed { last_included });

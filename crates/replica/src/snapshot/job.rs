@@ -11,7 +11,7 @@ use quorate_log::{
 use quorate_raft::{EntryId, Index, NodeId};
 
 use crate::message::SnapshotChunk;
-use crate::snapshot::fetch::assembly::{Assembly, Fetched};
+use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose};
 use crate::snapshot::stored::prune_checkpoints;
 use crate::snapshot::verify::STEP_BYTES;
 use crate::snapshot::write::{CheckpointWrite, Written};
@@ -51,8 +51,8 @@ pub enum SnapshotJob<D: Disk> {
     Finish {
         /// The data directory.
         disk: D,
-        /// True if local deltas may replace those of the peer.
-        reuses: bool,
+        /// The files that are needed, and the local ones that may replace them.
+        purpose: Purpose,
         /// The completely received file.
         part: SnapshotDownload<D>,
         /// The identity to verify the file against.
@@ -175,8 +175,8 @@ impl<D: Disk> SnapshotJob<D> {
                 let written = part.write_at(offset, &bytes);
                 SnapshotDone::PartWritten(written.map(|_| part))
             }
-            Self::Finish { disk, reuses, part, identity } => {
-                SnapshotDone::Finished(Assembly::begin(disk, identity, part, reuses))
+            Self::Finish { disk, purpose, part, identity } => {
+                SnapshotDone::Finished(Assembly::begin(disk, identity, part, purpose))
             }
             Self::FinishDelta { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
             Self::Read { file, to, chunk, bytes_max } => {

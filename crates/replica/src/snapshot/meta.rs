@@ -10,6 +10,7 @@
 //! 7. The number of deltas in chain 0 (32 bits).
 //! 8. For each of them: the index, the term, both revisions and the file's size (64 bits each).
 //! 9. For each delta of a later chain, up to the end: the chain (8 bits), then the same fields.
+//!    The value files come last, as chain 255.
 //!
 //! No release moves the first three fields, so that every release can read the cluster version.
 
@@ -40,7 +41,9 @@ pub(crate) struct DeltaInfo {
 
 impl DeltaInfo {
     pub(crate) fn id(&self) -> FileId {
-        FileId { last_included: self.last_included, after: Some(self.after), chain: self.chain }
+        let Self { chain, last_included, after, .. } = *self;
+        let through = if chain == FileId::VALUES { self.through } else { 0 };
+        FileId { last_included, after: Some(after), chain, through }
     }
 
     /// Returns whether the delta contains the revision of `chain` that follows `revision`.

@@ -3,13 +3,16 @@
 //! **Invariants.** The last two snapshots are kept, together with all entries after the older one.
 //! If a file that only the newer one uses is damaged, recovery replays the log from the older one.
 //! The next snapshot is postponed while a peer needs the older snapshot or the entries after it. A
-//! limit on the log size bounds this delay.
+//! limit on the log size bounds this delay. A snapshot that flushes values cannot wait, so the
+//! older ones are *held* for the peer instead, within the same limit.
 
 pub(crate) mod fetch;
 pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod meta;
+pub(crate) mod repair;
 pub(crate) mod stored;
+pub(crate) mod values;
 pub(crate) mod verify;
 pub(crate) mod write;
 
@@ -18,8 +21,9 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{Disk, Identity, is_full};
-use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState};
+use quorate_codec::ValueFileBody;
+use quorate_log::{Disk, FileId, Identity, is_full};
+use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState, Term};
 
 use crate::effects::Notice;
 use crate::message::{Body, SnapshotChunk};
@@ -30,9 +34,11 @@ use crate::snapshot::fetch::Fetch;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
+use crate::snapshot::repair::ValueRepair;
 use crate::snapshot::stored::{Chains, Deltas, StoredCheckpoint};
+use crate::snapshot::values::{ValueFiles, handles};
 use crate::snapshot::verify::Verification;
-use crate::snapshot::write::{CheckpointWrite, PendingChain, Stage, Written};
+use crate::snapshot::write::{CheckpointWrite, Destination, Written};
 use crate::state_machine::{Checkpoint, RawStateMachine};
 
 /// The number of election timeouts after which a peer that makes no progress no longer delays a
@@ -125,6 +131,13 @@ pub(crate) struct Snapshots<D: Disk> {
     newest: Option<Retained<D>>,
     /// The previous snapshot. The log still has all entries after it.
     older: Option<Retained<D>>,
+    /// Even older snapshots that a peer still needs, oldest first. The log continues them too.
+    held: Vec<Retained<D>>,
+    /// The index up to which the log may be compacted once no snapshot is held.
+    held_cut: Index,
+    /// True until the state machine has received the value files of the newest snapshot.
+    needs_adoption: bool,
+    repair: ValueRepair<D>,
     /// The bytes of entries applied by this incarnation.
     applied_bytes: u64,
     /// The value of `applied_bytes` when the latest snapshot was started.
@@ -178,6 +191,10 @@ impl<D: Disk> Snapshots<D> {
             policy,
             newest: newest.map(|one| Retained::new(one, 0)),
             older: older.map(|one| Retained::new(one, 0)),
+            held: Vec::new(),
+            held_cut: Index::ZERO,
+            needs_adoption: false,
+            repair: ValueRepair::new(election_timeout),
             applied_bytes: 0,
             taken_bytes: 0,
             apply_time: Duration::ZERO,
@@ -203,6 +220,28 @@ impl<D: Disk> Snapshots<D> {
     /// Returns the last entry of the newest snapshot.
     pub(crate) fn last_included(&self) -> EntryId {
         self.newest.as_ref().map_or(EntryId::ZERO, |kept| kept.checkpoint.last_included())
+    }
+
+    /// Returns whether a peer's snapshot is being fetched, to replace this member's state.
+    pub(crate) fn is_fetching_state(&self) -> bool {
+        self.fetch.as_ref().is_some_and(|fetch| !fetch.is_repair())
+    }
+
+    /// Returns all snapshots, oldest first.
+    fn retained(&self) -> impl Iterator<Item = &Retained<D>> {
+        self.held.iter().chain(&self.older).chain(&self.newest)
+    }
+
+    /// Returns the value files of the newest snapshot that are known to be damaged.
+    fn damaged_value_files(&self) -> ValueFiles<D> {
+        let files = self.newest.iter().flat_map(|kept| &kept.checkpoint.values);
+        files.filter(|file| file.is_damaged()).cloned().collect()
+    }
+
+    /// Returns the value files of all snapshots that are known to be damaged.
+    fn retained_damage(&self) -> Vec<FileId> {
+        let files = self.retained().flat_map(|kept| &kept.checkpoint.values);
+        files.filter(|file| file.is_damaged()).map(|file| file.info.id()).collect()
     }
 
     /// Records that `bytes` of entries were applied, up to `index`.
@@ -275,14 +314,15 @@ impl<D: Disk> Snapshots<D> {
 
     /// Returns whether the log may grow further for a peer that needs it.
     fn may_grow_for_peers(&self) -> bool {
-        let oldest = self.older.as_ref().map_or(0, |kept| kept.taken_bytes);
+        let oldest = self.held.first().or(self.older.as_ref()).map_or(0, |kept| kept.taken_bytes);
         self.applied_bytes - oldest < self.long_interval().saturating_mul(HELD_INTERVALS)
     }
 
-    /// Returns whether a peer has recently requested a part of the older snapshot, which the next
+    /// Returns whether a peer has recently requested a part of an older snapshot, which the next
     /// snapshot would remove.
     fn is_older_fetched(&self, now: Instant, silence_max: Duration) -> bool {
-        let requested_at = self.older.as_ref().and_then(|kept| kept.requested_at);
+        let older = self.held.iter().chain(&self.older);
+        let requested_at = older.filter_map(|kept| kept.requested_at).max();
         requested_at.is_some_and(|requested_at| now < requested_at.after(silence_max))
     }
 
@@ -305,14 +345,29 @@ impl<D: Disk> Snapshots<D> {
 
     /// Makes `checkpoint` the newest snapshot.
     pub(crate) fn set_newest(&mut self, checkpoint: StoredCheckpoint<D>) {
-        self.older = self.newest.replace(Retained::new(checkpoint, self.taken_bytes));
+        self.held.clear();
+        self.older = self.newest.take();
+        self.replace_newest(checkpoint);
+    }
+
+    /// Works like [`Self::set_newest`], but keeps all earlier snapshots.
+    fn push_newest(&mut self, checkpoint: StoredCheckpoint<D>) {
+        self.held.extend(std::mem::replace(&mut self.older, self.newest.take()));
+        self.replace_newest(checkpoint);
+    }
+
+    /// Exchanges the newest snapshot for one at the same entry, whose file has replaced its file.
+    fn replace_newest(&mut self, checkpoint: StoredCheckpoint<D>) {
+        self.needs_adoption |= !checkpoint.values.is_empty();
+        self.newest = Some(Retained::new(checkpoint, self.taken_bytes));
         self.prune();
     }
 
-    /// Schedules the removal of all snapshots except the last two, and of unused deltas.
+    /// Schedules the removal of all snapshots that are not retained, and of unused deltas.
     pub(crate) fn prune(&mut self) {
-        let older = self.older.as_ref().map(|kept| kept.checkpoint.last_included());
-        self.prune_before = Some(older.unwrap_or(EntryId::ZERO));
+        let oldest = self.held.first().or(self.older.as_ref());
+        let keep = oldest.map_or(EntryId::ZERO, |kept| kept.checkpoint.last_included());
+        self.prune_before = Some(keep);
     }
 
     /// Restarts the snapshot interval after a received snapshot was installed.
@@ -366,33 +421,40 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let applied = self.applied;
         let snapshots = &mut self.snapshots;
-        let is_current =
-            applied.index <= snapshots.last_included().index && !snapshots.needs_repair();
+        let needs_repair = snapshots.needs_repair() || snapshots.repair.needs_checkpoint;
+        let is_current = applied.index <= snapshots.last_included().index && !needs_repair;
         if snapshots.writing.is_some() || is_current {
             return None;
         }
 
         snapshots.writing = Some(snapshots.cut(applied.index));
+        snapshots.repair.needs_checkpoint = false;
         snapshots.on_taken();
         Some(Task::Capture(self.chains().iter().map(Deltas::revision).collect()))
     }
 
-    /// Starts to write a captured state.
-    pub(crate) fn on_captured(&mut self, Checkpoint { head, chains }: Checkpoint) {
-        let reuses = self.snapshots.reuses && !self.snapshots.needs_repair();
-        let previous = self.snapshots.newest.as_ref().filter(|_| reuses);
+    /// Returns whether the state machine lacks the value files of the newest checkpoint.
+    pub(crate) fn can_adopt(&self) -> bool {
+        // A running checkpoint has planned its rewrites for the files that the state machine has.
+        self.snapshots.needs_adoption && self.snapshots.writing.is_none() && !self.lacks_state()
+    }
 
-        // A chain without a history is not listed again, so its deltas are pruned.
-        let mut pending = VecDeque::new();
-        for (number, history) in chains.into_iter().enumerate() {
-            let Some(history) = history else { continue };
-            let chain = u8::try_from(number).expect("a checkpoint has at most 256 chains");
-            let deltas =
-                previous.map_or(Deltas(Vec::new()), |kept| kept.checkpoint.chains.get(chain));
-            pending.push_back(PendingChain { chain, deltas, history });
+    /// Returns the task that passes those files to the state machine.
+    pub(crate) fn begin_adoption(&mut self) -> Option<Task<D>> {
+        if !self.can_adopt() {
+            return None;
         }
 
         let snapshots = &mut self.snapshots;
+        snapshots.needs_adoption = false;
+        let spares = handles(&std::mem::take(&mut snapshots.repair.spares));
+        Some(Task::Adopt { files: handles(&snapshots.newest.as_ref()?.checkpoint.values), spares })
+    }
+
+    /// Starts to write a captured state.
+    pub(crate) fn on_captured(&mut self, checkpoint: Checkpoint) {
+        let snapshots = &mut self.snapshots;
+
         // Deltas can stay for a long time, and only the state in memory can repair them.
         let is_old = |verified| snapshots.long_interval() <= snapshots.applied_bytes - verified;
         let verifies = snapshots.verified_bytes.is_none_or(is_old);
@@ -400,34 +462,54 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             snapshots.verified_bytes = Some(snapshots.applied_bytes);
         }
 
-        let meta = Meta {
-            membership: self.membership.clone(),
-            applied_proposals: self.applied_proposals.clone(),
-            deltas: Vec::new(),
-        };
-        self.effects.snapshot_jobs.push(SnapshotJob::Write(Box::new(CheckpointWrite {
-            head,
+        let previous = snapshots.newest.as_ref().map(|kept| &kept.checkpoint);
+        let reusable = previous.filter(|_| snapshots.reuses && !snapshots.needs_repair());
+        let destination = Destination {
             disk: snapshots.disk.clone(),
             identity: snapshots.identity,
             policy: snapshots.policy,
             last_included: self.applied,
-            meta,
-            pending,
-            chain: 0,
-            deltas: Deltas(Vec::new()),
-            finished: Chains(Vec::new()),
+            meta: Meta {
+                membership: self.membership.clone(),
+                applied_proposals: self.applied_proposals.clone(),
+                deltas: Vec::new(),
+            },
+            chains: reusable.map_or(Chains(Vec::new()), |previous| previous.chains.clone()),
             verifies,
-            damage: None,
-            stage: Stage::NextChain,
-        })));
+            values: previous.map(|previous| previous.values.clone()).unwrap_or_default(),
+        };
+
+        let write = CheckpointWrite::new(checkpoint, destination);
+        self.effects.snapshot_jobs.push(SnapshotJob::Write(Box::new(write)));
     }
 
     pub(crate) fn maybe_take_snapshot(&mut self, now: Instant) {
+        self.maybe_release_held(now);
         self.snapshots.update_age(now);
         let snapshots = &self.snapshots;
-        if snapshots.is_due() && !(snapshots.may_grow_for_peers() && self.is_log_needed(now)) {
+
+        let has_new_entries = snapshots.last_included().index < self.applied.index;
+        let is_urgent = self.wants_checkpoint && snapshots.writing.is_none() && has_new_entries;
+        if is_urgent || (snapshots.is_due() && !self.must_wait_for_peers(now)) {
             self.take_snapshot();
         }
+    }
+
+    /// Removes the held snapshots and their log once no peer needs them. An idle member would
+    /// otherwise keep both until its next snapshot.
+    fn maybe_release_held(&mut self, now: Instant) {
+        if self.snapshots.held.is_empty() || self.must_wait_for_peers(now) {
+            return;
+        }
+
+        self.snapshots.held.clear();
+        self.snapshots.prune();
+        self.compact(self.snapshots.held_cut.min(self.raft.status().durable_index));
+    }
+
+    /// Returns whether the older snapshots and the log after them must stay for now.
+    fn must_wait_for_peers(&self, now: Instant) -> bool {
+        self.snapshots.may_grow_for_peers() && self.is_log_needed(now)
     }
 
     /// Returns whether a peer needs the older snapshot or the entries between the two snapshots.
@@ -466,15 +548,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             && !snapshots.is_pruning
             && let Some(keep) = snapshots.prune_before.take()
         {
-            let retained = snapshots.newest.iter().chain(&snapshots.older);
-            let in_use = retained.flat_map(|kept| &kept.checkpoint.chains.0);
+            let listed = snapshots.retained().flat_map(|kept| kept.checkpoint.infos());
+            let in_use = listed.map(|info| info.id()).collect();
             snapshots.is_pruning = true;
             snapshots.jobs.push_back(SnapshotJob::Prune {
                 disk: snapshots.disk.clone(),
                 keep,
                 identity: snapshots.identity,
                 before: snapshots.writing.map(|_| snapshots.last_included().index),
-                in_use: in_use.map(|delta| delta.info.id()).collect(),
+                in_use,
             });
         }
 
@@ -489,7 +571,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Handles the result of a job from [`crate::Effects::snapshot_jobs`].
     pub fn snapshot_done(&mut self, now: Instant, done: SnapshotDone<D>) {
         match done {
-            SnapshotDone::Written(written) => return self.on_written(written),
+            SnapshotDone::Written(written) => return self.on_written(now, written),
             SnapshotDone::Begun(part) => self.on_begun(now, part),
             SnapshotDone::PartWritten(part) => self.on_part_written(now, part),
             SnapshotDone::Finished(file) => self.on_received(now, file),
@@ -507,9 +589,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.snapshots.is_job_running = false;
     }
 
-    fn on_written(&mut self, written: io::Result<Written<D>>) {
+    fn on_written(&mut self, now: Instant, written: io::Result<Written<D>>) {
         let cut = self.snapshots.writing.take().expect("a snapshot is being written");
-        let Written { checkpoint, damage } = match written {
+        let Written { checkpoint, damage, rewrite_error } = match written {
             Ok(written) => written,
             Err(error) => {
                 // The snapshot is retried after another interval.
@@ -523,18 +605,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         self.snapshots.reuses = true;
         self.effects.notices.extend(damage.map(|error| Notice::DeltaReplaced { error }));
+        self.effects.notices.extend(rewrite_error.map(|error| Notice::NotRewritten { error }));
 
         let last_included = checkpoint.last_included();
         let bytes = checkpoint.bytes();
-        let new = checkpoint.chains.0.iter().filter(|it| it.info.last_included == last_included);
-        let written =
-            checkpoint.file.file_bytes() + new.map(|it| it.file.body_bytes()).sum::<u64>();
+        let new = checkpoint.files().skip(1).filter(|file| file.last_included() == last_included);
+        let written = checkpoint.file.file_bytes() + new.map(|file| file.body_bytes()).sum::<u64>();
         self.effects.notices.push(Notice::Taken { last_included, bytes, written });
 
         if last_included == self.snapshots.last_included() {
             // This repair has replaced the snapshot file, so the older snapshot and the log stay.
-            self.snapshots.newest = Some(Retained::new(checkpoint, self.snapshots.taken_bytes));
-            return self.snapshots.prune();
+            return self.snapshots.replace_newest(checkpoint);
         }
         if last_included.index < self.snapshots.last_included().index {
             // A newer snapshot was installed in the meantime.
@@ -543,6 +624,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(self.snapshots.last_included().index);
+        if !checkpoint.values.is_empty() && self.must_wait_for_peers(now) {
+            self.snapshots.held_cut = cut;
+            return self.snapshots.push_newest(checkpoint);
+        }
+
         self.snapshots.set_newest(checkpoint);
         // A leader may have applied entries that it has not persisted yet.
         let cut = cut.min(self.raft.status().durable_index);
@@ -572,18 +658,28 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return self.take_snapshot();
         }
 
+        // A peer that repairs its files names the index that it needs, without a term.
+        let is_missing = self.snapshots.last_included().index < last_included.index;
+        if last_included.term == Term::ZERO
+            && is_missing
+            && last_included.index <= self.applied.index
+        {
+            self.take_snapshot();
+        }
+
         let snapshots = &mut self.snapshots;
-        let (kept, (delta, offset)) = match &mut snapshots.older {
-            Some(older) if older.checkpoint.last_included() == last_included => {
-                (older, (delta, offset))
-            }
-            Some(_) | None => {
+        let mut older = snapshots.held.iter_mut().chain(&mut snapshots.older);
+        let requested = older.find(|kept| kept.checkpoint.last_included() == last_included);
+        let (kept, (delta, offset)) = match requested {
+            Some(older) => (older, (delta, offset)),
+            None => {
                 let Some(newest) = &mut snapshots.newest else { return };
                 let is_same = newest.checkpoint.last_included() == last_included;
                 (newest, if is_same { (delta, offset) } else { (0, 0) })
             }
         };
-        if snapshots.verification.is_damaged(&kept.checkpoint) {
+        let has_damaged_values = kept.checkpoint.has_damaged_values(delta);
+        if has_damaged_values || snapshots.verification.is_damaged(&kept.checkpoint) {
             return self.send(from, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
         }
 

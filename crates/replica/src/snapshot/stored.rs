@@ -5,10 +5,12 @@
 //! removed only after the last snapshot file that lists it. A repair may replace it atomically with
 //! a delta of the same revisions.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 
 use lz4_flex::frame::FrameDecoder;
+use quorate_codec::ValueFileBody;
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDamage, SnapshotError, SnapshotFile, prune, prune_deltas,
     snapshots,
@@ -16,24 +18,26 @@ use quorate_log::{
 use quorate_raft::{EntryId, Index};
 
 use crate::snapshot::meta::{DeltaInfo, Meta};
+use crate::snapshot::values::{StoredValueFile, ValueFiles, handles};
 use crate::state_machine::{DeltaReader, RawStateMachine};
 
-/// A durable snapshot file with its deltas.
+/// A durable snapshot file with its deltas and its value files.
 #[derive(Clone, Debug)]
 pub struct StoredCheckpoint<D: Disk> {
     pub(crate) file: Arc<SnapshotFile<D>>,
     pub(crate) chains: Chains<D>,
+    pub(crate) values: ValueFiles<D>,
 }
 
 impl<D: Disk> From<SnapshotFile<D>> for StoredCheckpoint<D> {
     /// Returns a checkpoint without deltas.
     fn from(file: SnapshotFile<D>) -> Self {
-        Self { file: Arc::new(file), chains: Chains(Vec::new()) }
+        Self { file: Arc::new(file), chains: Chains(Vec::new()), values: Vec::new() }
     }
 }
 
 impl<D: Disk> StoredCheckpoint<D> {
-    /// Opens the deltas that `file` lists.
+    /// Opens the deltas and the value files that `file` lists.
     ///
     /// # Errors
     /// Fails if a delta is missing, or if its header or footer is damaged.
@@ -42,8 +46,31 @@ impl<D: Disk> StoredCheckpoint<D> {
         identity: Identity,
         file: SnapshotFile<D>,
     ) -> Result<Self, SnapshotError> {
-        let deltas = listed(&file).into_iter().map(|one| Delta::open(disk, identity, one.id()));
-        Ok(Self { file: Arc::new(file), chains: Chains(deltas.collect::<Result<_, _>>()?) })
+        Self::open_sharing(disk, identity, file, &[])
+    }
+
+    /// Works like [`Self::open`], but shares the value files that are `already_open`.
+    pub(crate) fn open_sharing(
+        disk: &D,
+        identity: Identity,
+        file: SnapshotFile<D>,
+        already_open: &[Arc<StoredValueFile<D>>],
+    ) -> Result<Self, SnapshotError> {
+        let mut chains = Chains(Vec::new());
+        let mut values = Vec::new();
+
+        for info in listed(&file) {
+            if info.chain != FileId::VALUES {
+                chains.0.push(Delta::open(disk, identity, info.id())?);
+                continue;
+            }
+
+            let shared = already_open.iter().find(|open| open.info == info).cloned();
+            values
+                .push(shared.unwrap_or_else(|| StoredValueFile::open(disk, identity, info).into()));
+        }
+
+        Ok(Self { file: Arc::new(file), chains, values })
     }
 
     /// Returns the last entry that the checkpoint includes.
@@ -52,9 +79,35 @@ impl<D: Disk> StoredCheckpoint<D> {
         self.file.last_included()
     }
 
-    /// Returns the snapshot file, followed by the deltas.
+    /// Returns the snapshot file, followed by the deltas and by the value files that are open.
     pub fn files(&self) -> impl Iterator<Item = &Arc<SnapshotFile<D>>> {
-        [&self.file].into_iter().chain(self.chains.0.iter().map(|delta| &delta.file))
+        self.listed_files().flatten()
+    }
+
+    /// Returns whether a listed value file could not be opened.
+    #[must_use]
+    pub fn lacks_value_files(&self) -> bool {
+        self.values.iter().any(|values| values.file.is_none())
+    }
+
+    /// Returns the deltas and the value files as the snapshot file lists them.
+    pub(crate) fn infos(&self) -> impl Iterator<Item = DeltaInfo> {
+        let deltas = self.chains.0.iter().map(|delta| delta.info);
+        deltas.chain(self.values.iter().map(|values| values.info))
+    }
+
+    /// Returns the value file whose content is `file`.
+    pub(crate) fn value_file(&self, file: &Arc<SnapshotFile<D>>) -> Option<&StoredValueFile<D>> {
+        let is_own = |own: &Arc<SnapshotFile<D>>| Arc::ptr_eq(own, file);
+        let found = self.values.iter().find(|values| values.file.as_ref().is_some_and(is_own));
+        found.map(Arc::as_ref)
+    }
+
+    /// Works like [`Self::files`], but has a `None` for each value file that is not open.
+    fn listed_files(&self) -> impl Iterator<Item = Option<&Arc<SnapshotFile<D>>>> {
+        let deltas = self.chains.0.iter().map(|delta| Some(&delta.file));
+        let values = self.values.iter().map(|values| values.file.as_ref());
+        [Some(&self.file)].into_iter().chain(deltas).chain(values)
     }
 
     /// Returns whether `file` is one of this checkpoint's open files.
@@ -64,17 +117,26 @@ impl<D: Disk> StoredCheckpoint<D> {
 
     /// Returns the size of all files.
     pub(crate) fn bytes(&self) -> u64 {
-        self.file.file_bytes() + self.chains.0.iter().map(|it| it.file.body_bytes()).sum::<u64>()
+        self.file.file_bytes() + self.files().skip(1).map(|file| file.body_bytes()).sum::<u64>()
     }
 
-    /// Returns a delta by its number, which starts at 1, or the snapshot file for 0.
-    pub(crate) fn numbered_file(&self, delta: u32) -> Option<&Arc<SnapshotFile<D>>> {
-        self.files().nth(usize::try_from(delta).ok()?)
+    /// Returns a listed file by its number, which starts at 1, or the snapshot file for 0.
+    pub(crate) fn numbered_file(&self, number: u32) -> Option<&Arc<SnapshotFile<D>>> {
+        self.listed_files().nth(usize::try_from(number).ok()?)?
+    }
+
+    /// Returns whether the listed file with this number is a value file with known damage.
+    pub(crate) fn has_damaged_values(&self, number: u32) -> bool {
+        let first_number = 1 + self.chains.0.len();
+        let position = usize::try_from(number).ok().and_then(|it| it.checked_sub(first_number));
+        position
+            .and_then(|position| self.values.get(position))
+            .is_some_and(|file| file.is_damaged())
     }
 
     pub(crate) fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {
         let chains = self.chains.split().iter().map(Deltas::readers).collect();
-        machine.restore_checkpoint(chains, &mut self.file.reader())
+        machine.restore_checkpoint(chains, handles(&self.values), &mut self.file.reader())
     }
 }
 
@@ -191,7 +253,11 @@ impl<D: Disk> Delta<D> {
     }
 
     pub(crate) fn open(disk: &D, identity: Identity, id: FileId) -> Result<Self, SnapshotError> {
-        let file = SnapshotFile::open_id(disk, identity, id)?;
+        Self::new(disk, id, SnapshotFile::open_id(disk, identity, id)?)
+    }
+
+    /// Interprets the metadata of the open file that has this id.
+    pub(crate) fn new(disk: &D, id: FileId, file: SnapshotFile<D>) -> Result<Self, SnapshotError> {
         let (Some(after), Ok(through)) = (id.after, file.meta().try_into()) else {
             return Err(invalid_meta(disk, &file));
         };
@@ -204,6 +270,9 @@ impl<D: Disk> Delta<D> {
             through,
             file_bytes: file.file_bytes(),
         };
+        if info.id() != id {
+            return Err(invalid_meta(disk, &file));
+        }
         Ok(Self { info, file: Arc::new(file) })
     }
 }
@@ -225,14 +294,17 @@ pub(crate) fn prune_checkpoints<D: Disk>(
     identity: Identity,
     keep: EntryId,
     before: Option<Index>,
-    mut in_use: Vec<FileId>,
+    in_use: Vec<FileId>,
 ) -> io::Result<()> {
     prune(disk, keep)?;
+
+    // A large store has thousands of value files, so a search through a list would be slow.
+    let mut in_use: BTreeSet<_> = in_use.into_iter().map(FileId::name).collect();
     for file in snapshots(disk, identity)?.into_iter().filter_map(|found| found.file.ok()) {
-        in_use.extend(listed(&file).iter().map(DeltaInfo::id));
+        in_use.extend(listed(&file).iter().map(|info| info.id().name()));
     }
 
     prune_deltas(disk, |id| {
-        before.is_none_or(|before| id.last_included.index < before) && !in_use.contains(&id)
+        before.is_none_or(|before| id.last_included.index < before) && !in_use.contains(&id.name())
     })
 }

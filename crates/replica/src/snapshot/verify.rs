@@ -4,12 +4,14 @@
 //! checkpoint on a timer, in paced steps.
 //!
 //! **Invariants**
-//! - A checkpoint with known damage is never sent, and none of its deltas is reused.
+//! - A checkpoint with known damage is never sent, and none of its deltas is reused. Damage in a
+//!   value file concerns only that file (`repair.rs`).
 //! - A repair needs no new entry, so it also works while nothing can be committed.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, SnapshotError, SnapshotFile};
 use quorate_raft::Instant;
 
@@ -131,9 +133,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Records that a file is damaged or unreadable, unless it is obsolete or already known.
     pub(crate) fn on_damage(&mut self, file: &Arc<SnapshotFile<D>>, error: SnapshotError) {
-        let Snapshots { verification, newest, older, .. } = &mut self.snapshots;
+        let values = self.snapshots.retained().find_map(|kept| kept.checkpoint.value_file(file));
+        if let Some(values) = values {
+            return values.mark_damaged(&error.to_string());
+        }
+
+        let Snapshots { verification, newest, older, held, .. } = &mut self.snapshots;
         let is_retained = |file: &Weak<SnapshotFile<D>>| {
-            newest.iter().chain(older.iter()).any(|kept| kept.checkpoint.has_file(file))
+            let mut retained = held.iter().chain(older.iter()).chain(newest.iter());
+            retained.any(|kept| kept.checkpoint.has_file(file))
         };
 
         let file = Arc::downgrade(file);

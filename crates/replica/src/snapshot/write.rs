@@ -1,4 +1,5 @@
-//! Writes a checkpoint in bounded steps: the new deltas of each chain, and then the snapshot file.
+//! Writes a checkpoint in bounded steps: the new deltas of each chain, the new value files, and
+//! then the snapshot file.
 //!
 //! The same rules apply to each chain, and no chain influences another one.
 //!
@@ -7,12 +8,13 @@
 //! replaces those before the compacted revision. Later history is not rewritten, because the next
 //! compaction will delete it. If that is not enough, or a delta is damaged, all are replaced.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::EntryId;
 
@@ -20,7 +22,10 @@ use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::{Chains, Delta, Deltas, StoredCheckpoint};
-use crate::state_machine::{Base, DeltaReader, History, WriteSnapshot};
+use crate::snapshot::values::{StoredValueFile, ValueFiles};
+use crate::state_machine::{
+    Base, Checkpoint, DeltaReader, History, NewValueFile, NewValueFiles, WriteSnapshot,
+};
 
 /// A checkpoint that is being written.
 pub struct CheckpointWrite<D: Disk> {
@@ -43,7 +48,29 @@ pub struct CheckpointWrite<D: Disk> {
     pub(crate) verifies: bool,
     /// The damage that was found in a delta of the previous checkpoint.
     pub(crate) damage: Option<SnapshotError>,
+    /// The value files of the previous checkpoint, which become those of the new one.
+    values: ValueFiles<D>,
+    /// The value files that are not begun yet.
+    new_values: Option<NewValueFiles>,
+    /// The error of the last value file that failed without failing the checkpoint.
+    rewrite_error: Option<io::Error>,
     pub(crate) stage: Stage<D>,
+}
+
+/// The member and the entry for which a checkpoint is written.
+pub(crate) struct Destination<D: Disk> {
+    pub(crate) disk: D,
+    pub(crate) identity: Identity,
+    pub(crate) policy: SnapshotPolicy,
+    pub(crate) last_included: EntryId,
+    /// The metadata, still without the deltas.
+    pub(crate) meta: Meta,
+    /// The deltas that may be reused.
+    pub(crate) chains: Chains<D>,
+    /// True if the checksums of those deltas are verified.
+    pub(crate) verifies: bool,
+    /// The value files that the state machine has adopted.
+    pub(crate) values: ValueFiles<D>,
 }
 
 /// A chain that a checkpoint has yet to write.
@@ -60,8 +87,19 @@ pub(crate) enum Stage<D: Disk> {
     Check(usize, History),
     /// Writes the next part of the new delta.
     Delta(Box<DeltaWrite<D>>),
-    /// Begins the next chain. After the last one, only the snapshot file remains.
+    /// Begins the next chain, or else the value files.
     NextChain,
+    /// Begins the next value file. After the last one, only the snapshot file remains.
+    NextValueFile,
+    /// Writes the next part of a value file.
+    ValueFile(Box<ValueFileWrite<D>>),
+}
+
+/// A value file that is being written. The state machine compresses it.
+pub(crate) struct ValueFileWrite<D: Disk> {
+    id: FileId,
+    from: NewValueFile,
+    to: SnapshotWriter<D>,
 }
 
 /// A delta that is being written.
@@ -82,16 +120,54 @@ pub struct Written<D: Disk> {
     pub(crate) checkpoint: StoredCheckpoint<D>,
     /// The damage in an old delta, which the checkpoint has replaced.
     pub(crate) damage: Option<SnapshotError>,
+    /// The reason why a value file was not rewritten.
+    pub(crate) rewrite_error: Option<io::Error>,
 }
 
 impl<D: Disk> CheckpointWrite<D> {
+    pub(crate) fn new(Checkpoint { head, chains, values }: Checkpoint, to: Destination<D>) -> Self {
+        // A chain without a history is not listed again, so its deltas are pruned.
+        let mut pending = VecDeque::new();
+        for (number, history) in chains.into_iter().enumerate() {
+            let Some(history) = history else { continue };
+            let chain = u8::try_from(number).ok().filter(|chain| *chain != FileId::VALUES);
+            let chain = chain.expect("a checkpoint has at most 255 chains");
+            pending.push_back(PendingChain { chain, deltas: to.chains.get(chain), history });
+        }
+
+        Self {
+            head,
+            disk: to.disk,
+            identity: to.identity,
+            policy: to.policy,
+            last_included: to.last_included,
+            meta: to.meta,
+            pending,
+            chain: 0,
+            deltas: Deltas(Vec::new()),
+            finished: Chains(Vec::new()),
+            verifies: to.verifies,
+            damage: None,
+            values: if values.is_some() { to.values } else { Vec::new() },
+            new_values: values,
+            rewrite_error: None,
+            stage: Stage::NextChain,
+        }
+    }
+
+    /// Returns whether the job is currently writing a value file.
+    #[must_use]
+    pub fn is_writing_values(&self) -> bool {
+        matches!(self.stage, Stage::ValueFile(_))
+    }
+
     /// Returns whether the job is currently merging deltas.
     #[must_use]
     pub fn is_merging(&self) -> bool {
         matches!(&self.stage, Stage::Delta(delta) if delta.is_merge)
     }
 
-    /// Does one step of the work on deltas. Returns false if only [`Self::finish`] remains.
+    /// Does one step of the work. Returns false if only [`Self::finish`] remains.
     pub(crate) fn step(&mut self) -> io::Result<bool> {
         match std::mem::replace(&mut self.stage, Stage::NextChain) {
             Stage::Check(at, history) if at < self.deltas.0.len() => {
@@ -113,6 +189,12 @@ impl<D: Disk> CheckpointWrite<D> {
                 }
             }
             Stage::NextChain => return self.next_chain(),
+            Stage::NextValueFile => return self.next_value_file(),
+            Stage::ValueFile(write) => {
+                let through = write.from.through;
+                let result = self.write_value_part(write);
+                self.tolerate_rewrite(through, result)?;
+            }
         }
 
         Ok(true)
@@ -122,13 +204,77 @@ impl<D: Disk> CheckpointWrite<D> {
     fn next_chain(&mut self) -> io::Result<bool> {
         self.finished.0.append(&mut self.deltas.0);
         let Some(PendingChain { chain, deltas, history }) = self.pending.pop_front() else {
-            return Ok(false);
+            self.find_removed_values()?;
+            return self.next_value_file();
         };
 
         self.chain = chain;
         self.deltas = deltas;
         self.stage = Stage::Check(0, history);
         self.step()
+    }
+
+    /// Marks the value files that are open, but no longer in the directory. A repair copies them.
+    fn find_removed_values(&self) -> io::Result<()> {
+        if self.values.is_empty() {
+            return Ok(());
+        }
+
+        let names: BTreeSet<_> = self.disk.list()?.into_iter().collect();
+        for file in self.values.iter().filter(|file| !names.contains(&file.info.id().name())) {
+            file.mark_damaged("it was removed from the directory");
+        }
+        Ok(())
+    }
+
+    /// Begins the next value file. Returns false after the last one.
+    fn next_value_file(&mut self) -> io::Result<bool> {
+        let Some(from) = self.new_values.as_mut().and_then(Iterator::next) else {
+            // The iterator holds a view of the state.
+            self.new_values = None;
+            return Ok(false);
+        };
+        self.stage = Stage::NextValueFile;
+
+        let NewValueFile { after, through, .. } = from;
+        let last_included = self.last_included;
+        let id = FileId { last_included, after: Some(after), chain: FileId::VALUES, through };
+
+        let created = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes());
+        let result =
+            created.map(|to| self.stage = Stage::ValueFile(ValueFileWrite { id, from, to }.into()));
+        self.tolerate_rewrite(through, result)?;
+        Ok(true)
+    }
+
+    /// Writes one part of a value file. After the last one, that file replaces those in its range.
+    fn write_value_part(&mut self, mut write: Box<ValueFileWrite<D>>) -> io::Result<()> {
+        self.stage = Stage::NextValueFile;
+
+        let part_bytes = self.policy.part_bytes as u64;
+        let count = io::copy(&mut write.from.body.by_ref().take(part_bytes), &mut write.to)?;
+        if count == part_bytes {
+            self.stage = Stage::ValueFile(write);
+            return Ok(());
+        }
+
+        let ValueFileWrite { id, from: NewValueFile { after, through, .. }, to } = *write;
+        let written = StoredValueFile::from(Delta::new(&self.disk, id, to.finish()?)?);
+
+        let first = self.values.partition_point(|file| file.info.through <= after);
+        let end = self.values.partition_point(|file| file.info.through <= through);
+        self.values.splice(first..end, [Arc::new(written)]);
+        Ok(())
+    }
+
+    /// Ignores the failure of a value file that ends at `through`, if existing files cover it.
+    fn tolerate_rewrite(&mut self, through: u64, result: io::Result<()>) -> io::Result<()> {
+        let is_rewrite = self.values.last().is_some_and(|last| through <= last.info.through);
+        if is_rewrite && let Err(error) = result {
+            self.rewrite_error = Some(error);
+            return Ok(());
+        }
+        result
     }
 
     /// Opens a delta again, because an open file would hide that it was deleted.
@@ -164,8 +310,8 @@ impl<D: Disk> CheckpointWrite<D> {
     }
 
     fn create(&self, after: u64, through: u64, from: DeltaReader) -> io::Result<DeltaWrite<D>> {
-        let id =
-            FileId { last_included: self.last_included, after: Some(after), chain: self.chain };
+        let Self { last_included, chain, .. } = *self;
+        let id = FileId { last_included, after: Some(after), chain, through: 0 };
         let file = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes())?;
         let to =
             FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), file);
@@ -216,11 +362,14 @@ impl<D: Disk> CheckpointWrite<D> {
 
     /// Writes the snapshot file, which completes the checkpoint.
     pub(crate) fn finish(self) -> io::Result<Written<D>> {
-        let meta = Meta { deltas: self.finished.infos(), ..self.meta }.encode();
+        let mut deltas = self.finished.infos();
+        deltas.extend(self.values.iter().map(|file| file.info));
+
+        let meta = Meta { deltas, ..self.meta }.encode();
         let file =
             Arc::new(write(&self.disk, self.identity, self.last_included, &meta, self.head)?);
-        let checkpoint = StoredCheckpoint { file, chains: self.finished };
-        Ok(Written { checkpoint, damage: self.damage })
+        let checkpoint = StoredCheckpoint { file, chains: self.finished, values: self.values };
+        Ok(Written { checkpoint, damage: self.damage, rewrite_error: self.rewrite_error })
     }
 }
 

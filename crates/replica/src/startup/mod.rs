@@ -34,14 +34,14 @@ use crate::membership::history::MembershipHistory;
 use crate::membership::version::{Version, Versions};
 use crate::proposals::dedup::AppliedProposals;
 use crate::replica::{Parts, Replica};
-use crate::snapshot::Snapshots;
-use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
-use crate::snapshot::stored::StoredCheckpoint;
+use crate::snapshot::stored::{Chains, StoredCheckpoint};
+use crate::snapshot::write::{CheckpointWrite, Destination};
+use crate::snapshot::{SnapshotPolicy, Snapshots};
 use crate::startup::contested::{CONTESTED, Contest};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
-use crate::state_machine::{RawStateMachine, WriteSnapshot};
+use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
 
 /// The contents of a data directory.
 struct Found<D: Disk> {
@@ -294,6 +294,9 @@ impl<D: Disk> LogOpener<'_, D> {
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
                     machine.set_version(meta.membership.1.version);
+
+                    let values = &checkpoint.values;
+                    let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, values);
                     let older = found.find_map(|found| found.file.and_then(open).ok());
                     return Some(StartSnapshot {
                         last_included,
@@ -408,6 +411,22 @@ pub fn bootstrap<D: Disk>(
     last_included: EntryId,
     body: WriteSnapshot,
 ) -> Result<(), OpenError> {
+    let checkpoint = Checkpoint { head: body, chains: Vec::new(), values: None };
+    bootstrap_checkpoint(disk, identity, options, members, (last_included, checkpoint))
+}
+
+/// Works like [`bootstrap`], for a state with chains or value files. The `checkpoint` must have
+/// been captured without any stored revisions.
+///
+/// # Errors
+/// Fails like [`bootstrap`].
+pub fn bootstrap_checkpoint<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    options: Options,
+    members: Members,
+    (last_included, checkpoint): (EntryId, Checkpoint),
+) -> Result<(), OpenError> {
     let (mut log, recovered) = Log::open(disk.clone(), identity, options)?;
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
@@ -418,7 +437,20 @@ pub fn bootstrap<D: Disk>(
         applied_proposals: AppliedProposals::default(),
         deltas: Vec::new(),
     };
-    write(disk, identity, last_included, &meta.encode(), body)?;
+    let destination = Destination {
+        disk: disk.clone(),
+        identity,
+        policy: SnapshotPolicy::default(),
+        last_included,
+        meta,
+        chains: Chains(Vec::new()),
+        verifies: false,
+        values: Vec::new(),
+    };
+
+    let mut write = CheckpointWrite::new(checkpoint, destination);
+    while write.step()? {}
+    write.finish()?;
 
     let mut recovered = recovered;
     reset_log(&mut log, &mut recovered, last_included)?;

@@ -3,7 +3,7 @@
 //! The state is that of the newest usable checkpoint, followed by the readable entries of the log.
 //! No data is changed, so the directory remains available for a better attempt.
 
-use quorate_log::{Block, Disk, EntryKind, FoundSnapshot, Identity, Salvage, snapshots};
+use quorate_log::{Block, Disk, Entry, EntryKind, FoundSnapshot, Identity, Salvage, snapshots};
 use quorate_raft::{EntryId, Index};
 
 use crate::effects::OpenError;
@@ -74,8 +74,10 @@ pub fn salvage<D: Disk, M: RawStateMachine>(
             Ok(blocks) => salvaged.apply(blocks, machine, supported)?,
             Err(error) => {
                 salvaged.loss = Some(error.to_string());
-                break;
             }
+        }
+        if salvaged.loss.is_some() {
+            break;
         }
     }
 
@@ -127,18 +129,28 @@ impl Salvaged {
         machine: &mut impl RawStateMachine,
         supported: Version,
     ) -> Result<(), OpenError> {
-        for entry in blocks.iter().flat_map(Block::entries) {
-            if entry.kind == EntryKind::Membership {
-                let index = entry.id.index;
-                self.members =
-                    Members::decode(&entry.body).ok_or(OpenError::Membership { index })?;
-                supported.check(self.members.version)?;
-            }
-            self.last = entry.id;
+        let entries: Vec<_> = blocks.iter().flat_map(Block::entries).collect();
+        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Membership) {
+            let members = Members::decode(&entry.body);
+            supported
+                .check(members.ok_or(OpenError::Membership { index: entry.id.index })?.version)?;
         }
 
         apply(machine, blocks, Awaited::NONE);
         while machine.maintain() {}
+
+        // The state machine has ignored the entries from its failure on.
+        let failure = machine.failure();
+        let is_applied =
+            |entry: &&Entry| failure.as_ref().is_none_or(|it| entry.id.index < it.index);
+        for entry in entries.iter().take_while(is_applied) {
+            if entry.kind == EntryKind::Membership {
+                self.members = Members::decode(&entry.body).expect("it was decoded before");
+            }
+            self.last = entry.id;
+        }
+
+        self.loss = failure.map(|failure| failure.cause);
         Ok(())
     }
 

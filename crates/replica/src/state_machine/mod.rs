@@ -9,7 +9,7 @@ use std::fmt;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-pub use quorate_codec::ReplyMode;
+pub use quorate_codec::{NewValueFile, NewValueFiles, ReplyMode, ValueFile, ValueFileBody};
 use quorate_raft::{Index, Term};
 
 use crate::membership::version::Version;
@@ -122,23 +122,45 @@ pub trait RawStateMachine {
     /// changes, implement this method and [`Self::restore_checkpoint`]
     /// (docs/internals/snapshots.md).
     fn checkpoint(&mut self, _stored: &[u64]) -> Checkpoint {
-        Checkpoint { head: self.snapshot(), chains: Vec::new() }
+        Checkpoint { head: self.snapshot(), chains: Vec::new(), values: None }
+    }
+
+    /// Returns whether the next checkpoint must not wait, because only it frees memory.
+    fn wants_checkpoint(&self) -> bool {
+        false
+    }
+
+    /// Receives the value files of the newest checkpoint, before the next one is captured. Their
+    /// values may now leave the memory. This method may block on the disk.
+    ///
+    /// `spares` are a peer's files for the revisions of a damaged one. The next checkpoint should
+    /// replace that file with their help, but must verify each value.
+    fn adopt(&mut self, _files: Vec<ValueFile>, _spares: Vec<ValueFile>) {}
+
+    /// Returns the failure if a command could not be applied, because a value file is damaged. The
+    /// state machine must then ignore all later commands, and must be able to
+    /// [discard](Self::discard) its state. The replica then fetches a peer's state, or stops if it
+    /// has no peer.
+    fn failure(&self) -> Option<Failure> {
+        None
     }
 
     /// Replaces the whole state with a checkpoint. `chains` ends with the last chain that has
     /// deltas. Without any, `head` is the output of [`Self::snapshot`].
     ///
     /// A chain's deltas cover all its revisions, oldest first. They may come from different
-    /// members, and may overlap. None was written after the checkpoint's last entry.
+    /// members, and may overlap. None was written after the checkpoint's last entry. All this holds
+    /// for the `values` too. Any of those may be damaged, which must not fail the restore.
     ///
     /// # Errors
     /// Fails like [`Self::restore`].
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if !chains.is_empty() {
+        if !chains.is_empty() || !values.is_empty() {
             let reason = "the snapshot has deltas, but the state machine cannot restore them";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
@@ -158,8 +180,20 @@ pub struct Checkpoint {
     /// The part of the state that every checkpoint writes in full.
     pub head: WriteSnapshot,
     /// The parts of the state that are stored in deltas, by the number of their chain. A part that
-    /// does not exist at this entry is `None`, or lies beyond the end. At most 256 are allowed.
+    /// does not exist at this entry is `None`, or lies beyond the end. At most 255 are allowed.
     pub chains: Vec<Option<History>>,
+    /// The changes to the value files that the state machine has [adopted](RawStateMachine::adopt),
+    /// or `None` if it uses none. If a file only replaces others and fails, those remain.
+    pub values: Option<NewValueFiles>,
+}
+
+/// A command that a state machine could not apply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The index of its entry.
+    pub index: Index,
+    /// A description of the damage, for the operator.
+    pub cause: String,
 }
 
 /// A part of a captured state that is stored in one chain of deltas.

@@ -200,12 +200,17 @@ impl ChunkReader {
 
         // The number of pairs is unknown before the read, so the charge begins with the maximum.
         let pairs_max = CHUNK_BYTES / Reader::PAIR_BYTES + 1;
-        self.delivery.reserve(bytes_of_pairs(pairs_max)).await;
-
         let reader = self.member.data.reader.clone();
+        let value_bytes_max = if reader.has_files() { CHUNK_BYTES } else { 0 };
+        self.delivery.reserve(bytes_of_pairs(pairs_max) + value_bytes_max).await;
+
         let read = move |reader: &Reader| cursor.clone().read(reader, CHUNK_BYTES);
-        let (mut chunk, rest) = self.member.read_long(self.owner, reader, read).await??;
-        self.delivery.shrink_to(chunk.kvs.capacity() * PAIR_BYTES + FLIGHT_BYTES);
+        let (unloaded, rest) = self.member.read_long(self.owner, reader, read).await??;
+
+        // Only the last value of a chunk can exceed the charge.
+        let list_bytes = unloaded.peek().kvs.capacity() * PAIR_BYTES;
+        self.delivery.shrink_to(list_bytes + unloaded.bytes() + FLIGHT_BYTES);
+        let mut chunk = self.member.load(self.owner, self.delivery.clone(), unloaded).await??;
 
         // Only the last chunk has a header.
         if rest.is_none() {

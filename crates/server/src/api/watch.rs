@@ -10,7 +10,7 @@ use quorate_store::{Events, Notification};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::common::Error;
-use crate::member::watches::{Created, Revoked, Watch};
+use crate::member::watches::{Created, Failure, Revoked, Watch};
 use crate::member::{Call, LocalMember};
 
 /// The id in a response that belongs to no watcher.
@@ -77,10 +77,15 @@ impl<O: Outbox> Watchers<O> {
         Ok(Self { outbox, watch: Watch::new(call), postponed: None, progress: None })
     }
 
-    /// Returns whether an ended watcher is unreported. Until it is, only [`Self::poll_next`] may
-    /// be called, so that no new watcher reuses its id.
-    pub(crate) fn has_revoked(&self) -> bool {
-        self.watch.has_revoked()
+    /// Returns whether a response is outstanding. Only [`Self::poll_next`] may then be called. A
+    /// new watcher must not reuse the id of an ended one, and no progress may overtake any events.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.watch.has_revoked() || self.is_loading()
+    }
+
+    /// Returns whether events wait for their values, which the stream's charge covers.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.watch.is_loading()
     }
 
     /// Waits until the previous request is handled. It must precede [`Self::on_request`].
@@ -126,17 +131,18 @@ impl<O: Outbox> Watchers<O> {
         context.waker().wake_by_ref();
     }
 
-    /// Waits for the next notification, and queues its response.
-    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    /// Waits for the next notification, and queues its response. An error ends the stream.
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         match ready!(self.watch.poll_next(context)) {
             Ok(notification) => self.notify(notification),
-            Err(Revoked { id, denial }) => {
+            Err(Failure::Stream(error)) => return Poll::Ready(Err(error)),
+            Err(Failure::Revoked(Revoked { id, denial })) => {
                 let response = self.cancellation(id, cancel_reason(denial));
                 self.outbox.push(response);
             }
         }
 
-        Poll::Ready(())
+        Poll::Ready(Ok(()))
     }
 
     /// Returns the reason why the caller may not create a watcher.

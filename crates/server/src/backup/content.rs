@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_node::Storage;
 use quorate_replica::{Deltas, Version};
 use quorate_state::ServerState;
-use quorate_state::snapshot::{self, Contents, Head};
+use quorate_state::snapshot::{self, Contents, Head, Keys};
 use quorate_store::Delta;
 
 /// A consistent snapshot of the store, the topics and the users.
@@ -27,7 +27,7 @@ pub struct Content {
 impl Content {
     /// Captures the state without copying it.
     pub fn of(state: &ServerState) -> Self {
-        let store = state.store().snapshot();
+        let store = state.store_snapshot();
         let topics = state.topics().snapshot();
 
         Self {
@@ -50,7 +50,7 @@ impl Content {
         let deltas = self.deltas.as_ref().filter(|deltas| self.can_copy(deltas));
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
-        let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
+        let keys = Keys::after_deltas(&self.store, copies, stored);
 
         // The empty parts belong to the old cluster.
         Head {
@@ -65,7 +65,7 @@ impl Content {
             contents: Contents::InSection,
             proposers: None,
         }
-        .write(out, copies, keys)
+        .write(out, keys)
     }
 
     /// Returns whether the deltas are intact and free of compacted versions. A backup must not
@@ -94,6 +94,9 @@ impl Content {
 
     /// Returns the approximate encoded size.
     pub(crate) fn bytes_estimate(&self) -> u64 {
-        self.store.bytes_estimate().saturating_add(self.topics.bytes_estimate() + self.auth.usage())
+        let large = self.store.view().status().large;
+        let file_bytes = if self.store.omits_values() { large.bytes } else { 0 };
+        let store_bytes = self.store.bytes_estimate() + file_bytes;
+        store_bytes.saturating_add(self.topics.bytes_estimate() + self.auth.usage())
     }
 }

@@ -13,15 +13,16 @@ use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
 use quorate_replica::Version;
-use quorate_state::snapshot;
+use quorate_state::snapshot::{self, Files};
 use quorate_state::tasks::Usage;
 use quorate_store::{Estimate, Store};
 
 use super::checksum::Hashing;
 use super::error::{BackupError, Problem};
+use super::etcd::Keys;
 use super::{
-    BUFFER_BYTES, BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, etcd, load_store,
-    padding,
+    BUFFER_BYTES, BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, Scratch, etcd,
+    load_store, padding,
 };
 
 /// The first bytes of a snapshot file.
@@ -68,9 +69,24 @@ impl Backup {
     /// # Errors
     /// Fails if the file is unreadable, not a backup, truncated, damaged, or from another version.
     pub fn load(path: &Path, check: HashCheck) -> Result<Self, BackupError> {
-        let file =
-            File::open(path).map_err(|error| BackupError::new(path, Problem::Read(error)))?;
-        Self::read(path, file, check)
+        Self::load_with(path, check, &Scratch::near(path), |file, _| file)
+    }
+
+    /// Works like [`load`](Self::load), but reads through the result of `wrap`, for example to show
+    /// the progress. `wrap` receives the open file and its length.
+    ///
+    /// # Errors
+    /// Fails like [`load`](Self::load).
+    pub fn load_with<R: Read + Seek>(
+        path: &Path,
+        check: HashCheck,
+        scratch: &Scratch,
+        wrap: impl FnOnce(File, u64) -> R,
+    ) -> Result<Self, BackupError> {
+        let unreadable = |error| BackupError::new(path, Problem::Read(error));
+        let file = File::open(path).map_err(unreadable)?;
+        let bytes = file.metadata().map_err(unreadable)?.len();
+        Self::read(path, wrap(file, bytes), check, scratch)
     }
 
     /// Reads a backup from any source. `path` is used only as its name.
@@ -81,8 +97,9 @@ impl Backup {
         path: &Path,
         file: impl Read + Seek,
         check: HashCheck,
+        scratch: &Scratch,
     ) -> Result<Self, BackupError> {
-        Self::read_any(file, check).map_err(|problem| BackupError::new(path, problem))
+        Self::read_any(file, check, scratch).map_err(|problem| BackupError::new(path, problem))
     }
 
     /// Measures a snapshot of etcd without loading its keys and leases, which the returned backup
@@ -92,7 +109,7 @@ impl Backup {
     /// Fails like [`load`](Self::load), but does not detect a gap in the history of one key.
     pub fn estimate(path: &Path, file: File) -> Result<(Self, Estimate), BackupError> {
         let mut estimate = Estimate::default();
-        let backup = etcd::read_with(file, HashCheck::Verify, Some(&mut estimate))
+        let backup = etcd::read(file, HashCheck::Verify, Keys::Measure(&mut estimate))
             .map_err(|problem| BackupError::new(path, problem))?;
 
         // So far, the estimate covers only the store. The quota also counts the topics, the users,
@@ -106,22 +123,26 @@ impl Backup {
     }
 
     /// Recognizes the format by the first bytes of the file, and reads it.
-    fn read_any(mut file: impl Read + Seek, check: HashCheck) -> Result<Self, Problem> {
+    fn read_any(
+        mut file: impl Read + Seek,
+        check: HashCheck,
+        scratch: &Scratch,
+    ) -> Result<Self, Problem> {
         let mut head = Vec::new();
         file.rewind()?;
         file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
 
         if head.starts_with(MAGIC) {
-            Self::read_native(file)
+            Self::read_native(file, scratch)
         } else if etcd::is_database(&head) {
-            etcd::read(file, check)
+            etcd::read(file, check, Keys::Load(scratch))
         } else {
             Err(Problem::NotABackup)
         }
     }
 
     /// Reads a backup in quorate's own format, and verifies its version, metadata and checksum.
-    fn read_native(mut file: impl Read + Seek) -> Result<Self, Problem> {
+    fn read_native(mut file: impl Read + Seek, scratch: &Scratch) -> Result<Self, Problem> {
         let Lengths { backup_bytes, snapshot_bytes } = Lengths::read(&mut file)?;
         let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, file));
         let mut source = SnapshotSource::open(hashing, "the backup", snapshot_bytes)
@@ -133,15 +154,19 @@ impl Backup {
         let version = supported_version(&meta)?;
 
         // Unlike a checkpoint, a backup contains its deltas, so it needs no other files.
-        let chains = Vec::new();
-        let loaded =
-            snapshot::read(&mut source, chains, load_store).map_err(Problem::of_content)?;
+        let mut store = scratch.store();
+        let loaded = snapshot::read(&mut source, Files::default(), &store, load_store)
+            .map_err(Problem::of_content)?;
 
-        let mut store = Store::new();
         let mut topics = Topics::new();
         store.replace(loaded.store);
         topics.replace(loaded.topics);
         check_metadata(&meta, &store, &topics)?;
+
+        // A checksum covers the files, so only a faulty writer can have left one without a table.
+        if 0 < store.reader().files_status().damaged_files {
+            return Err(Problem::content("a section with values is invalid"));
+        }
 
         // The restored cluster has the backup's version, so members of that release may join it.
         snapshot::check_version(&topics.snapshot(), version).map_err(Problem::content)?;

@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - Writing uses little memory and never blocks the state machine.
+//! - Loading needs the memory of a member. The large values wait in a temporary file.
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
@@ -19,6 +20,7 @@ mod parallel;
 mod restore;
 pub(crate) mod restored;
 mod salvage;
+mod scratch;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -31,6 +33,7 @@ pub(crate) use parallel::load_store;
 pub use quorate_store::Estimate;
 pub use restore::{RestoreError, RestoreOptions, restore_member};
 pub use salvage::{Salvage, SalvageError};
+pub use scratch::Scratch;
 pub use write::{BackupInfo, write};
 
 /// The name and version of the program that writes the backup.

@@ -6,7 +6,7 @@ use std::thread;
 
 use quorate_replica::DeltaReader;
 use quorate_state::snapshot::ReadError;
-use quorate_store::Delta;
+use quorate_store::{Delta, Values};
 
 /// The number of batches by which a delta's decoder may be ahead of the merge.
 const BATCHES_AHEAD: usize = 2;
@@ -16,6 +16,7 @@ const BATCHES_AHEAD: usize = 2;
 pub(crate) fn load_store(
     deltas: Vec<DeltaReader>,
     last: &mut dyn Read,
+    values: Values,
 ) -> Result<quorate_store::Loaded, ReadError> {
     thread::scope(|scope| {
         let mut decoded = Vec::new();
@@ -36,6 +37,6 @@ pub(crate) fn load_store(
             decoded.push(delta);
         }
 
-        Ok(quorate_store::load(decoded, last)?)
+        Ok(quorate_store::load(decoded, last, values)?)
     })
 }

@@ -17,7 +17,7 @@ use quorate_log::{Identity, Options, RealDisk};
 use quorate_node::{Peer, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::{Members, RawStateMachine, Version, WriteSnapshot};
+use quorate_replica::{Checkpoint, Members, RawStateMachine, Version, bootstrap_checkpoint};
 use quorate_state::{Attributes, RELEASE_WITH_BUMP, REVISION_BUMP, ServerState};
 use quorate_store::{AdvanceError, Status};
 
@@ -131,7 +131,7 @@ pub(super) fn write_member(
     mut backup: Backup,
     options: &RestoreOptions,
     checks_settings: bool,
-    bootstrap: impl FnOnce(&RealDisk, Identity, Members, WriteSnapshot) -> io::Result<()>,
+    bootstrap: impl FnOnce(&RealDisk, Identity, Members, Checkpoint) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
     let RestoreOptions { name, cluster, data_dir, .. } = options;
     let member = cluster.require(name)?;
@@ -155,17 +155,17 @@ pub(super) fn write_member(
 
     // Founders that have restored different states refuse each other.
     let version = backup.version;
-    let machine = state_machine(backup, cluster, awaits_bump);
+    let mut machine = state_machine(backup, cluster, awaits_bump);
     let fingerprint = [machine.digest(), status.revision.cast_unsigned()];
     let members = founders(cluster, version).restored(fingerprint);
 
-    let body = machine.snapshot();
+    let state = first_checkpoint(&mut machine);
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
 
     // The files are written to a staging directory, so a failure leaves no partial member.
     let write_files = |staging: &Path| {
-        bootstrap(&RealDisk::at(staging)?, identity, members, body)?;
+        bootstrap(&RealDisk::at(staging)?, identity, members, state)?;
         if checks_settings {
             restored.write(staging)?;
         }
@@ -204,6 +204,14 @@ fn state_machine(backup: Backup, cluster: &Cluster, awaits_bump: bool) -> Server
         machine.await_bump();
     }
     machine
+}
+
+/// Captures the restored state in the format of its cluster version.
+fn first_checkpoint(machine: &mut ServerState) -> Checkpoint {
+    if machine.has_value_files() {
+        return machine.checkpoint(&[]);
+    }
+    Checkpoint { head: machine.snapshot(), chains: Vec::new(), values: None }
 }
 
 /// Returns the attributes of members that have not published any yet. They hold only the names.
@@ -260,8 +268,8 @@ pub(super) fn bootstrap(
     disk: &RealDisk,
     identity: Identity,
     members: Members,
-    body: WriteSnapshot,
+    state: Checkpoint,
 ) -> io::Result<()> {
-    quorate_replica::bootstrap(disk, identity, Options::default(), members, POINT, body)
+    bootstrap_checkpoint(disk, identity, Options::default(), members, (POINT, state))
         .map_err(io::Error::other)
 }

@@ -3,14 +3,15 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use quorate_log::RealDisk;
-use quorate_proto::etcdserverpb::Member;
+use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, Member, RangeRequest};
 use quorate_raft::NodeId;
 use quorate_replica::{OpenError, Salvaged};
 use quorate_state::ServerState;
-use quorate_store::Status;
+use quorate_store::{LostValue, Status, View};
 
-use super::{BackupInfo, Content, load_store, write};
+use super::{BackupInfo, Content, Scratch, write};
 use crate::common::data_dir::files;
 
 /// The reason why a directory yields no backup.
@@ -38,8 +39,10 @@ pub enum SalvageError {
 /// The state that a stopped member's directory still has.
 #[derive(Debug)]
 pub struct Salvage {
-    state: ServerState,
+    content: Content,
     salvaged: Salvaged,
+    /// The keys that the backup lacks, or `None` if all values were readable.
+    lost_keys: Option<Vec<Bytes>>,
 }
 
 impl Salvage {
@@ -57,9 +60,9 @@ impl Salvage {
         let disk =
             RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
 
-        let mut state = ServerState::default().with_loader(load_store);
+        let mut state = Scratch::default().state();
         match quorate_replica::salvage(&disk, &mut state, quorate_state::RELEASE) {
-            Ok(salvaged) => Ok(Self { state, salvaged }),
+            Ok(salvaged) => Ok(Self::without_lost_values(state, salvaged)),
             Err(OpenError::Log(quorate_log::OpenError::Locked { .. })) => {
                 Err(SalvageError::Running(data_dir.to_owned()))
             }
@@ -67,15 +70,51 @@ impl Salvage {
         }
     }
 
+    /// Deletes the keys whose current values are unreadable. If any value is, even an old one, the
+    /// history is compacted, because it cannot have a hole.
+    fn without_lost_values(state: ServerState, salvaged: Salvaged) -> Self {
+        let lost = state.store().reader().view().find_lost_values();
+        let whole = Content::of(&state);
+        if lost.is_empty() {
+            return Self { content: whole, salvaged, lost_keys: None };
+        }
+
+        let (mut store, ..) = state.into_data();
+        let current = lost.into_iter().filter(|lost| is_current(whole.store.view(), lost));
+        let lost_keys: Vec<_> = current.map(|lost| lost.key).collect();
+        for key in &lost_keys {
+            let deletion = DeleteRangeRequest { key: key.clone(), ..Default::default() };
+            store.delete_range_within(&deletion, 0);
+        }
+
+        // This fails only if the history is already compacted that far.
+        let compaction = CompactionRequest { revision: store.status().revision, physical: false };
+        store.compact(compaction).ok();
+
+        let content = Content { store: store.snapshot().omitting_values(), ..whole };
+        Self { content, salvaged, lost_keys: Some(lost_keys) }
+    }
+
     /// Returns the revision and the size of the store.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.state.store().status()
+        self.content.store.view().status()
     }
 
     /// Describes the writes that the directory has lost, or returns `None` if it is complete.
     #[must_use]
     pub fn missing(&self) -> Option<String> {
+        let parts: Vec<_> =
+            self.missing_writes().into_iter().chain(self.missing_values()).collect();
+        (!parts.is_empty()).then(|| parts.join(". It also lacks "))
+    }
+
+    fn missing_values(&self) -> Option<String> {
+        let count = self.lost_keys.as_ref()?.len();
+        Some(format!("{count} keys and the history, because a file with values is damaged"))
+    }
+
+    fn missing_writes(&self) -> Option<String> {
         let Salvaged { last, last_index_seen, loss, .. } = &self.salvaged;
         let loss = loss.as_ref()?;
         let revision = self.status().revision;
@@ -96,11 +135,15 @@ impl Salvage {
             skipped.iter().map(|reason| format!("skipped a checkpoint: {reason}")).collect();
 
         if loss.is_some() {
-            let state = if self.state.auth().view().is_enabled() { "enabled" } else { "DISABLED" };
+            let state = if self.content.auth.is_enabled() { "enabled" } else { "DISABLED" };
             warnings.push(format!(
                 "later changes of users, roles and passwords are lost too; access control is \
                  {state} in this backup"
             ));
+        }
+
+        for key in self.lost_keys.iter().flatten() {
+            warnings.push(format!("the value of the key '{}' is lost", key.escape_ascii()));
         }
 
         let has_other_voters = 1 < members.membership.incoming.len();
@@ -137,6 +180,13 @@ impl Salvage {
     /// # Errors
     /// Fails if a write fails.
     pub fn write<W: Write>(&self, out: W) -> io::Result<W> {
-        write(&Content::of(&self.state), self.info(), out)
+        write(&self.content, self.info(), out)
     }
+}
+
+/// Returns whether a lost value is the current one of its key.
+fn is_current(view: &View, lost: &LostValue) -> bool {
+    let request = RangeRequest { key: lost.key.clone(), keys_only: true, ..Default::default() };
+    let found = view.range(&request).unwrap_or_default();
+    found.kvs.iter().any(|pair| pair.mod_revision == lost.revision)
 }

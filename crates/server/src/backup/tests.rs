@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::{Proposal, Rules, Topics};
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
-use quorate_replica::{Command, RawStateMachine, Release, Version, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, RawStateMachine, Release, Version, WriteSnapshot};
 use quorate_state::{Entry, ServerState, snapshot};
 use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;
@@ -332,15 +332,20 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         options.data_dir = directory.path().join("missing/parent").join(name);
         let member = options.cluster.member(name).unwrap().id;
         let staging = options.data_dir.join(PARTIAL);
+        let mut chains = Vec::new();
 
         let status =
             write_member(load_valid(&path), &options, true, |_, identity, members, body| {
+                for history in body.chains.into_iter().flatten() {
+                    chains.push(vec![(history.encode)(Vec::new(), 0)?]);
+                }
+
                 assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
                 let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
                 assert_eq!(members.membership, Membership::of_voters(ids));
                 assert_eq!(members.contexts.len(), 2, "each member has its URLs");
                 assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
-                bootstrap(staging.join("state"))(body)
+                bootstrap(staging.join("state"))(body.head)
             });
 
         let status = status.unwrap();
@@ -351,7 +356,7 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         // A member's state machine must be able to read the restored state.
         let mut machine = ServerState::default();
         let body = fs::read(files(&options.data_dir).join("state")).unwrap();
-        machine.restore(&mut &body[..]).unwrap();
+        machine.restore_checkpoint(chains, Vec::new(), &mut &body[..]).unwrap();
         assert_eq!(machine.topics().state_hash(), topics().state_hash());
         digests.push(machine.digest());
     }
@@ -369,7 +374,8 @@ fn a_directory_that_exists_stays_the_same_one() {
     let inode = fs::metadata(&options.data_dir).unwrap().ino();
 
     let data_dir = options.data_dir.clone();
-    let write = |_: &_, _, _, body| bootstrap(data_dir.join(PARTIAL).join("state"))(body);
+    let write =
+        |_: &_, _, _, body: Checkpoint| bootstrap(data_dir.join(PARTIAL).join("state"))(body.head);
     write_member(load_valid(&path), &options, true, write).unwrap();
 
     assert_eq!(fs::metadata(&options.data_dir).unwrap().ino(), inode);
@@ -438,7 +444,12 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
 
 #[test]
 fn a_backup_with_the_earlier_section_of_keys_is_refused() {
-    let error = snapshot::read(&mut &b"quorsec\n\x04keys\x01\0\0\0"[..], vec![], super::load_store);
+    let error = snapshot::read(
+        &mut &b"quorsec\n\x04keys\x01\0\0\0"[..],
+        Default::default(),
+        &Store::new(),
+        super::load_store,
+    );
     let error = Problem::of_content(error.unwrap_err());
     assert!(matches!(error, Problem::Incompatible { version: 1 }), "{error:?}");
 }
@@ -450,7 +461,7 @@ fn a_backup_has_no_alarms() {
         index: Index::new(1),
         term: Term::new(1),
         incarnation: 1,
-        body: Entry::new(RaiseAlarm { member: 1, quota: 1 }).encode(),
+        body: Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: None }).encode(),
         reply_mode: ReplyMode::NoReply,
     };
     state.apply(&[command], &mut Vec::new());
@@ -458,6 +469,8 @@ fn a_backup_has_no_alarms() {
 
     let mut bytes = Vec::new();
     Content::of(&state).write_to(&mut bytes).unwrap();
-    let loaded = snapshot::read(&mut &bytes[..], Vec::new(), super::load_store).unwrap();
+    let loaded =
+        snapshot::read(&mut &bytes[..], Default::default(), &Store::new(), super::load_store)
+            .unwrap();
     assert!(loaded.alarms.is_empty());
 }

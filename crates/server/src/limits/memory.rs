@@ -4,9 +4,10 @@ use std::env;
 
 use bytesize::ByteSize;
 use quorate_http::budget::{Budget, Budgets};
-use quorate_store::WatchLimits;
+use quorate_store::{ValueLimits, WatchLimits};
 
 use crate::limits::responses::PAIR_BYTES;
+use crate::limits::volume::Volume;
 
 /// The variable that replaces the detected limit of the process.
 const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
@@ -31,7 +32,7 @@ const CONNECTION_BYTES: usize = 48 * 1024;
 const DOUBLED_CONNECTIONS_BYTES_MAX: usize = 64 << 20;
 
 /// The memory that one member may use. docs/operating/quota.md lists its shares.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     bytes: u64,
 }
@@ -83,6 +84,15 @@ impl Memory {
         Ok(Self { bytes })
     }
 
+    /// Reads the limit of this process again, unless the variable has replaced it.
+    pub(crate) fn detect_change() -> Option<Self> {
+        let is_fixed = env::var(VARIABLE).is_ok_and(|text| !text.is_empty());
+        if is_fixed {
+            return None;
+        }
+        Some(Self { bytes: quorate_os::memory_limit(None)? })
+    }
+
     /// Returns the limit of each of the `members` that share this one.
     pub(crate) fn divided_by(self, members: u64) -> Self {
         Self { bytes: self.bytes / members }
@@ -105,24 +115,33 @@ impl Memory {
 
     /// Returns whether a member with this usage stays within the limit.
     pub fn can_hold(self, usage: u64) -> bool {
-        let quota = self.default_quota();
-        usage <= quota + quota / 4
+        usage <= self.quota_max()
     }
 
-    /// Returns the configured or the default quota, and warns if it does not fit.
-    pub(crate) fn quota(self, configured: Option<u64>) -> u64 {
+    fn quota_max(self) -> u64 {
+        let quota = self.default_quota();
+        quota + quota / 4
+    }
+
+    /// Returns the quota of memory. Before the store has value files, `--quota-backend-bytes` is
+    /// that quota. Later, it can only raise the default as far as it fits.
+    pub fn quota(self, configured: Option<u64>, has_value_files: bool) -> u64 {
         let default = self.default_quota();
         let quota = configured.unwrap_or(default);
+        if has_value_files { quota.clamp(default, self.quota_max()) } else { quota }
+    }
 
-        if !self.can_hold(quota) {
-            tracing::warn!(
-                quota,
-                memory_limit = self.bytes,
-                "the quota does not fit the memory limit, so the system may kill this member; \
-                 add memory, or lower --quota-backend-bytes to {default}"
-            );
+    /// Returns the standard limits of large values, or lower ones for a small member.
+    pub(crate) fn value_limits(self, volume: Volume) -> ValueLimits {
+        let standard = ValueLimits::STANDARD;
+        let file_bytes = standard.file_bytes.min(volume.file_bytes_max());
+
+        ValueLimits {
+            file_bytes,
+            unflushed_bytes_max: file_bytes.min(self.bytes / 32),
+            cache_bytes: standard.cache_bytes.min(self.bytes / 16),
+            ..standard
         }
-        quota
     }
 
     /// Returns the limit on the pending proposals, and on the log's cache.
@@ -194,7 +213,7 @@ mod tests {
 
         for limit in [512 << 20, 1 << 30, 2 << 30, 8 << 30, 64 << 30] {
             let memory = Memory { bytes: limit };
-            let quota = memory.quota(None);
+            let quota = memory.quota(None, true);
             assert!(limit < 2 << 30 || limit / 100 * 45 <= quota, "{limit}");
 
             // The allocator refills a page only once an eighth of it is free.

@@ -7,4 +7,5 @@ pub(crate) mod metered_body;
 pub(crate) mod responses;
 pub(crate) mod scans;
 pub(crate) mod sizes;
+pub(crate) mod volume;
 pub(crate) mod workers;

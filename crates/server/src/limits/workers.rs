@@ -24,6 +24,9 @@ use crate::common::Error;
 /// The maximum number of large requests that are decoded at a time. Their buffers are not charged.
 const DECODERS_MAX: usize = 2;
 
+/// The maximum number of threads that wait for values from files. They need little processor time.
+const LOADERS_MAX: usize = 64;
+
 /// The maximum number of concurrent long reads of the store.
 const READERS_MAX: usize = 5;
 
@@ -41,6 +44,11 @@ impl Workers {
     pub(crate) fn decoders() -> Self {
         // The owners leave one thread of the capacity free, and the exemption adds one.
         Self { threads: Budget::new(DECODERS_MAX) }
+    }
+
+    /// Returns the threads that read values from files.
+    pub(crate) fn loaders() -> Self {
+        Self { threads: Budget::new(LOADERS_MAX) }
     }
 
     /// Returns a single thread.
@@ -74,18 +82,25 @@ impl Workers {
         owner: Owner,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let threads = self.threads.clone();
+        if let Some(turn) = self.threads.try_reserve(owner, 1) {
+            return work_in(turn, work).await;
+        }
 
-        in_own_task(async move {
-            let turn = threads.reserve(owner, 1).await;
-            let working = spawn_blocking(move || {
-                let _turn = turn;
-                work()
-            });
-            working.await.map_err(|_| Error::Stopped)
-        })
-        .await
+        let threads = self.threads.clone();
+        in_own_task(async move { work_in(threads.reserve(owner, 1).await, work).await }).await
     }
+}
+
+/// Runs `work` on a blocking thread, which holds the `turn` until it ends.
+async fn work_in<T: Send + 'static>(
+    turn: Charge,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    let working = spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    });
+    working.await.map_err(|_| Error::Stopped)
 }
 
 /// The workers that poll the handler of one large request. Clones refer to the same handler.

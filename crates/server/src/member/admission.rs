@@ -23,6 +23,7 @@ use quorate_store::{Cost, Grantee, TXN_STEPS_MAX};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
+use super::quota::RESOURCES;
 use super::{Call, LocalMember, quota};
 use crate::common::Error;
 use crate::limits::memory::Memory;
@@ -238,20 +239,23 @@ fn dominant_share(member: &LocalMember, entry: &Entry, cost: Cost) -> usize {
 
     let of_number = CAPACITY / PROPOSALS_MAX;
     let of_bytes = share(bytes, member.resources.admission.bytes_max);
-    let of_growth = share(growth, member.data.quota.limit() / GROWTH_DIVISOR);
+    let [memory_quota, disk_quota] = RESOURCES.map(|resource| member.data.quota.limit_of(resource));
+    let of_growth = share(growth, memory_quota.min(disk_quota) / GROWTH_DIVISOR);
     let of_work = share(cost.steps, STEPS_MAX);
     of_number.max(of_bytes).max(of_growth).max(of_work)
 }
 
-/// Returns the memory of a reply. Pairs share their values with the store, but messages are copies.
+/// Returns the memory of a reply. Pairs share their values with the store, unless those come from
+/// files. Messages are copies.
 fn reply_bytes(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
     if let Operation::Take(take) | Operation::TakeWait(take) = &entry.operation {
         let (messages, bytes) = member.data.topics.take_size_max(&take.topic, take.max);
         return messages.saturating_mul(PAIR_BYTES as u64).saturating_add(bytes);
     }
 
-    let flight_bytes = cost.bytes.min(FLIGHT_BYTES as u64);
-    cost.pairs.saturating_mul(PAIR_BYTES as u64).saturating_add(flight_bytes)
+    let has_copies = 0 < cost.bytes && member.data.reader.has_files();
+    let value_bytes = if has_copies { cost.bytes } else { cost.bytes.min(FLIGHT_BYTES as u64) };
+    cost.pairs.saturating_mul(PAIR_BYTES as u64).saturating_add(value_bytes)
 }
 
 /// Returns `amount` as a share of [`CAPACITY`], if `whole` is available.
@@ -280,6 +284,11 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
         // The state is discarded until a peer's snapshot is loaded, so the estimate was too low.
         Box::pin(call.catch_up()).await?;
         demand = Demand::of(call, entry, Stage::Waiting).await?;
+    }
+
+    // This precedes the charges, so that a slow disk keeps no share from other writes.
+    if entry.may_read_files(&member.data.reader) {
+        Box::pin(prefetch(call, entry)).await?;
     }
 
     if let Some(offload) = &call.offload {
@@ -313,6 +322,16 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
     entry.topics_usage_max = if entry.has_appends() { member.topics_usage_max() } else { None };
     entry.steps_reserved = charges.steps_reserved;
     Ok(charges)
+}
+
+/// Loads the values that an entry needs into the cache. Fails if one is lost, because this member
+/// could not apply the entry.
+async fn prefetch(call: &Call, entry: &Entry) -> Result<(), Error> {
+    let reader = call.member.data.reader.clone();
+    let entry = Entry::from(entry.operation.clone());
+    let load = move || entry.write().map_or(Ok(()), |write| reader.prefetch(write));
+
+    Ok(call.member.resources.loaders.run(call.owner(), load).await??)
 }
 
 /// Waits for the charges. If the store has outgrown the estimate meanwhile, waits again.
@@ -354,7 +373,8 @@ fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
 
     let user = entry.principal.number(|| member.access.auth.view());
     let grantee = Grantee::of(id, user);
-    !can_grant(member.data.quota.usage(), member.data.reader.empty_lease_bytes(grantee))
+    let empty_bytes = member.data.reader.empty_lease_bytes(grantee);
+    member.data.quota.usages().into_iter().any(|usage| !can_grant(usage, empty_bytes))
 }
 
 /// Returns whether the values that a transaction copies could exceed the quota by too much.
@@ -365,5 +385,5 @@ async fn copies_too_much(call: &Call, entry: &mut Entry) -> Result<bool, Error> 
     let member = &call.member;
     let members = member.node.members().await?.len() as u64;
     let growth = estimate(call, entry, Stage::Charged).await?.growth;
-    Ok(!can_copy(member.data.quota.usage(), growth, members))
+    Ok(member.data.quota.usages().into_iter().any(|usage| !can_copy(usage, growth, members)))
 }

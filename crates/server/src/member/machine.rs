@@ -8,8 +8,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, Version, WriteSnapshot};
-use quorate_state::tasks::Usage;
+use quorate_replica::{
+    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
+};
+use quorate_state::tasks::{Resource, Usage};
 use quorate_state::{Backups, Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
 
@@ -37,10 +39,10 @@ pub(crate) struct MeasuredState {
 }
 
 impl MeasuredState {
-    pub(crate) fn new(state: ServerState, quota_bytes: u64) -> Self {
+    pub(crate) fn new(state: ServerState, quota: Quota) -> Self {
         Self {
             state,
-            quota: Arc::new(Quota::new(quota_bytes)),
+            quota: Arc::new(quota),
             auth_changes: watch::Sender::default(),
             backups: watch::Sender::default(),
             applied: Arc::default(),
@@ -80,6 +82,7 @@ impl RawStateMachine for MeasuredState {
 
     fn set_version(&mut self, version: Version) {
         self.state.set_version(version);
+        self.quota.record(&self.state);
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
@@ -106,8 +109,22 @@ impl RawStateMachine for MeasuredState {
     }
 
     fn retains_too_much(&self) -> bool {
-        let usage = Usage { limit: self.quota.limit(), ..self.quota.usage() };
-        usage.is_far_exceeded() && usage.freed < self.state.store().status().compacted
+        let memory = self.quota.usage_of(Resource::Memory);
+        let usage = Usage { limit: self.quota.limit_of(Resource::Memory), ..memory };
+        let is_compacted = || usage.freed < self.state.store().status().compacted;
+        self.state.retains_too_much() || (usage.is_far_exceeded() && is_compacted())
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.state.wants_checkpoint()
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        self.state.adopt(files, spares);
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.state.failure()
     }
 
     fn snapshot(&self) -> WriteSnapshot {
@@ -119,15 +136,16 @@ impl RawStateMachine for MeasuredState {
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.restore_checkpoint(Vec::new(), from)
+        self.restore_checkpoint(Vec::new(), Vec::new(), from)
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        self.state.restore_checkpoint(chains, head)?;
+        self.state.restore_checkpoint(chains, values, head)?;
         self.compaction.compacted = self.state.store().status().compacted;
 
         self.signal_changes();
@@ -158,6 +176,6 @@ impl RawStateMachine for MeasuredState {
     }
 
     fn is_full(&self) -> bool {
-        self.quota.usage().is_exceeded() && !self.quota.is_excess_harmless.load(Ordering::Relaxed)
+        self.quota.is_exceeded() && !self.quota.is_excess_harmless.load(Ordering::Relaxed)
     }
 }

@@ -12,7 +12,8 @@ pub(crate) mod measurements;
 pub(crate) mod parts;
 pub(crate) mod propose;
 pub(crate) mod quota;
-mod read;
+pub(crate) mod read;
+mod shortage;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 pub(crate) mod watches;
@@ -42,8 +43,8 @@ const DEFRAGMENT_PAUSE: Duration = Duration::from_millis(1);
 
 /// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
 ///
-/// It has further methods in `propose.rs`, `read.rs`, `quota.rs`, `availability.rs`,
-/// `clock/mod.rs`, `auth/mod.rs` and `auth/barrier.rs`.
+/// It has further methods in `propose.rs`, `read.rs`, `quota.rs`, `shortage.rs`,
+/// `availability.rs`, `clock/mod.rs`, `auth/mod.rs` and `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
     pub(crate) node: RawNode<MeasuredState>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_http::budget::Budgets;
 use quorate_http::delivery::Deliveries;
 use quorate_node::{Availability, Names};
+use quorate_proto::entry::Publish;
 use quorate_state::Attributes;
 use quorate_store::Reader;
 use quorate_store::check::Limits;
@@ -57,6 +58,8 @@ pub(crate) struct LocalData {
     pub(crate) waiters: Arc<Waiters>,
     /// The attributes that the members have published.
     pub(crate) attributes: Attributes,
+    /// The attributes that this member wants to have published.
+    pub(crate) own_attributes: watch::Sender<Publish>,
     /// The names of all members.
     pub(crate) names: Names,
     pub(crate) quota: Arc<Quota>,
@@ -77,6 +80,8 @@ pub(crate) struct Resources {
     /// write would keep its share from the other owners.
     pub(crate) proposers: Workers,
     pub(crate) readers: Readers,
+    /// The threads that read the values of a response or a write from files.
+    pub(crate) loaders: Workers,
     pub(crate) scans: Scans,
     /// The maximum number of pairs in a response.
     pub(crate) pairs_max: usize,
@@ -95,6 +100,7 @@ impl Resources {
             decoders: Workers::decoders(),
             proposers: Workers::decoders(),
             readers: Readers::default(),
+            loaders: Workers::loaders(),
             scans: Scans::default(),
             pairs_max: memory.pairs_max(),
             retained_share: memory.retained_values(),

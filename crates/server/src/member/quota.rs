@@ -1,17 +1,19 @@
-//! A member's quota, and the admission of writes under it (`docs/operating/quota.md`).
+//! A member's quotas, and the admission of writes under them (`docs/operating/quota.md`).
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_state::tasks::{PAUSE, Usage};
+use quorate_state::tasks::{PAUSE, Resource, Usage};
 use quorate_state::{Alarms, Entry, ServerState};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Call, LocalMember};
 use crate::common::Error;
+use crate::limits::memory::Memory;
+use crate::limits::volume::Volume;
 
 /// The time between two checks by the first of the writes that wait for memory.
 const WAIT_STEP: Duration = Duration::from_millis(5);
@@ -19,20 +21,25 @@ const WAIT_STEP: Duration = Duration::from_millis(5);
 /// The seconds within which a reader must finish once writes wait for it.
 const FINISH_SECONDS: u64 = 30;
 
-/// The quota of this member, with its latest usage and the cluster's alarms.
+/// Both resources.
+pub(crate) const RESOURCES: [Resource; 2] = [Resource::Memory, Resource::Disk];
+
+/// The quotas of this member, with its latest usage and the cluster's alarms.
 #[derive(Debug)]
 pub(crate) struct Quota {
-    limit: u64,
-    /// The usage that the resident memory allows, which may be below the quota.
-    pub(crate) ceiling: AtomicU64,
+    /// The value of `--quota-backend-bytes`.
+    configured: Option<u64>,
+    /// The memory and the volume, which may change while the member runs.
+    capacity: parking_lot::Mutex<Capacity>,
+    /// True once the cluster version has value files, and thus a quota of stored data.
+    has_value_files: AtomicBool,
+    memory: Meter,
+    disk: Meter,
     /// True from the discard of the state until a peer's snapshot is loaded.
     pub(crate) is_loading: watch::Sender<bool>,
     /// True if this member may get a vote despite an exceeded quota, because a voter is as small.
     pub(crate) is_excess_harmless: AtomicBool,
-    data_bytes: AtomicU64,
-    session_bytes: AtomicU64,
-    history_bytes: AtomicU64,
-    /// The topics' part of `data_bytes`. It is written later and read earlier, so the deletion of a
+    /// The topics' part of the data. It is written later and read earlier, so the deletion of a
     /// topic never makes its messages look like other data.
     topics_bytes: AtomicU64,
     /// [`Usage::freed`]. It is written last and read first, so the sizes are never older.
@@ -45,22 +52,60 @@ pub(crate) struct Quota {
     /// [`Usage::write_waits`].
     write_waits: AtomicU64,
     pub(crate) alarms: watch::Sender<Alarms>,
+}
+
+/// The resources of a member's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Capacity {
+    pub(crate) memory: Memory,
+    pub(crate) volume: Volume,
+}
+
+/// The quota and the usage of one resource.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    limit: AtomicU64,
+    /// The usage that the resident memory or the volume allows, which may be below the quota.
+    pub(crate) ceiling: AtomicU64,
+    data_bytes: AtomicU64,
+    session_bytes: AtomicU64,
+    history_bytes: AtomicU64,
     /// The published quotas of the current voters.
     pub(crate) published: watch::Sender<Arc<[u64]>>,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
 }
 
-impl Quota {
-    pub(super) fn new(limit: u64) -> Self {
+impl Meter {
+    fn unlimited() -> Self {
         Self {
-            limit,
+            limit: AtomicU64::new(u64::MAX),
             ceiling: AtomicU64::new(u64::MAX),
-            is_loading: watch::Sender::default(),
-            is_excess_harmless: AtomicBool::new(false),
             data_bytes: AtomicU64::new(0),
             session_bytes: AtomicU64::new(0),
             history_bytes: AtomicU64::new(0),
+            published: watch::Sender::default(),
+            exceeded: Notify::new(),
+        }
+    }
+
+    fn record(&self, usage: Usage) {
+        self.data_bytes.store(usage.data, Ordering::Relaxed);
+        self.session_bytes.store(usage.sessions, Ordering::Relaxed);
+        self.history_bytes.store(usage.history, Ordering::Relaxed);
+    }
+}
+
+impl Quota {
+    pub(crate) fn new(configured: Option<u64>, capacity: Capacity) -> Self {
+        let quota = Self {
+            configured,
+            capacity: parking_lot::Mutex::new(capacity),
+            has_value_files: AtomicBool::new(false),
+            memory: Meter::unlimited(),
+            disk: Meter::unlimited(),
+            is_loading: watch::Sender::default(),
+            is_excess_harmless: AtomicBool::new(false),
             topics_bytes: AtomicU64::new(0),
             freed: AtomicI64::new(-1),
             paused_until: AtomicU64::new(0),
@@ -68,35 +113,83 @@ impl Quota {
             waiting: Mutex::default(),
             write_waits: AtomicU64::new(0),
             alarms: watch::Sender::default(),
-            published: watch::Sender::default(),
-            exceeded: Notify::new(),
+        };
+
+        quota.set_capacity(capacity);
+        quota
+    }
+
+    pub(crate) fn capacity(&self) -> Capacity {
+        *self.capacity.lock()
+    }
+
+    /// Derives both quotas from the resources of the host.
+    pub(crate) fn set_capacity(&self, capacity: Capacity) {
+        let mut current = self.capacity.lock();
+        *current = capacity;
+        self.update_limits(&current);
+    }
+
+    /// Stores both quotas. The caller's lock orders this with a change of the cluster version.
+    fn update_limits(&self, Capacity { memory, volume }: &Capacity) {
+        let has_value_files = self.has_value_files();
+        self.memory.limit.store(memory.quota(self.configured, has_value_files), Ordering::Relaxed);
+
+        let disk_quota = self.configured.unwrap_or(volume.default_quota());
+        let disk_quota = if has_value_files { disk_quota } else { u64::MAX };
+        self.disk.limit.store(disk_quota, Ordering::Relaxed);
+    }
+
+    /// Returns whether the member has a quota of stored data.
+    pub(crate) fn has_value_files(&self) -> bool {
+        self.has_value_files.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn meter(&self, resource: Resource) -> &Meter {
+        match resource {
+            Resource::Memory => &self.memory,
+            Resource::Disk => &self.disk,
         }
     }
 
     /// Returns the last recorded usage. Its limit is the lower one of the quota and the ceiling.
-    pub(crate) fn usage(&self) -> Usage {
+    pub(crate) fn usage_of(&self, resource: Resource) -> Usage {
+        let meter = self.meter(resource);
         Usage {
+            resource,
             freed: self.freed.load(Ordering::Acquire),
-            limit: self.limit.min(self.ceiling.load(Ordering::Relaxed)),
-            data: self.data_bytes.load(Ordering::Relaxed),
-            sessions: self.session_bytes.load(Ordering::Relaxed),
-            history: self.history_bytes.load(Ordering::Relaxed),
+            limit: self.limit_of(resource).min(meter.ceiling.load(Ordering::Relaxed)),
+            data: meter.data_bytes.load(Ordering::Relaxed),
+            sessions: meter.session_bytes.load(Ordering::Relaxed),
+            history: meter.history_bytes.load(Ordering::Relaxed),
             write_waits: self.write_waits.load(Ordering::Relaxed),
         }
     }
 
-    /// Returns the quota in bytes.
-    pub(crate) fn limit(&self) -> u64 {
-        self.limit
+    /// Returns the usage of both resources.
+    pub(crate) fn usages(&self) -> [Usage; 2] {
+        RESOURCES.map(|resource| self.usage_of(resource))
     }
 
-    /// Returns the estimated memory of the state in bytes.
-    pub(crate) fn used(&self) -> u64 {
-        self.usage().used()
+    /// Returns the usage of the resource that is closer to its quota.
+    pub(crate) fn fullest(&self) -> Usage {
+        self.usage_of(Resource::Memory).fuller(self.usage_of(Resource::Disk))
     }
 
+    /// Returns a quota in bytes, without its ceiling.
+    pub(crate) fn limit_of(&self, resource: Resource) -> u64 {
+        self.meter(resource).limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns the usage and the quota that etcd's API reports as the size of its database.
+    pub(crate) fn database(&self) -> Usage {
+        let resource = if self.has_value_files() { Resource::Disk } else { Resource::Memory };
+        Usage { limit: self.limit_of(resource), ..self.usage_of(resource) }
+    }
+
+    /// Returns whether either quota is exceeded.
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.usage().is_exceeded()
+        self.usages().into_iter().any(Usage::is_exceeded)
     }
 
     pub(crate) fn alarms(&self) -> Alarms {
@@ -115,19 +208,26 @@ impl Quota {
         }
     }
 
-    /// Records the size of the state, and signals [`Self::exceeded`] if a check is due.
+    /// Records the size of the state, and signals [`Meter::exceeded`] if a check is due.
     pub(super) fn record(&self, state: &ServerState) {
-        let usage = Usage::of(state, self.limit);
-        self.data_bytes.store(usage.data, Ordering::Relaxed);
-        self.session_bytes.store(usage.sessions, Ordering::Relaxed);
-        self.history_bytes.store(usage.history, Ordering::Relaxed);
-        self.topics_bytes.store(state.topics().usage(), Ordering::Release);
-        self.freed.store(usage.freed, Ordering::Release);
+        if state.has_value_files() != self.has_value_files() {
+            self.has_value_files.store(state.has_value_files(), Ordering::Relaxed);
+            self.update_limits(&self.capacity.lock());
+        }
 
-        // Each check during a pause applies an entry, which must not start the next check.
-        let is_alarm_due = self.is_exceeded() && !self.has_alarm() && !self.is_paused();
-        if is_alarm_due || self.usage().trim().is_some() {
-            self.exceeded.notify_one();
+        // Only the sizes are recorded, so the limits do not matter.
+        let memory = Usage::of(state, u64::MAX);
+        self.memory.record(memory);
+        self.disk.record(Usage::of_disk(state, u64::MAX));
+        self.topics_bytes.store(state.topics().usage(), Ordering::Release);
+        self.freed.store(memory.freed, Ordering::Release);
+
+        for usage in self.usages() {
+            // Each check during a pause applies an entry, which must not start the next check.
+            let is_alarm_due = usage.is_exceeded() && !self.has_alarm() && !self.is_paused();
+            if is_alarm_due || usage.trim().is_some() {
+                self.meter(usage.resource).exceeded.notify_one();
+            }
         }
     }
 
@@ -157,8 +257,11 @@ impl LocalMember {
 
         let quota = &self.data.quota;
         let topics_usage = quota.topics_bytes.load(Ordering::Acquire);
-        let voter_quotas = quota.published.borrow().clone();
-        Some(quota.usage().topics_usage_max(topics_usage, &voter_quotas))
+        let usage_max = |usage: Usage| {
+            let voter_quotas = quota.meter(usage.resource).published.borrow().clone();
+            usage.topics_usage_max(topics_usage, &voter_quotas)
+        };
+        quota.usages().into_iter().map(usage_max).min()
     }
 }
 

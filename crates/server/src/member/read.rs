@@ -4,6 +4,9 @@
 //! for long. Reading a few keys is faster than switching threads, so such reads run inline. Longer
 //! reads run on a blocking thread. They use an immutable view of the store, so they do not delay
 //! writes. If the history that such a view retains exceeds the quota, the read fails.
+//!
+//! Values in files are loaded in a second step, once their size is known and charged. That step has
+//! its own threads, so a slow disk delays no read that the memory can answer.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,9 +17,10 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_auth::Access;
 use quorate_http::budget::Owner;
-use quorate_http::delivery::{Delivery, PREPAID_BYTES, Retained};
+use quorate_http::delivery::{Delivery, PREPAID_BYTES, Retained, with_flight};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quorate_store::{Cost, Interrupt, Reader};
+use quorate_state::tasks::Resource;
+use quorate_store::{Cost, HasPairs, Interrupt, Reader, Unloaded};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +28,7 @@ use super::measurements::Measurements;
 use super::quota::until_delaying_writes;
 use super::{Call, LocalMember};
 use crate::common::Error;
-use crate::limits::inline::{INTERRUPT_STEPS, ThreadWork, spend_steps};
+use crate::limits::inline::{INLINE_VALUE_BYTES_MAX, INTERRUPT_STEPS, ThreadWork, spend_steps};
 use crate::limits::responses::bytes_of_pairs;
 use crate::metrics::slow::Part;
 
@@ -52,6 +56,18 @@ fn try_inline<T>(reader: &Reader, read: impl FnOnce(&Reader) -> T) -> Option<T> 
 /// Returns the size of the keys and values in a response.
 fn bytes_of(response: &RangeResponse) -> usize {
     response.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum()
+}
+
+/// Returns the charge for a response with a list of `list_bytes`, and with values from files.
+pub(crate) fn with_values(list_bytes: usize, value_bytes: usize) -> usize {
+    if value_bytes == 0 { list_bytes } else { list_bytes.saturating_add(with_flight(value_bytes)) }
+}
+
+/// The result of a read before its values are loaded.
+struct Found<T> {
+    response: Result<Unloaded<T>, quorate_store::Error>,
+    /// The charge for its pairs.
+    list_bytes: usize,
 }
 
 impl Call {
@@ -124,34 +140,8 @@ impl Call {
         self.measurements.record_key(&request.key, &request.range_end);
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
 
-        // A single key is at most one pair, which needs no charge.
-        let delivery = if request.range_end.is_empty() {
-            None
-        } else {
-            self.reserve_pairs(|| reader.cost_of_range(&request)).await?
-        };
-
         let span = self.measurements.span(Part::Apply);
-        let inline = if request.range_end.is_empty() {
-            Some(reader.range(&request))
-        } else if reader.is_short(&request) {
-            try_inline(reader, |reader| reader.range(&request))
-        } else {
-            None
-        };
-
-        let response = if let Some(response) = inline {
-            response
-        } else {
-            let request = request.clone();
-            self.read_long(reader, move |reader| reader.range(&request)).await?
-        };
-
-        // Filters may have left fewer pairs than the estimate.
-        if let Some(delivery) = delivery {
-            let pairs = response.as_ref().map_or(0, |range| range.kvs.capacity());
-            delivery.shrink_to(bytes_of_pairs(pairs));
-        }
+        let response = self.load(|| self.find_range(reader, &request)).await?;
 
         match &response {
             Ok(_) => self.member.telemetry.metrics.ranges.record(span.elapsed()),
@@ -171,36 +161,101 @@ impl Call {
         &self,
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
-        let reader = &self.member.data.reader;
         self.authorize_read(Access::Txn(&request)).await?;
-        self.reserve_pairs(|| reader.cost_of_txn(&request)).await?;
-
-        let _span = self.measurements.span(Part::Apply);
-        let inline = if reader.is_short_txn(&request) {
-            try_inline(reader, |reader| reader.txn(&request))
-        } else {
-            None
-        };
 
         // A long read shares the request with its thread, because the last check needs it.
         let request = Arc::new(request);
-        let response = if let Some(response) = inline {
-            response
-        } else {
-            let request = request.clone();
-
-            // Only a transaction can read for minutes, so an operator must be able to end it.
-            tokio::select! {
-                biased;
-                response = self.read_long(reader, move |reader| reader.txn(&request)) => response?,
-                error = self.revocation(Access::AnyUser) => return Err(error),
-            }
-        };
+        let _span = self.measurements.span(Part::Apply);
+        let response = self.load(|| self.find_txn(&request)).await?;
 
         // The data may be newer than the permissions of the first check.
         self.authorize_read(Access::Txn(&request)).await?;
         self.record_load(false, response.as_ref().map_or(0, Message::encoded_len));
         Ok(response)
+    }
+
+    /// Finds the pairs of a range, and charges their list.
+    async fn find_range(
+        &self,
+        reader: &Reader,
+        request: &RangeRequest,
+    ) -> Result<Found<RangeResponse>, Error> {
+        // A single key is at most one pair, which needs no charge.
+        if request.range_end.is_empty() && reader.is_short(request) {
+            return Ok(Found { response: reader.range_unloaded(request), list_bytes: 0 });
+        }
+
+        let delivery = self.reserve_pairs(|| reader.cost_of_range(request)).await?;
+        let inline = if reader.is_short(request) {
+            try_inline(reader, |reader| reader.range_unloaded(request))
+        } else {
+            None
+        };
+
+        let response = if let Some(response) = inline {
+            response
+        } else {
+            let request = request.clone();
+            self.read_long(reader, move |reader| reader.range_unloaded(&request)).await?
+        };
+
+        // Filters may have left fewer pairs than the estimate.
+        let pairs = response.as_ref().map_or(0, |range| range.peek().kvs.capacity());
+        let list_bytes = bytes_of_pairs(pairs);
+        if let Some(delivery) = delivery {
+            let value_bytes = response.as_ref().map_or(0, Unloaded::bytes);
+            delivery.shrink_to(with_values(list_bytes, value_bytes));
+        }
+        Ok(Found { response, list_bytes })
+    }
+
+    /// Finds the pairs of a read-only transaction, and charges their lists.
+    async fn find_txn(&self, request: &Arc<TxnRequest>) -> Result<Found<TxnResponse>, Error> {
+        let reader = &self.member.data.reader;
+        let estimate = || reader.cost_of_txn(request);
+        let delivery = self.reserve_pairs(estimate).await?;
+        let list_bytes = delivery.map_or(0, |_| self.member.bytes_of_estimate(estimate()));
+
+        if reader.is_short_txn(request)
+            && let Some(response) = try_inline(reader, |reader| reader.txn_unloaded(request))
+        {
+            return Ok(Found { response, list_bytes });
+        }
+
+        // Only a transaction can read for minutes, so an operator must be able to end it.
+        let request = request.clone();
+        let read = self.read_long(reader, move |reader| reader.txn_unloaded(&request));
+        tokio::select! {
+            biased;
+            response = read => Ok(Found { response: response?, list_bytes }),
+            error = self.revocation(Access::AnyUser) => Err(error),
+        }
+    }
+
+    /// Completes the response that `find` returns with its values from files, and charges their
+    /// memory. If that needs a wait, the response is dropped meanwhile, and is then found again.
+    async fn load<T: HasPairs + Send + 'static, F: Future<Output = Result<Found<T>, Error>>>(
+        &self,
+        find: impl Fn() -> F,
+    ) -> Result<Result<T, quorate_store::Error>, Error> {
+        loop {
+            let Found { response, list_bytes } = find().await?;
+            let unloaded = match response {
+                Ok(unloaded) if 0 < unloaded.bytes() => unloaded,
+                complete => return Ok(complete.and_then(Unloaded::load)),
+            };
+
+            // The boxes keep the future of every other read small.
+            let delivery = self.delivery();
+            let needed = with_values(list_bytes, unloaded.bytes());
+            if delivery.try_reserve(needed) {
+                return Box::pin(self.member.load(self.owner(), delivery, unloaded)).await;
+            }
+
+            drop(unloaded);
+            let amount = needed + needed / 8;
+            Box::pin(self.member.while_it_may_fit(amount, delivery.reserve(amount))).await?;
+        }
     }
 
     /// Waits until the call holds the memory for a read's pairs. Returns `None` for a few pairs.
@@ -238,6 +293,26 @@ impl Call {
 }
 
 impl LocalMember {
+    /// Reads the values of a response in the owner's turn, unless the cache has them. `delivery`
+    /// must have their charge. The inner error is the store's.
+    pub(crate) async fn load<T: HasPairs + Send + 'static>(
+        &self,
+        owner: Owner,
+        delivery: Delivery,
+        mut unloaded: Unloaded<T>,
+    ) -> Result<Result<T, quorate_store::Error>, Error> {
+        if unloaded.bytes() <= INLINE_VALUE_BYTES_MAX && unloaded.load_cached() {
+            return Ok(unloaded.load());
+        }
+
+        // The thread holds the handle, because it may end after the call.
+        let load = move || {
+            let _delivery = delivery;
+            unloaded.load()
+        };
+        self.resources.loaders.run(owner, load).await
+    }
+
     /// Runs a long read on a blocking thread, in the owner's turn. Dropping the future ends it. The
     /// read may run more than once, each time on the current state.
     pub(crate) fn read_long<'m, T: Send + 'static>(
@@ -291,7 +366,7 @@ impl LocalMember {
     }
 
     /// Waits for the `turn` of a response with `bytes`. Fails if the member keeps lacking them.
-    pub(super) async fn while_it_may_fit<T>(
+    pub(crate) async fn while_it_may_fit<T>(
         &self,
         bytes: usize,
         turn: impl Future<Output = T>,
@@ -312,7 +387,7 @@ impl LocalMember {
     /// Returns the size of the compacted values that are still in memory, and their limit. They
     /// may use their share, and the unused part of the quota.
     pub(super) fn retained(&self) -> Retained {
-        let usage = self.data.quota.usage();
+        let usage = self.data.quota.usage_of(Resource::Memory);
         let unused = usage.limit.saturating_sub(usage.used());
         let bytes_max = unused.saturating_add(self.resources.retained_share as u64);
         Retained { bytes: self.data.reader.retained_bytes(), bytes_max }

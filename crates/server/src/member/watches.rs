@@ -9,15 +9,16 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_auth::{Access, Error as Denial};
 use quorate_http::budget::Charge;
+use quorate_http::delivery::{Delivery, with_flight};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use quorate_store::{Dispatched, Notification, Reader, WatchError, WatchStep, WatchStream};
+use quorate_store::{Dispatched, Events, Notification, Reader, WatchError, WatchStep, WatchStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::coop::poll_proceed;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::limits::inline::spend_steps;
+use crate::limits::inline::{INLINE_VALUE_BYTES_MAX, spend_steps};
 use crate::member::Call;
 
 /// The number of steps without a result after which a stream yields its thread.
@@ -60,6 +61,37 @@ pub(crate) struct Watch {
     auth_change: BoxFuture<'static, watch::Receiver<()>>,
     /// The charge for the watchers, from the first one onward.
     charge: Option<Charge>,
+    /// The handle that pays for the values which events need from files.
+    delivery: Delivery,
+    /// The next notification, while its values are loaded. No later one may overtake it.
+    loading: Option<Loading>,
+    /// True directly after a load. The stream then first handles its client's requests.
+    has_loaded: bool,
+}
+
+/// A notification whose events wait for their values.
+struct Loading {
+    id: i64,
+    revision: i64,
+    allows_fragments: bool,
+    events: BoxFuture<'static, Result<Events, Error>>,
+}
+
+/// The reason why a stream has no notification.
+pub(crate) enum Failure {
+    /// One watcher has ended.
+    Revoked(Revoked),
+    /// The whole stream must end. Its client can resume at another member.
+    Stream(Error),
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Revoked(revoked) => revoked.denial.into(),
+            Failure::Stream(error) => error,
+        }
+    }
 }
 
 /// The reason for rejecting a watcher.
@@ -97,6 +129,9 @@ impl Watch {
             revoked: Vec::new(),
             auth_change: next_change(call.member.access.auth_changes.clone()).boxed(),
             charge: None,
+            delivery: call.delivery(),
+            loading: None,
+            has_loaded: false,
         }
     }
 
@@ -138,6 +173,7 @@ impl Watch {
 
     /// Removes a watcher. Returns whether it existed.
     pub(crate) fn cancel(&mut self, id: i64) -> bool {
+        self.loading.take_if(|loading| loading.id == id);
         let existed = self.stream.cancel(id);
         self.release();
         existed
@@ -152,22 +188,21 @@ impl Watch {
 
     /// Waits for the next notification. Dropping the future loses nothing.
     pub(crate) async fn next(&mut self) -> Result<Notification, Error> {
-        let next = poll_fn(|context| self.poll_next(context)).await;
-        next.map_err(|revoked| revoked.denial.into())
+        Ok(poll_fn(|context| self.poll_next(context)).await?)
     }
 
     /// Polls for the next notification, or for a watcher that has lost its permission.
     pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Notification, Revoked>> {
+    ) -> Poll<Result<Notification, Failure>> {
         // One check can end several watchers, and each poll reports one of them.
         if let Some(revoked) = self.revoked.pop() {
-            return Poll::Ready(Err(revoked));
+            return Poll::Ready(Err(Failure::Revoked(revoked)));
         }
 
         // An idle stream must also wake up if the permissions change.
-        let next = self.poll_unchecked(context);
+        let next = self.poll_loaded(context).map_err(Failure::Stream)?;
         if next.is_pending() {
             self.poll_auth_changes(context);
         }
@@ -182,7 +217,7 @@ impl Watch {
 
         // Either the store had nothing, or the events of a revoked watcher were dropped.
         match self.revoked.pop() {
-            Some(revoked) => Poll::Ready(Err(revoked)),
+            Some(revoked) => Poll::Ready(Err(Failure::Revoked(revoked))),
             // Dropped events imply a revoked watcher. The store was therefore pending, and both
             // polls above have registered the waker.
             None => Poll::Pending,
@@ -192,6 +227,11 @@ impl Watch {
     /// Returns whether an ended watcher is unreported. Its id must not be reused until then.
     pub(crate) fn has_revoked(&self) -> bool {
         !self.revoked.is_empty()
+    }
+
+    /// Returns whether events wait for their values. They hold the charge of the stream's response.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.is_some()
     }
 
     /// Returns whether `notification` has events for a watcher that may no longer read them.
@@ -223,9 +263,65 @@ impl Watch {
         });
 
         for revoked in &self.revoked {
+            self.loading.take_if(|loading| loading.id == revoked.id);
             self.stream.cancel(revoked.id);
         }
         self.release();
+    }
+
+    /// Polls for the next notification with all its values, without checking the permissions.
+    fn poll_loaded(&mut self, context: &mut Context<'_>) -> Poll<Result<Notification, Error>> {
+        if std::mem::take(&mut self.has_loaded) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+
+        if self.loading.is_none() {
+            let notification = ready!(self.poll_unchecked(context));
+            if let Some(complete) = self.begin_loading(notification) {
+                return Poll::Ready(Ok(complete));
+            }
+        }
+
+        let loading = self.loading.as_mut().expect("the notification is incomplete");
+        let loaded = ready!(loading.events.poll_unpin(context));
+        let Loading { id, revision, allows_fragments, .. } = *loading;
+        self.loading = None;
+        self.has_loaded = true;
+
+        Poll::Ready(match loaded {
+            Ok(events) => Ok(Notification::Events { id, revision, events, allows_fragments }),
+            Err(Error::Store(quorate_store::Error::Compacted)) => {
+                self.cancel(id);
+                let compacted = self.call.member.data.reader.compacted();
+                Ok(Notification::Compacted { id, compacted })
+            }
+            Err(error) => Err(error),
+        })
+    }
+
+    /// Returns a notification if the memory has all its values. Otherwise begins to load them.
+    fn begin_loading(&mut self, notification: Notification) -> Option<Notification> {
+        let Notification::Events { id, revision, events, allows_fragments } = notification else {
+            return Some(notification);
+        };
+
+        let complete = match events.unloaded_bytes() {
+            0 => Ok(events),
+            1..=INLINE_VALUE_BYTES_MAX => {
+                self.call.member.data.reader.load_cached_events(&events).ok_or(events)
+            }
+            _ => Err(events),
+        };
+
+        match complete {
+            Ok(events) => Some(Notification::Events { id, revision, events, allows_fragments }),
+            Err(events) => {
+                let events = load(self.call.clone(), self.delivery.clone(), events).boxed();
+                self.loading = Some(Loading { id, revision, allows_fragments, events });
+                None
+            }
+        }
     }
 
     /// Polls the store for the next notification, without checking the permissions.
@@ -262,6 +358,19 @@ impl Watch {
         spend_steps(read_steps.value() - steps_before);
         step
     }
+}
+
+/// Charges the values of some events, and reads them in the turn of the stream's owner.
+async fn load(call: Call, delivery: Delivery, events: Events) -> Result<Events, Error> {
+    let member = &call.member;
+    let bytes = with_flight(events.bytes() + events.unloaded_bytes());
+    if !delivery.try_reserve(bytes) {
+        member.while_it_may_fit(bytes, delivery.reserve(bytes)).await?;
+    }
+
+    let reader = member.data.reader.clone();
+    let read = move || reader.load_events(events);
+    Ok(member.resources.loaders.run(call.owner(), read).await??)
 }
 
 /// Waits for a change of the permissions, and returns the channel for the next one.

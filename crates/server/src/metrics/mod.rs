@@ -42,8 +42,6 @@ metric_table! {
         early_compactions: Counter = "quorate_compactions_early_total",
         /// The age of the oldest readable revision, but at most the time since the start.
         retention: Gauge = "quorate_history_retention_seconds",
-        /// The quota, or less while the resident memory is near its limit.
-        effective_quota: Gauge = "quorate_quota_effective_bytes",
         /// The duration of the defragmentations of the store.
         defragmentations: Histogram(doubling(100_000, 13)) =
             "etcd_disk_backend_defrag_duration_seconds",

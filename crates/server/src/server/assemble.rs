@@ -11,16 +11,18 @@ use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;
 use quorate_store::check::Limits;
 use quorate_tls::Tls;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::host::Host;
 use super::node::node_config;
+use super::watchdog::LoadWatchdog;
 use super::{ServerConfig, ServerError};
 use crate::backup::load_store;
 use crate::common::data_dir::files;
 use crate::common::initial_cluster::Cluster;
 use crate::common::security::Security;
-use crate::limits::memory::Memory;
+use crate::limits::volume::Volume;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
@@ -30,6 +32,7 @@ use crate::member::clock::SharedClock;
 use crate::member::hashes::RecentHashes;
 use crate::member::machine::MeasuredState;
 use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
+use crate::member::quota::{Capacity, Quota};
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::{LocalMember, watches};
@@ -42,23 +45,32 @@ pub(super) async fn start_member(
     tasks: &mut JoinSet<()>,
 ) -> Result<Arc<LocalMember>, ServerError> {
     let memory = host.memory;
+    let capacity = host.measure(&config.data_dir, Capacity { memory, volume: Volume::UNLIMITED });
+
+    // Two intervals of the log must leave most of a small volume to the data.
+    let log_bytes_max = capacity.volume.file_bytes_max();
+    config.snapshots.log_bytes = config.snapshots.log_bytes.min(log_bytes_max);
 
     // This step reads the peer listeners, which the node then takes.
     let peer_exposures = peer_exposures(config);
 
-    let store = Store::new().with_watch_limits(memory.watch_limits());
+    let store = Store::with_value_limits(memory.value_limits(capacity.volume));
+    let store = store.with_watch_limits(memory.watch_limits());
     let lessor = store.lessor(config.timing.election_timeout);
     let lessor = lessor.with_checkpoints(config.enable_lease_checkpoints);
 
     // The node owns the state machine, so all handles to it are created first.
-    let EmptyState { machine, data, access } = EmptyState::new(config, memory, store, audit_log);
+    let EmptyState { machine, data, access } = EmptyState::new(config, capacity, store, audit_log);
     let compaction_metrics = machine.compaction.metrics.clone();
     let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
     let applied = machine.applied.clone();
 
     let node_config = node_config(config, data.names.clone(), memory, host.release).await?;
     let id = node_config.member.value();
-    let node = host.start_node(node_config, machine).await?;
+    let node = {
+        let _watchdog = LoadWatchdog::start(host, files(&config.data_dir));
+        host.start_node(node_config, machine).await?
+    };
 
     let mut exposures = client_exposures(config);
     if !node.has_closed_listeners() {
@@ -99,12 +111,12 @@ impl EmptyState {
     /// Builds the state machine around `store`, with the handles through which requests read it.
     fn new(
         config: &ServerConfig,
-        memory: Memory,
+        capacity: Capacity,
         store: Store,
         audit_log: Option<AuditLog>,
     ) -> Self {
         let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
-        let reader = reader.with_read_pairs_max(memory.pairs_max());
+        let reader = reader.with_read_pairs_max(capacity.memory.pairs_max());
 
         // Apply wakes the waiting takes and updates the tokens through these observers.
         let waiters = Arc::new(Waiters::default());
@@ -117,7 +129,7 @@ impl EmptyState {
         let attributes = Attributes::default();
         let state =
             ServerState::new(store, topics, auth, attributes.clone()).with_loader(load_store);
-        let machine = MeasuredState::new(state, memory.quota(config.quota_bytes));
+        let machine = MeasuredState::new(state, Quota::new(config.quota_bytes, capacity));
 
         let data = LocalData {
             reader,
@@ -125,6 +137,7 @@ impl EmptyState {
             waiters,
             names: names(&attributes, &config.cluster),
             attributes,
+            own_attributes: watch::Sender::default(),
             quota: machine.quota.clone(),
             is_freeing: machine.is_freeing.subscribe(),
             hashes: RecentHashes::default(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::Publish;
 use quorate_state::Entry;
+use quorate_state::tasks::Resource;
 use tokio::time::sleep;
 
 use super::first_start::{self, FirstStart};
@@ -17,20 +18,28 @@ use crate::member::{Call, LocalMember};
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens the member to clients, and then publishes its attributes if they changed. The task ends
-/// early if the member stops.
+/// Opens the member to clients, and then publishes its attributes whenever they change. The task
+/// ends if the member stops.
 pub(super) async fn run(
     member: Arc<LocalMember>,
-    attributes: Publish,
     root_password: Option<Password>,
     first_start: Option<FirstStart>,
 ) {
     let Ok(()) = open_to_clients(&member, root_password, first_start).await else { return };
 
-    if !is_published(&member, &attributes) {
-        let Ok(()) = publish(&member, attributes).await else { return };
-    }
+    // The cluster version is known now, so the first entry can have both quotas.
+    member.data.own_attributes.send_modify(|own| {
+        let quota = &member.data.quota;
+        let disk_quota = quota.has_value_files().then(|| quota.limit_of(Resource::Disk));
+        own.quota = Some(quota.limit_of(Resource::Memory));
+        own.disk_quota = own.disk_quota.or(disk_quota);
+    });
+
+    let mut changes = member.data.own_attributes.subscribe();
+    let Ok(()) = publish(&member).await else { return };
     tracing::info!("{}", quorate_node::log_texts::PUBLISHED);
+
+    while changes.changed().await.is_ok() && publish(&member).await.is_ok() {}
 }
 
 /// Catches up with the cluster, and completes a restore and the creation of root. Signals first
@@ -75,11 +84,16 @@ fn is_published(member: &LocalMember, attributes: &Publish) -> bool {
     known.get(&attributes.id) == Some(attributes)
 }
 
-/// Proposes the attributes until they are applied. Fails only if the member stops first.
-async fn publish(member: &LocalMember, attributes: Publish) -> Result<(), Error> {
+/// Proposes the member's attributes until they are applied. Fails only if the member stops first.
+async fn publish(member: &LocalMember) -> Result<(), Error> {
     loop {
+        let attributes = member.data.own_attributes.borrow().clone();
+        if is_published(member, &attributes) {
+            return Ok(());
+        }
+
         let time = member.clock.now().map(|time| time.as_secs());
-        let entry = Entry { time, ..Entry::new(attributes.clone()) }.encode();
+        let entry = Entry { time, ..Entry::new(attributes) }.encode();
 
         match member.node.propose(entry).await {
             Ok(_) => return Ok(()),

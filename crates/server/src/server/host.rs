@@ -1,6 +1,9 @@
 //! The resources that a server gets from its host.
 
 use std::io;
+use std::path::Path;
+#[cfg(feature = "testing")]
+use std::sync::Arc;
 
 use quorate_http::connections::ConnectionTables;
 #[cfg(feature = "testing")]
@@ -12,14 +15,16 @@ use rustix::process::{Resource, getrlimit};
 use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
+use crate::limits::volume::Volume;
 use crate::member::machine::MeasuredState;
+use crate::member::quota::Capacity;
 
 /// The memory, the file descriptors, the disk and the peer network on which servers run.
 ///
 /// The members of one process use clones of one host, so that they share its limits.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// The memory limit of each member.
+    /// The memory limit of each member at its start.
     pub(super) memory: Memory,
     pub(super) connections: ConnectionTables,
     /// The newest release that its members support. Only tests lower it.
@@ -32,7 +37,7 @@ enum Platform {
     /// A process of the operating system, with this number of members.
     Process { members: u64 },
     #[cfg(feature = "testing")]
-    InMemory(Network),
+    InMemory { network: Network, capacity: Arc<parking_lot::Mutex<Capacity>> },
 }
 
 impl Host {
@@ -61,11 +66,12 @@ impl Host {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn in_memory(network: Network, memory: Memory, descriptors: usize) -> Self {
+        let capacity = Arc::new(Capacity { memory, volume: Volume::UNLIMITED }.into());
         Self {
             memory,
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
             release: quorate_state::RELEASE,
-            platform: Platform::InMemory(network),
+            platform: Platform::InMemory { network, capacity },
         }
     }
 
@@ -76,13 +82,38 @@ impl Host {
         Self { release: Release::FIRST, ..self }
     }
 
+    /// Changes the memory limit and the volume that the member of an in-memory host measures.
+    #[cfg(feature = "testing")]
+    pub fn resize(&self, memory: Memory, volume: Volume) {
+        if let Platform::InMemory { capacity, .. } = &self.platform {
+            *capacity.lock() = Capacity { memory, volume };
+        }
+    }
+
+    /// Returns one member's share of the memory limit, and of the volume that has `directory`. A
+    /// resource that cannot be measured keeps its `last` value. This may block.
+    pub(crate) fn measure(&self, directory: &Path, last: Capacity) -> Capacity {
+        match &self.platform {
+            Platform::Process { members } => {
+                let memory = Memory::detect_change().map(|memory| memory.divided_by(*members));
+                let volume = Volume::of(directory).map(|volume| volume.divided_by(*members));
+                Capacity {
+                    memory: memory.unwrap_or(last.memory),
+                    volume: volume.unwrap_or(last.volume),
+                }
+            }
+            #[cfg(feature = "testing")]
+            Platform::InMemory { capacity, .. } => *capacity.lock(),
+        }
+    }
+
     /// Returns one member's share of the resident memory in bytes, if it is known.
-    pub(super) fn resident_bytes(&self) -> Option<u64> {
+    pub(crate) fn resident_bytes(&self) -> Option<u64> {
         match &self.platform {
             Platform::Process { members } => Some(quorate_os::anonymous_memory()? / members),
             // The memory of this process belongs to all tests, and must affect none of them.
             #[cfg(feature = "testing")]
-            Platform::InMemory(_) => Some(0),
+            Platform::InMemory { .. } => Some(0),
         }
     }
 
@@ -92,7 +123,7 @@ impl Host {
             Platform::Process { .. } => ProbeThread::start().map(Some),
             // Another runtime would not follow the paused clock of a test.
             #[cfg(feature = "testing")]
-            Platform::InMemory(_) => Ok(None),
+            Platform::InMemory { .. } => Ok(None),
         }
     }
 
@@ -105,7 +136,7 @@ impl Host {
         match &self.platform {
             Platform::Process { .. } => RawNode::start(config, machine).await,
             #[cfg(feature = "testing")]
-            Platform::InMemory(network) => network.start(config, machine).await,
+            Platform::InMemory { network, .. } => network.start(config, machine).await,
         }
     }
 }

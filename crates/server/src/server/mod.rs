@@ -8,10 +8,11 @@ pub(crate) mod host;
 mod node;
 mod probes;
 mod sole_founder;
+mod watchdog;
 
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use quorate_node::{
 };
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
-use quorate_state::tasks::AutoCompaction;
+use quorate_state::tasks::{AutoCompaction, Resource};
 use quorate_tls::Tls;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -109,7 +110,7 @@ pub struct ServerConfig {
     pub watch_progress_interval: Duration,
     /// The allowed origins and host names for browser requests.
     pub web_access: WebAccess,
-    /// The storage quota. `None` derives it from the memory limit, and `u64::MAX` disables it.
+    /// The quota of stored data. `None` derives it from the volume, and `u64::MAX` disables it.
     pub quota_bytes: Option<u64>,
     /// The URL at which the dashboard controls the members of `quorate dev`.
     pub controls_url: Option<String>,
@@ -244,27 +245,25 @@ impl Server {
 
         server.start_catching_up(&mut config, first_start);
         server.start_tasks(&config)?;
+        let directory = files(&config.data_dir);
         server.start_listeners(config, &host)?;
-        server.start_monitors(host);
+        server.start_monitors(host, directory);
         Ok(server)
     }
 
     /// Starts the task after which the member serves clients.
     fn start_catching_up(&mut self, config: &mut ServerConfig, first_start: Option<FirstStart>) {
-        let attributes = Publish {
+        // The task that follows the host's capacity adds the quota of stored data.
+        self.member.data.own_attributes.send_replace(Publish {
             id: self.member.identity.id,
             name: config.name.clone(),
             client_urls: config.advertise_client_urls.clone(),
-            quota: Some(self.member.data.quota.limit()),
-        };
+            quota: Some(self.member.data.quota.limit_of(Resource::Memory)),
+            disk_quota: None,
+        });
 
         let root_password = config.auth.root_password.take();
-        self.tasks.spawn(catch_up::run(
-            self.member.clone(),
-            attributes,
-            root_password,
-            first_start,
-        ));
+        self.tasks.spawn(catch_up::run(self.member.clone(), root_password, first_start));
     }
 
     /// Starts the work that the member does for its cluster and for its data directory.
@@ -337,11 +336,14 @@ impl Server {
         Ok(())
     }
 
-    /// Starts the tasks that watch the memory of the process and the expiry of its certificates.
-    fn start_monitors(&mut self, host: Host) {
-        let memory = host.memory;
+    /// Starts the tasks that watch the memory, the volume of `directory`, and the certificates.
+    fn start_monitors(&mut self, host: Host, directory: PathBuf) {
+        let measured = host.clone();
+        let measure = move |directory: &Path, last| measured.measure(directory, last);
+        self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure));
+
         let resident_bytes = move || host.resident_bytes();
-        self.tasks.spawn(tasks::memory::run(self.member.clone(), memory, resident_bytes));
+        self.tasks.spawn(tasks::memory::run(self.member.clone(), resident_bytes));
 
         self.tasks.spawn(self.member.security.clone().log_expiries());
     }

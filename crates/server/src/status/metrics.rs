@@ -16,6 +16,7 @@ use quorate_node::metrics::{PeerMetrics, Sample};
 use quorate_node::{MemberKind, NodeStatus, RoleName, Upgrade};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::v1::Topic;
+use quorate_state::tasks::Resource;
 use quorate_tls::Tls;
 
 use super::Shared;
@@ -78,6 +79,7 @@ fn collect(member: &LocalMember, has_names: bool) -> Page {
     // A restarted member has an old state until it has caught up.
     if member.lifecycle.has_caught_up() {
         add_store(&mut page, member);
+        add_values(&mut page, member);
         add_topics(&mut page, member, has_names);
     }
 
@@ -254,15 +256,60 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
         );
     }
 
-    page.gauge("etcd_server_quota_backend_bytes", "The quota.", member.data.quota.limit());
+    let quota = &member.data.quota;
+    page.gauge("etcd_server_quota_backend_bytes", "The quota.", quota.database().limit);
+
+    let memory = quota.usage_of(Resource::Memory);
+    page.gauge("quorate_memory_used_bytes", "The estimated memory of the state.", memory.used());
+    page.gauge(
+        "quorate_memory_quota_bytes",
+        "The memory that the state may use now.",
+        memory.limit,
+    );
+    page.gauge(
+        "quorate_quota_effective_bytes",
+        "The quota, or the lower size that the member's volume or memory allows.",
+        quota.usage_of(quota.database().resource).limit,
+    );
+}
+
+/// Adds the figures of the value files and of their cache.
+fn add_values(page: &mut Page, member: &LocalMember) {
+    let reader = &member.data.reader;
+    let files = reader.files_status();
+
+    page.gauge("quorate_value_files", "The number of files with large values.", files.files);
+    page.gauge("quorate_value_files_bytes", "The size of those files.", files.file_bytes);
+    page.gauge(
+        "quorate_value_files_damaged",
+        "The number of those files that wait for a repair.",
+        files.damaged_files,
+    );
+    page.gauge(
+        "quorate_value_cache_bytes",
+        "The memory of the cached values.",
+        reader.cached_bytes(),
+    );
+
+    let activity = reader.activity();
+    page.counter(
+        "quorate_value_cache_hits_total",
+        "The large values that were found in the cache.",
+        activity.cache_hits.value(),
+    );
+    page.counter(
+        "quorate_value_file_reads_total",
+        "The large values that were read from a file.",
+        activity.file_reads.value(),
+    );
 }
 
 /// Adds the size and the revisions of the store, and its numbers of keys and leases.
 fn add_store(page: &mut Page, member: &LocalMember) {
     let store = member.data.reader.status();
 
-    let used = member.data.quota.used();
-    page.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory that the quota counts.", used);
+    let used = member.data.quota.database().used();
+    page.gauge("etcd_mvcc_db_total_size_in_bytes", "The size that the quota counts.", used);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
 
     let leases = member.data.reader.lease_status().leases;

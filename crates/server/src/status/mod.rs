@@ -292,6 +292,9 @@ fn problems(member: &LocalMember, is_leader: bool, survey: &Survey) -> Vec<Strin
         }
     }
 
+    if let Some(loss) = member.describe_lost_values() {
+        problems.push(format!("{name}: {loss}."));
+    }
     for warning in member.security.expiry_warnings() {
         problems.push(format!("{name}: {warning}."));
     }
@@ -310,13 +313,16 @@ fn problems(member: &LocalMember, is_leader: bool, survey: &Survey) -> Vec<Strin
 /// Describes the alarm of the member `id`.
 fn describe_alarm(member: &LocalMember, id: NodeId, cause: Cause, survey: &Survey) -> String {
     let name = member.data.names.of(id);
+    let remedy = if survey.fills_quota {
+        "consume or delete large topics"
+    } else {
+        "delete keys and compact"
+    };
 
     match cause {
-        Cause::Quota(_) if survey.fills_quota => {
-            format!("Alarm NOSPACE: {name} exceeds its quota; consume or delete large topics.")
-        }
-        Cause::Quota(_) => {
-            format!("Alarm NOSPACE: {name} exceeds its quota; delete keys and compact.")
+        Cause::Quota(_) => format!("Alarm NOSPACE: {name} exceeds its quota of memory; {remedy}."),
+        Cause::Disk(_) => {
+            format!("Alarm NOSPACE: {name} exceeds its quota of disk space; {remedy}.")
         }
         Cause::Operator => format!("Alarm NOSPACE: an operator raised it for {name}."),
     }

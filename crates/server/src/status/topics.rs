@@ -100,9 +100,9 @@ impl Survey {
         let survey = Self::new(member.data.topics.topics(), member.topics_usage_max(), now);
 
         // The alarm may come from a member with a smaller quota.
-        let quota = member.data.quota.usage();
+        let quota = member.data.quota.fullest();
         let alarms = member.data.quota.alarms();
-        let is_exceeded = alarms.iter().any(|(_, cause)| matches!(cause, Cause::Quota(_)));
+        let is_exceeded = alarms.iter().any(|(_, cause)| cause != Cause::Operator);
         let is_short = is_exceeded || quota.limit / 100 * QUOTA_PERCENT_MAX < quota.used();
 
         let is_largest = quota.used() / 2 < survey.usage;

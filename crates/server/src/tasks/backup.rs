@@ -1,7 +1,8 @@
 //! The runner of the continuous backup, whose decisions are in [`quorate_backup`].
 //!
-//! **Invariant:** the target affects only this module's threads. They contain their panics, and a
-//! checkpoint is first written to the local disk, so a slow target retains no memory of the store.
+//! **Invariant:** the target affects only this module's threads. They contain their panics. Each
+//! part of a checkpoint is first written to the local disk, so a slow target retains no memory of
+//! the store.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -14,13 +15,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_backup::{Error, Limits, Notice, Progress, Settings, Target, Task, View};
+use quorate_backup::{Error, Gap, Limits, Notice, Progress, Settings, Target, Task, Values, View};
 use quorate_log::{Block, ReadError};
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::{ArchiveRecord, BackupProgress, BackupSettings};
 use quorate_raft::Index;
-use quorate_replica::{RawStateMachine, WriteSnapshot};
+use quorate_replica::WriteSnapshot;
 use quorate_state::RELEASE_WITH_LINEAGE;
+use quorate_store::Snapshot;
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -28,6 +30,7 @@ use tokio::time::{sleep, timeout};
 use crate::backup::archive::{ArchiveConfig, BackupConfig};
 use crate::common::diagnostics::{contain, contain_thread};
 use crate::member::LocalMember;
+use crate::member::machine::MeasuredState;
 
 const THREAD_NAME: &str = "quorate-backup";
 
@@ -318,14 +321,31 @@ impl Leader<'_> {
         self.runner.member.node.leadership().borrow().leader_term() == Some(self.term)
     }
 
-    /// Fails unless the data directory has space for a checkpoint, and as much for the member.
-    fn check_scratch_space(&self) -> Result<(), Error> {
+    /// Captures the keys of the local state.
+    async fn store_snapshot(&self) -> Result<(View, Snapshot), Error> {
+        let capture =
+            |machine: &MeasuredState| (View::of(&machine.state), machine.state.store_snapshot());
+        self.outcome(self.runner.member.node.stale_read(capture).await).await
+    }
+
+    /// Writes a part of the state to a file in the data directory, and returns that file.
+    async fn spill(&self, content: WriteSnapshot) -> Result<File, Error> {
+        let scratch = self.runner.scratch.to_owned();
+        let spilled = spawn_blocking(move || spill(content, &scratch)).await;
+        spilled.map_err(io::Error::from).flatten().map_err(|error| {
+            Error::new(format!("cannot write a checkpoint to the data directory: {error}"))
+        })
+    }
+
+    /// Fails unless the data directory has space for a checkpoint with `value_bytes` of large
+    /// values, and as much for the member.
+    fn check_scratch_space(&self, value_bytes: u64) -> Result<(), Error> {
         let Runner { member, scratch, .. } = self.runner;
         let disk = rustix::fs::statvfs(scratch).map_err(Error::new)?;
 
-        let state_bytes =
-            member.data.reader.status().bytes.unsigned_abs() + member.data.topics.usage();
-        let needed = 2 * state_bytes;
+        let store = member.data.reader.status();
+        let key_bytes = store.bytes.unsigned_abs() - store.large.bytes;
+        let needed = 2 * (key_bytes + value_bytes + member.data.topics.usage());
         let available = disk.f_bavail.saturating_mul(disk.f_frsize);
 
         if available < needed {
@@ -367,21 +387,33 @@ impl quorate_backup::Member for Leader<'_> {
         self.outcome(view.await).await
     }
 
-    async fn capture(&self) -> Result<(View, impl Read), Error> {
-        self.check_scratch_space()?;
-        let Runner { member, scratch, .. } = self.runner;
+    async fn capture(&self, covered: i64) -> Result<(View, impl Read), Error> {
+        let ranges = self.large_bytes(vec![covered, i64::MAX]).await?;
+        self.check_scratch_space(ranges[1])?;
 
-        let captured =
-            member.node.stale_read(|machine| (View::of(&machine.state), machine.state.snapshot()));
-        let (view, snapshot) = self.outcome(captured.await).await?;
+        let capture = move |machine: &MeasuredState| {
+            (View::of(&machine.state), machine.state.snapshot_after(covered))
+        };
+        let (view, snapshot) =
+            self.outcome(self.runner.member.node.stale_read(capture).await).await?;
+        Ok((view, self.spill(snapshot).await?))
+    }
 
-        let scratch = scratch.to_owned();
-        let spilled = spawn_blocking(move || spill(snapshot, &scratch)).await;
-        let file = spilled.map_err(io::Error::from).flatten().map_err(|error| {
-            Error::new(format!("cannot write a checkpoint to the data directory: {error}"))
-        })?;
+    async fn capture_values(&self, gap: Gap) -> Result<Option<(View, Values<impl Read>)>, Error> {
+        self.check_scratch_space(self.runner.member.data.reader.value_limits().file_bytes)?;
+        let (view, store) = self.store_snapshot().await?;
 
-        Ok((view, file))
+        // The search visits all keys.
+        let found = spawn_blocking(move || gap.first_values(&store)).await.map_err(Error::new)?;
+        let Some(Values { through, value_bytes, mut body }) = found else { return Ok(None) };
+
+        let body = self.spill(Box::new(move |out| io::copy(&mut body, out).map(drop))).await?;
+        Ok(Some((view, Values { through, value_bytes, body })))
+    }
+
+    async fn large_bytes(&self, ends: Vec<i64>) -> Result<Vec<u64>, Error> {
+        let view = self.runner.member.data.reader.view();
+        spawn_blocking(move || view.large_bytes_by_range(&ends)).await.map_err(Error::new)
     }
 
     async fn read_log(&self, range: Range<Index>) -> Result<Option<Vec<Block>>, Error> {

@@ -5,30 +5,36 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use futures_util::FutureExt;
 use futures_util::future::Fuse;
-use quorate_state::tasks::{MemoryCheck, MemorySample};
+use quorate_state::tasks::{MemoryCheck, MemorySample, Resource};
 use tokio::time::{Instant, sleep};
 
 use crate::limits::memory::Memory;
 use crate::member::LocalMember;
+use crate::member::parts::LocalData;
 
 /// The time between two measurements.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time between two measurements while neither the state nor the resident memory changes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The change of the resident memory between two samples that even an idle member may have.
+const IDLE_CHANGE_BYTES: u64 = 1 << 20;
 
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Samples the memory until the task is aborted. If memory is short, defragments the state, limits
 /// large responses, lowers the quota, and warns. `resident_bytes` measures this member's memory.
-pub(crate) async fn run(
-    member: Arc<LocalMember>,
-    memory: Memory,
-    resident_bytes: impl Fn() -> Option<u64>,
-) {
+pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> Option<u64>) {
     let start = Instant::now();
-    let mut check = MemoryCheck::new(memory.limit());
+    let mut check = MemoryCheck::new(member.data.quota.capacity().memory.limit());
     let mut warn_at = start;
+    let mut pace = Pace::default();
+    let mut interval = SAMPLE_INTERVAL;
 
     // The defragmentation runs beside the measurements, which must continue meanwhile.
     let mut defragmentation = pin!(Fuse::terminated());
@@ -36,7 +42,7 @@ pub(crate) async fn run(
 
     loop {
         tokio::select! {
-            () = sleep(SAMPLE_INTERVAL) => {}
+            () = sleep(interval) => {}
             () = &mut defragmentation => {
                 check.on_defragmented(start.elapsed());
                 is_running = false;
@@ -46,48 +52,89 @@ pub(crate) async fn run(
         // The check skips a round in which the memory or the size of the state is unknown.
         let Some(resident) = resident_bytes() else { continue };
         let Some(sample) = take_sample(&member, resident) else { continue };
+
+        let memory = member.data.quota.capacity().memory;
+        check.set_limit(memory.limit());
         check.on_sample(start.elapsed(), sample);
+        interval = pace.next_interval(&check, sample);
 
         if check.is_defragmenting() && !is_running {
             is_running = true;
             defragmentation.set(defragment(&member).fuse());
         }
 
-        let effective_quota = apply_limits(&member, &check);
-        let is_lowered = effective_quota < member.data.quota.limit();
-        let is_nearly_full = sample.used > effective_quota / 4 * 3;
-
-        if is_lowered && is_nearly_full && Instant::now() >= warn_at {
+        apply_limits(&member, &check);
+        if warn_at <= Instant::now() && warn_if_short(&member, memory, sample) {
             warn_at = Instant::now() + WARNING_INTERVAL;
-            tracing::warn!(
-                resident = sample.resident,
-                memory_limit = memory.limit(),
-                used = sample.used,
-                quota = effective_quota,
-                "memory is short, so this member has lowered its quota; add memory, or delete data"
-            );
         }
+    }
+}
+
+/// The choice between frequent samples, and those of an idle member.
+#[derive(Default)]
+struct Pace {
+    last: MemorySample,
+}
+
+impl Pace {
+    fn next_interval(&mut self, check: &MemoryCheck, sample: MemorySample) -> Duration {
+        let last = std::mem::replace(&mut self.last, sample);
+        let has_moved = IDLE_CHANGE_BYTES < last.resident.abs_diff(sample.resident);
+
+        let is_idle = check.is_calm() && last.used == sample.used && !has_moved;
+        if is_idle { IDLE_INTERVAL } else { SAMPLE_INTERVAL }
     }
 }
 
 /// Combines the `resident` bytes with the size of the state. Returns `None` while that is unknown.
 fn take_sample(member: &LocalMember, resident: u64) -> Option<MemorySample> {
     // A state that is being loaded needs memory, but has no usage yet.
-    if *member.data.quota.is_loading.borrow() {
+    let LocalData { quota, reader, .. } = &member.data;
+    if *quota.is_loading.borrow() {
         return None;
     }
 
     // One client's large response must not stop the writes, so it gives way instead.
     let response_bytes = member.resources.budgets.responses.exempt() as u64;
-    let used = member.data.quota.used();
-    let store = member.data.reader.status();
+    let store = reader.status();
+    let unflushed_bytes = if quota.has_value_files() { store.large.memory } else { 0 };
 
     Some(MemorySample {
         resident: resident.saturating_sub(response_bytes),
-        used,
+        used: quota.usage_of(Resource::Memory).used(),
         tombstones: store.usage.tombstones,
+        large_values: unflushed_bytes + reader.cached_bytes(),
         keys: store.keys.unsigned_abs(),
     })
+}
+
+/// Warns if the state nearly fills a lowered quota, or does not fit the limit. Returns whether so.
+fn warn_if_short(member: &LocalMember, memory: Memory, sample: MemorySample) -> bool {
+    let quota = member.data.quota.usage_of(Resource::Memory).limit;
+    let is_lowered = quota < member.data.quota.limit_of(Resource::Memory);
+    let is_nearly_full = quota / 4 * 3 < sample.used;
+    let needed = ByteSize(Memory::for_usage(sample.used).limit());
+
+    if is_lowered && is_nearly_full {
+        tracing::warn!(
+            resident = sample.resident,
+            memory_limit = memory.limit(),
+            used = sample.used,
+            quota,
+            "memory is short, so this member has lowered its quota; give it {needed}, or \
+             delete data"
+        );
+    } else if !memory.can_hold(sample.used) {
+        tracing::warn!(
+            memory_limit = memory.limit(),
+            used = sample.used,
+            "the data does not fit the memory limit, so the system may kill this member; give it \
+             {needed}, or delete data"
+        );
+    } else {
+        return false;
+    }
+    true
 }
 
 /// Defragments the store, and waits until the allocator has returned the free pages.
@@ -96,14 +143,10 @@ async fn defragment(member: &LocalMember) {
     sleep(MemoryCheck::PURGE_TIME).await;
 }
 
-/// Limits large responses and the quota as `check` demands. Returns the effective quota in bytes.
-fn apply_limits(member: &LocalMember, check: &MemoryCheck) -> u64 {
+/// Limits large responses and the quota as `check` demands.
+fn apply_limits(member: &LocalMember, check: &MemoryCheck) {
     let response_max = usize::try_from(check.response_max()).unwrap_or(usize::MAX);
     member.resources.budgets.responses.limit_exemption(response_max);
 
-    member.data.quota.ceiling.store(check.ceiling(), Ordering::Relaxed);
-    let effective_quota = member.data.quota.usage().limit;
-    member.telemetry.metrics.effective_quota.set(effective_quota);
-
-    effective_quota
+    member.data.quota.meter(Resource::Memory).ceiling.store(check.ceiling(), Ordering::Relaxed);
 }

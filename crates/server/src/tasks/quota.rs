@@ -7,7 +7,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{MemberInfo, MemberKind};
-use quorate_state::tasks::Usage;
+use quorate_proto::entry::Publish;
+use quorate_state::tasks::{Resource, Usage};
 use quorate_state::{Alarms, Cause};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,14 +37,45 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
         member.node.linearize().await.ok();
     });
 
-    tokio::join!(log_alarms(&member), report_retention(&member), check_learner(&member), reclaim);
+    tokio::join!(
+        check_setting(&member),
+        log_alarms(&member),
+        report_retention(&member),
+        check_learner(&member),
+        reclaim
+    );
+}
+
+/// Warns if the quota is one of memory, and does not fit. The cluster version decides that.
+async fn check_setting(member: &LocalMember) {
+    member.lifecycle.caught_up.wait().await;
+
+    let memory = member.data.quota.capacity().memory;
+    let quota = member.data.quota.limit_of(Resource::Memory);
+    if !memory.can_hold(quota) {
+        tracing::warn!(
+            quota,
+            memory_limit = memory.limit(),
+            "the quota does not fit the memory limit, so the system may kill this member; add \
+             memory, or lower --quota-backend-bytes to {}",
+            memory.default_quota()
+        );
+    }
 }
 
 /// Returns the quotas that the voters among `members` have published.
-pub(super) fn voter_quotas(member: &LocalMember, members: &[MemberInfo]) -> Vec<u64> {
+pub(super) fn voter_quotas(
+    member: &LocalMember,
+    members: &[MemberInfo],
+    resource: Resource,
+) -> Vec<u64> {
     let attributes = member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
     let voters = members.iter().filter(|info| info.is_voter);
-    voters.filter_map(|voter| attributes.get(&voter.id)?.quota).collect()
+    let quota_of = |published: &Publish| match resource {
+        Resource::Memory => published.quota,
+        Resource::Disk => published.disk_quota,
+    };
+    voters.filter_map(|voter| quota_of(attributes.get(&voter.id)?)).collect()
 }
 
 /// Stops this member if it cannot hold the data. Returns once it is a voter.
@@ -65,11 +97,17 @@ async fn check_learner(member: &LocalMember) {
         member.data.quota.is_excess_harmless.store(fit == Fit::Harmless, Ordering::Relaxed);
 
         if fit == Fit::TooSmall {
+            let Usage { resource, limit, .. } = member.data.quota.fullest();
+            let resource = match resource {
+                Resource::Memory => "memory",
+                Resource::Disk => "disk space",
+            };
+
             return member.node.fail(format!(
-                "this learner cannot hold the cluster's data, which exceeds the {} bytes that its \
-                 quota and its memory allow. The other members are not affected. Give it their \
-                 memory and their --quota-backend-bytes, or run 'quorate member remove {:x}'",
-                member.data.quota.usage().limit,
+                "this learner cannot hold the cluster's data, which exceeds the {limit} bytes that \
+                 its quota and its {resource} allow. The other members are not affected. Give it \
+                 their {resource} and their --quota-backend-bytes, or run 'quorate member remove \
+                 {:x}'",
                 member.identity.id
             ));
         }
@@ -100,7 +138,8 @@ fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool)
         return Fit::Harmless;
     }
 
-    let mut usage = member.data.quota.usage();
+    let quota = &member.data.quota;
+    let mut usage = quota.fullest();
     if !usage.is_exceeded() {
         // The wait for the read has ended the excess. A later one needs a new judgement.
         return Fit::Unknown;
@@ -110,17 +149,18 @@ fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool)
     // matters only if it exhausts the memory.
     let has_unfreed_history = || usage.freed < member.data.reader.compacted();
     if !is_current || has_unfreed_history() {
-        let in_memory = Usage { limit: member.data.quota.ceiling.load(Ordering::Relaxed), ..usage };
+        let limit = quota.meter(Resource::Memory).ceiling.load(Ordering::Relaxed);
+        let in_memory = Usage { limit, ..quota.usage_of(Resource::Memory) };
         return if in_memory.is_far_exceeded() { Fit::TooSmall } else { Fit::Unknown };
     }
 
     // The voters publish only their configured quotas. During an alarm, they may be as short of
     // memory as this member.
-    if member.data.quota.has_alarm() {
-        usage.limit = member.data.quota.limit();
+    if quota.has_alarm() {
+        usage.limit = quota.limit_of(usage.resource);
     }
 
-    let quotas = voter_quotas(member, members);
+    let quotas = voter_quotas(member, members, usage.resource);
     if usage.outgrows_learner(&quotas) { Fit::TooSmall } else { Fit::Harmless }
 }
 
@@ -147,7 +187,7 @@ async fn report_retention(member: &LocalMember) {
             tracing::warn!(
                 retention_seconds,
                 "compacted the history early, because it fills the quota; to retain more, add \
-                 memory or raise --quota-backend-bytes"
+                 memory or disk space, or raise --quota-backend-bytes"
             );
         }
     }
@@ -209,7 +249,7 @@ async fn log_alarms(member: &LocalMember) {
 
 /// Logs each alarm that is new or has a new cause, and the end of the last one.
 fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
-    let used = local.data.quota.used();
+    let used = |resource| local.data.quota.usage_of(resource).used();
 
     for (id, cause) in now.iter() {
         if before.of(id) == Some(cause) {
@@ -220,11 +260,19 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
         match cause {
             Cause::Quota(quota) => tracing::warn!(
                 %member,
-                used,
+                used = used(Resource::Memory),
                 quota,
-                "alarm NOSPACE: a member exceeds its quota, so the cluster rejects new data; \
-                 delete data and compact the history, or raise --quota-backend-bytes; \
-                 'quorate du' shows the keys and topics that use the quota"
+                "alarm NOSPACE: a member exceeds its quota of memory, so the cluster rejects new \
+                 data; delete data and compact the history, or add memory; 'quorate du' shows the \
+                 keys and topics that use the quota"
+            ),
+            Cause::Disk(quota) => tracing::warn!(
+                %member,
+                used = used(Resource::Disk),
+                quota,
+                "alarm NOSPACE: a member exceeds its quota of disk space, so the cluster rejects \
+                 new data; delete data and compact the history, enlarge the volume, or raise \
+                 --quota-backend-bytes; 'quorate du' shows the keys and topics that use the quota"
             ),
             Cause::Operator => tracing::warn!(
                 %member,
@@ -235,6 +283,7 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
     }
 
     if now.is_empty() && !before.is_empty() {
+        let used = local.data.quota.database().used();
         tracing::info!(used, "the alarm NOSPACE is cleared; the cluster accepts new data again");
     }
 }

@@ -8,21 +8,17 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
-    Step, Task, Ticker,
+    Resource, Step, Task, Ticker,
 };
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::quota::voter_quotas;
 use crate::common::Error;
 use crate::member::LocalMember;
 
-/// The time between two updates of the voters' quotas.
-const QUOTAS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Runs the expiry of leases, the redelivery, the ticks, the quota's check and the automatic
-/// compaction. Also keeps the list of the voters' quotas current, and compares the clocks.
+/// Runs the expiry of leases, the redelivery, the ticks, the checks of the quotas and the
+/// automatic compaction. Also compares the clocks.
 pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<AutoCompaction>) {
     let member = &*member;
 
@@ -38,42 +34,39 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<Au
     let redelivery = run(member, Redelivery::default(), &member.data.waiters.deliveries);
     let ticker = run(member, Ticker::default(), &member.data.waiters.schedule);
 
-    let quota_check = async {
+    let check_quota = async |resource| {
         // A replay of the log passes old states, whose size must not change an alarm.
         member.lifecycle.caught_up.wait().await;
 
         let election_timeout = member.settings.election_timeout;
         let check = QuotaCheck::new(member.identity.id, election_timeout, compaction_mode);
-        run(member, check, &member.data.quota.exceeded).await;
+        run_for(member, resource, check, &member.data.quota.meter(resource).exceeded).await;
     };
 
     tokio::join!(
         expiry,
         redelivery,
         ticker,
-        quota_check,
+        check_quota(Resource::Memory),
+        check_quota(Resource::Disk),
         compaction,
-        follow_quotas(member),
         member.follow_clocks()
     );
 }
 
-/// Updates the list of the voters' quotas.
-async fn follow_quotas(member: &LocalMember) {
-    while let Ok(members) = member.node.members().await {
-        member.data.quota.published.send_replace(voter_quotas(member, &members).into());
-        sleep(QUOTAS_INTERVAL).await;
-    }
+/// Runs a task until the member stops. The signal `wake` ends a sleep early.
+async fn run(member: &LocalMember, task: impl Task, wake: &Notify) {
+    run_for(member, Resource::Memory, task, wake).await;
 }
 
-/// Runs a task until the member stops. The signal `wake` ends a sleep early.
-async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
+/// Works like [`run`], for a task that sees the usage and the quotas of this resource.
+async fn run_for(member: &LocalMember, resource: Resource, mut task: impl Task, wake: &Notify) {
     let mut leadership = member.node.leadership();
     let mut event = Event::Woken;
 
     loop {
         let leader_term = leadership.borrow_and_update().leader_term();
-        let step = next_step(member, &mut task, event, leader_term);
+        let step = next_step(member, resource, &mut task, event, leader_term);
 
         // A change of the leadership ends a sleep, and makes any other step fail.
         let interrupted = if matches!(step, Step::Sleep(_)) { Event::Woken } else { Event::Failed };
@@ -97,13 +90,14 @@ async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
 /// Passes `event` and the current state of the member to a task, and returns its next step.
 fn next_step(
     member: &LocalMember,
+    resource: Resource,
     task: &mut impl Task,
     event: Event,
     leader_term: Option<u64>,
 ) -> Step {
     let timers = &member.lease_timers;
     let clock = || timers.now();
-    let quotas = member.data.quota.published.borrow().clone();
+    let quotas = member.data.quota.meter(resource).published.borrow().clone();
     let alarms = member.data.quota.alarms();
 
     let context = Context {
@@ -113,7 +107,7 @@ fn next_step(
         topics: &member.data.topics,
         lessor: &timers.lessor,
         alarms: &alarms,
-        usage: member.data.quota.usage(),
+        usage: member.data.quota.usage_of(resource),
         quotas: &quotas,
         is_learner: member.node.status().member_kind != MemberKind::Voter,
     };

@@ -18,7 +18,7 @@ use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_queue::Topics;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_store::is_short_txn;
+use quorate_store::{Store, is_short_txn};
 
 use crate::jobs::{SHORT_MESSAGES_MAX, is_short_take, is_short_transact};
 use crate::{Error, Operation, Request};
@@ -259,29 +259,35 @@ impl Entry {
     }
 }
 
-/// Returns whether an encoded entry is certain to access only a few keys and messages. A put is not
-/// decoded.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the apply thread is right for any operation")]
-pub(crate) fn is_short(bytes: &Bytes, topics: &Topics) -> bool {
+/// Returns whether an encoded entry is certain to access only a few keys and messages, and no file.
+pub(crate) fn is_short(bytes: &Bytes, store: &Store, topics: &Topics) -> bool {
     let encoded_operation = split(bytes).operation;
-    if encoded_operation.first() == Some(&PUT_KEY) {
+    if encoded_operation.first() == Some(&PUT_KEY) && !store.has_files() {
         return true;
     }
 
     let Ok(entry) = proto::Entry::decode(bytes.slice_ref(encoded_operation)) else { return false };
     let Some(operation) = entry.operation else { return false };
 
+    // The driver never waits for a file.
+    let entry = Entry::from(operation);
+    is_short_operation(&entry.operation, topics)
+        && !(store.has_files() && entry.may_read_files(&store.reader()))
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "an operation is long unless it is listed")]
+fn is_short_operation(operation: &Operation, topics: &Topics) -> bool {
     match operation {
-        Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
+        Operation::Put(_) | Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
         Operation::DeleteRange(range) => range.range_end.is_empty(),
         Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
-            is_short_txn(&txn)
+            is_short_txn(txn)
         }
         Operation::Append(append) => append.messages.len() <= SHORT_MESSAGES_MAX,
-        Operation::Take(take) | Operation::TakeWait(take) => is_short_take(&take, topics),
+        Operation::Take(take) | Operation::TakeWait(take) => is_short_take(take, topics),
         Operation::Ack(ack) => ack.deliveries.len() <= SHORT_MESSAGES_MAX,
         Operation::Extend(extend) => extend.deliveries.len() <= SHORT_MESSAGES_MAX,
-        Operation::Transact(request) => is_short_transact(&request),
+        Operation::Transact(request) => is_short_transact(request),
         _ => false,
     }
 }

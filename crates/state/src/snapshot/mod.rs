@@ -4,12 +4,13 @@ pub(crate) mod chains;
 pub(crate) mod sections;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::io::{self, Read, Write};
 
 use prost::Message;
 use quorate_proto::entry::Publish;
-use quorate_replica::{DeltaReader, Release, Version};
-use quorate_store::Delta;
+use quorate_replica::{DeltaReader, NewValueFile, NewValueFiles, Release, ValueFile, Version};
+use quorate_store::{Delta, Snapshot, Store, ValueFiles, Values};
 
 use self::chains::Chains;
 use self::sections::{Label, Section, expect_end, read_array};
@@ -43,11 +44,17 @@ const TOPICS: Label<'_> = Label { name: "topics", version: 1 };
 /// A copy of one delta of a checkpoint. Only backups have such sections.
 const DELTA: Label<'_> = Label { name: "delta", version: 1 };
 
+/// One value file: its two revisions, and its body. A checkpoint has separate files instead.
+const VALUES: Label<'_> = Label { name: "values", version: 1 };
+
 /// The part of the store that follows all deltas.
 const KEYS: Label<'_> = Label { name: "keys", version: 2 };
 
 /// The first release whose topics can have a revision, and thus format 4.
 const RELEASE_WITH_TOPIC_REVISIONS: Release = Release { major: 0, minor: 3 };
+
+/// The first release in which large values are stored in value files.
+pub const RELEASE_WITH_VALUE_FILES: Release = Release { major: 0, minor: 3 };
 
 /// The maximum number of deltas in a backup. Loading needs a thread for each.
 const DELTAS_MAX: usize = 1024;
@@ -57,7 +64,7 @@ const BUFFER_BYTES: u64 = 1 << 18;
 
 /// A function that loads the store from deltas, oldest first, and from the part after them.
 pub type LoadStore =
-    fn(Vec<DeltaReader>, &mut dyn Read) -> Result<quorate_store::Loaded, ReadError>;
+    fn(Vec<DeltaReader>, &mut dyn Read, Values) -> Result<quorate_store::Loaded, ReadError>;
 
 /// A capture of the state without the store and the sessions.
 #[derive(Debug)]
@@ -93,26 +100,60 @@ pub enum Contents {
     InChain,
 }
 
+/// The sections of the store.
+pub struct Keys<'a> {
+    values: Option<NewValueFiles>,
+    /// The copies of a checkpoint's deltas.
+    deltas: Vec<DeltaReader>,
+    last: WriteKeys<'a>,
+}
+
+/// A function that writes the part of the store which follows all deltas.
+type WriteKeys<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'a>;
+
+impl<'a> Keys<'a> {
+    /// Returns the sections with all keys, and with the large values after the revision `covered`.
+    pub fn with_values_after(store: Snapshot, covered: i64) -> Self {
+        let values = store.omits_values().then(|| store.value_files(covered));
+        Self { values, deltas: Vec::new(), last: Box::new(move |out| store.write_to(out)) }
+    }
+
+    /// Returns the sections with the whole store, whose keys up to the revision `stored` are copies
+    /// of `deltas`.
+    pub fn after_deltas(store: &'a Snapshot, deltas: Vec<DeltaReader>, stored: i64) -> Self {
+        let values = store.omits_values().then(|| store.value_files(0));
+        Self { values, deltas, last: Box::new(move |out| store.write_after(stored, out)) }
+    }
+
+    /// Returns the only section for a store whose deltas and value files lie elsewhere.
+    pub(crate) fn encoded(head: Vec<u8>) -> Self {
+        Self { values: None, deltas: Vec::new(), last: Box::new(move |out| out.write_all(&head)) }
+    }
+}
+
+impl fmt::Debug for Keys<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keys").field("deltas", &self.deltas.len()).finish_non_exhaustive()
+    }
+}
+
 impl Head<'_> {
-    /// Writes a section for each part that is in use. The store follows as copies of `deltas`,
-    /// and as the output of `keys`.
+    /// Writes a section for each part that is in use, and then those of the store.
     ///
     /// # Errors
-    /// Fails if a write fails, or a read of a delta.
-    pub fn write(
-        &self,
-        out: &mut dyn Write,
-        deltas: Vec<DeltaReader>,
-        keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Fails if a write fails, or a read of a delta or a value.
+    pub fn write(&self, out: &mut dyn Write, keys: Keys<'_>) -> io::Result<()> {
         out.write_all(&sections::MAGIC)?;
         self.write_used_parts(out)?;
 
-        // The reader loads the store when it reaches the keys, so all deltas must precede them.
-        for mut delta in deltas {
+        // The reader loads the store when it reaches the keys, so the other parts come first.
+        for file in keys.values.into_iter().flatten() {
+            sections::write(out, VALUES, |out| write_value_file(file, out))?;
+        }
+        for mut delta in keys.deltas {
             sections::write(out, DELTA, |out| io::copy(&mut delta, out).map(drop))?;
         }
-        sections::write(out, KEYS, keys)?;
+        sections::write(out, KEYS, keys.last)?;
 
         sections::end(out)
     }
@@ -235,23 +276,49 @@ pub struct Loaded {
     pub proposers: Proposers,
 }
 
-/// Reads the output of [`Head::write`]. A checkpoint has `chains`; a backup contains its deltas.
+/// The other files of a checkpoint. A backup has none, because its sections contain everything.
+#[derive(Default)]
+pub struct Files {
+    /// The deltas of each chain, oldest first.
+    pub chains: Vec<Vec<DeltaReader>>,
+    /// The value files.
+    pub values: Vec<ValueFile>,
+    /// True if those are the files of the member's checkpoint, and not those of a spool.
+    pub is_durable: bool,
+}
+
+impl fmt::Debug for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Files").field("values", &self.values).finish_non_exhaustive()
+    }
+}
+
+/// Reads the output of [`Head::write`], for a later [`Store::replace`] on `store`. Sections with
+/// values are copied to that store's spool.
 ///
 /// # Errors
 /// Fails if the input fails, or if it is truncated, damaged or in an unknown format.
 pub fn read(
     from: &mut dyn Read,
-    chains: Vec<Vec<DeltaReader>>,
+    Files { chains, values, is_durable }: Files,
+    store: &Store,
     load_store: LoadStore,
 ) -> Result<Loaded, ReadError> {
     if read_array(from)? != sections::MAGIC {
         return Err(invalid("the state has no sections; use the version that wrote it").into());
     }
 
-    let Chains { store, messages } = Chains::new(chains)?;
-    let mut parts = Parts { deltas: store, message_deltas: messages, ..Parts::default() };
+    let Chains { store: deltas, messages: message_deltas } = Chains::new(chains)?;
+    let mut parts = Parts {
+        deltas,
+        message_deltas,
+        values,
+        has_durable_values: is_durable,
+        ..Parts::default()
+    };
+
     while let Some(mut section) = Section::next(from)? {
-        parts.read_section(&mut section, load_store)?;
+        parts.read_section(&mut section, store, load_store)?;
         expect_end(&mut section)?;
     }
 
@@ -262,9 +329,10 @@ pub fn read(
 pub(crate) fn load_store(
     deltas: Vec<DeltaReader>,
     last: &mut dyn Read,
+    values: Values,
 ) -> Result<quorate_store::Loaded, ReadError> {
     let deltas = deltas.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
-    Ok(quorate_store::load(deltas, last)?)
+    Ok(quorate_store::load(deltas, last, values)?)
 }
 
 /// The parts of a [`Loaded`] state that have been read so far. A part without a section is unused,
@@ -284,6 +352,10 @@ struct Parts {
     deltas: Vec<DeltaReader>,
     /// The deltas that wait for the section of the topics, oldest first.
     message_deltas: Vec<DeltaReader>,
+    /// The value files that wait for the section of the keys.
+    values: Vec<ValueFile>,
+    /// True if those are the files of a checkpoint.
+    has_durable_values: bool,
     store: Option<quorate_store::Loaded>,
 }
 
@@ -292,6 +364,7 @@ impl Parts {
     fn read_section(
         &mut self,
         section: &mut Section<'_>,
+        store: &Store,
         load_store: LoadStore,
     ) -> Result<(), ReadError> {
         match section.label() {
@@ -307,10 +380,13 @@ impl Parts {
                 self.topics = read_topics(section, deltas)?;
             }
             DELTA => self.buffer_delta(section)?,
+            VALUES => self.spool_values(section, store)?,
             KEYS => {
                 // All deltas precede the keys, so the store can be loaded now.
                 let deltas = std::mem::take(&mut self.deltas);
-                self.store = Some(load_store(deltas, section)?);
+                let files = ValueFiles::open(std::mem::take(&mut self.values))?;
+                let values = store.values_in(files, self.has_durable_values);
+                self.store = Some(load_store(deltas, section, values)?);
             }
             _ => match Proposers::read_section(section)? {
                 Some(proposers) => self.proposers = proposers,
@@ -332,6 +408,18 @@ impl Parts {
 
         let delta = Buffered::read_from(from)?;
         self.deltas.push(Box::new(delta));
+        Ok(())
+    }
+
+    /// Copies a value file of a backup to the spool of `store`.
+    fn spool_values(&mut self, from: &mut dyn Read, store: &Store) -> io::Result<()> {
+        if self.store.is_some() || self.has_durable_values {
+            return Err(invalid("a section with values is unexpected"));
+        }
+
+        let after = u64::from_le_bytes(read_array(from)?);
+        let through = u64::from_le_bytes(read_array(from)?);
+        self.values.push(ValueFile { after, through, body: store.spool().copy(from)? });
         Ok(())
     }
 
@@ -389,6 +477,12 @@ impl Read for Buffered {
             None => Ok(0),
         }
     }
+}
+
+fn write_value_file(mut file: NewValueFile, out: &mut dyn Write) -> io::Result<()> {
+    out.write_all(&file.after.to_le_bytes())?;
+    out.write_all(&file.through.to_le_bytes())?;
+    io::copy(&mut file.body, out).map(drop)
 }
 
 /// Encodes each member with a length prefix.

@@ -36,6 +36,8 @@ pub struct MemorySample {
     pub used: u64,
     /// The estimated memory of the tombstones.
     pub tombstones: u64,
+    /// The memory of the large values that are cached, or that wait for a checkpoint.
+    pub large_values: u64,
     /// The number of live keys.
     pub keys: u64,
 }
@@ -43,7 +45,7 @@ pub struct MemorySample {
 impl MemorySample {
     /// Returns the resident memory that the estimates do not explain.
     fn waste(self) -> u64 {
-        self.resident.saturating_sub(self.used + self.tombstones)
+        self.resident.saturating_sub(self.used + self.tombstones + self.large_values)
     }
 }
 
@@ -92,6 +94,17 @@ impl MemoryCheck {
             freed: 0,
             phase: Phase::Idle { paused_until: Duration::ZERO },
         }
+    }
+
+    /// Follows a change of the member's memory limit.
+    pub fn set_limit(&mut self, limit: u64) {
+        self.limit = limit;
+    }
+
+    /// Returns whether nothing is urgent, so that an idle member may take its samples less often.
+    #[must_use]
+    pub fn is_calm(&self) -> bool {
+        matches!(self.phase, Phase::Idle { .. }) && self.last.used <= self.ceiling
     }
 
     /// Returns the usage at which the resident memory would reach nine tenths of the limit.
@@ -269,6 +282,7 @@ mod tests {
             resident: 500 << 20,
             used: 400 << 20,
             tombstones: 0,
+            large_values: 0,
             keys: (300 << 20) / DELETE_BYTES,
         };
         check.on_sample(Duration::ZERO, sample);

@@ -8,6 +8,7 @@ mod compaction;
 mod expiry;
 mod memory;
 mod quota;
+mod reclaim;
 mod redelivery;
 mod ticker;
 
@@ -19,7 +20,7 @@ use quorate_store::Lessor;
 pub use self::compaction::{AutoCompaction, Compaction};
 pub use self::expiry::{LeaseExpiry, TimerRound};
 pub use self::memory::{MemoryCheck, MemorySample};
-pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Usage};
+pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Resource, Usage};
 pub use self::redelivery::Redelivery;
 pub use self::ticker::Ticker;
 use crate::{Alarms, Operation};
@@ -46,9 +47,9 @@ pub struct Context<'a> {
     pub lessor: &'a Lessor,
     /// The cluster's alarms.
     pub alarms: &'a Alarms,
-    /// The member's quota and usage.
+    /// The member's quota and usage of the resource that the task manages.
     pub usage: Usage,
-    /// The published quotas of all voters, including those that are down.
+    /// The published quotas of all voters for that resource, including those that are down.
     pub quotas: &'a [u64],
     /// True if this member is a learner, whose quota must not affect the cluster.
     pub is_learner: bool,

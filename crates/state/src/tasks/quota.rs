@@ -1,5 +1,8 @@
 //! A member's quota, and the task that raises and clears alarms (`docs/operating/quota.md`).
 //!
+//! A member has a quota of memory, and from cluster version 0.3 one of stored data. It runs a task
+//! for each [`Resource`]. It has at most one alarm, which only the task that raised it clears.
+//!
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and asks all members to delay new data.
 //!
@@ -16,13 +19,18 @@
 use std::time::Duration;
 
 use quorate_proto::entry::{ClearAlarm, Empty, RaiseAlarm, TrimSessions};
+use quorate_store::Status;
 
 use super::compaction::early_target;
+use super::reclaim::Reclaim;
 use super::{AutoCompaction, Context, Event, Step, Task};
-use crate::{Alarms, Cause, Operation, ServerState};
+use crate::{Operation, ServerState};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time between two checks while the usage does not change, and no alarm is active.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time for which a member delays new data after it has applied [`Operation::PauseWrites`].
 /// Each check repeats that operation, so a pause ends by itself if its proposer fails.
@@ -62,12 +70,25 @@ const TOMBSTONES_DIVISOR: u64 = 4;
 /// The divisor of the space that other data leaves, which yields the share of the topics.
 const TOPICS_DIVISOR: u64 = 2;
 
-/// A member's quota, and the estimated memory of its state. All sizes are in bytes.
+/// A resource for which a member has a quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Resource {
+    /// The estimated memory of the state.
+    #[default]
+    Memory,
+    /// The stored data: that memory, and the length of the values in files. It ignores the log,
+    /// the compression and the garbage in the files, so it is equal on all members.
+    Disk,
+}
+
+/// A member's quota of one resource, and the usage by its state. All sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
+    /// The resource.
+    pub resource: Resource,
     /// The quota.
     pub limit: u64,
-    /// The memory of the store, the topics and the users.
+    /// The size of the store, the topics and the users.
     pub data: u64,
     /// The memory of the sessions.
     pub sessions: u64,
@@ -80,18 +101,38 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Measures a state.
+    /// Measures the memory of a state.
     #[must_use]
     pub fn of(state: &ServerState, limit: u64) -> Self {
-        let status = state.store().status();
         Self {
+            resource: Resource::Memory,
             limit,
             data: state.usage(),
             sessions: state.sessions().usage(),
-            history: status.usage.values - status.usage_live,
+            history: state.history_usage(),
             freed: state.store().freed(),
             write_waits: 0,
         }
+    }
+
+    /// Measures the stored data of a state. It is empty before the state has value files.
+    #[must_use]
+    pub fn of_disk(state: &ServerState, limit: u64) -> Self {
+        let memory = Self { resource: Resource::Disk, ..Self::of(state, limit) };
+        if !state.has_value_files() {
+            return Self { data: 0, sessions: 0, history: 0, ..memory };
+        }
+
+        let Status { large, large_live, .. } = state.store().status();
+        let history = memory.history + (large.bytes - large_live.bytes);
+        Self { data: memory.data + large.bytes, history, ..memory }
+    }
+
+    /// Returns the usage that has the larger share of its quota.
+    #[must_use]
+    pub fn fuller(self, other: Self) -> Self {
+        let scaled = |one: Self, other: Self| u128::from(one.used()) * u128::from(other.limit);
+        if scaled(self, other) < scaled(other, self) { other } else { self }
     }
 
     /// Returns the bytes to which the quota applies. Clients cannot delete sessions, so sessions
@@ -200,6 +241,9 @@ pub struct QuotaCheck {
     checkpoint_at: Duration,
     /// True while this task waits for a trim of the sessions, or for a compaction.
     is_freeing: bool,
+    /// The usage at the end of the last check.
+    last_used: u64,
+    reclaim: Reclaim,
 }
 
 /// A period in which the writes wait while nothing is freed.
@@ -254,6 +298,8 @@ impl QuotaCheck {
             repeat_at: Duration::ZERO,
             checkpoint_at: Duration::ZERO,
             is_freeing: false,
+            last_used: 0,
+            reclaim: Reclaim::default(),
         }
     }
 
@@ -288,8 +334,8 @@ impl QuotaCheck {
 
     /// Returns whether a check might propose anything, and so justifies a linearizable read.
     fn is_check_due(&self, context: &Context<'_>) -> bool {
-        let Context { usage, alarms, .. } = *context;
-        let may_change_alarm = !alarms.is_empty() || usage.is_exceeded();
+        let usage = context.usage;
+        let may_change_alarm = quota_alarms(context).next().is_some() || usage.is_exceeded();
         may_change_alarm || usage.trim().is_some() || self.early_target(context).is_some()
     }
 
@@ -348,8 +394,8 @@ impl QuotaCheck {
         let now = (context.clock)();
 
         let alarm_quota = match context.alarms.of(self.member) {
-            Some(Cause::Quota(quota)) => quota,
-            Some(Cause::Operator) => return None,
+            // The alarm of an operator or of the other resource already rejects new data.
+            Some(cause) => cause.quota_of(usage.resource)?,
             None => {
                 let is_disarmed = self.alarmed.is_some();
                 if is_disarmed || !usage.is_exceeded() {
@@ -357,7 +403,7 @@ impl QuotaCheck {
                 }
 
                 self.repeat_at = now + REPEAT_INTERVAL;
-                return Some(raise_alarm(self.member, usage.limit));
+                return Some(raise_alarm(self.member, usage));
             }
         };
 
@@ -375,7 +421,7 @@ impl QuotaCheck {
         if alarm_quota == usage.limit {
             Some(pause_writes())
         } else {
-            Some(raise_alarm(self.member, usage.limit))
+            Some(raise_alarm(self.member, usage))
         }
     }
 
@@ -402,18 +448,34 @@ impl QuotaCheck {
 
     /// Returns the alarms that the other members have raised.
     fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = QuotaAlarm> {
-        quota_alarms(context.alarms).filter(|alarm| alarm.member != self.member)
+        quota_alarms(context).filter(|alarm| alarm.member != self.member)
     }
 
     /// Returns the last step of a check: a checkpoint if one is due, or else the sleep.
     fn finish_check(&mut self, context: &Context<'_>) -> Step {
         let now = (context.clock)();
-        if self.checkpoint_at <= now && has_many_compacted_tombstones(context) {
-            self.checkpoint_at = now + CHECKPOINT_INTERVAL;
-            return Step::TakeSnapshot;
+        let checkpoint = match context.usage.resource {
+            Resource::Memory => self.free_tombstones(context, now),
+            Resource::Disk => self.reclaim.step(context, now),
+        };
+        if let Some(step) = checkpoint {
+            return step;
         }
 
-        Step::Sleep(Some(now + CHECK_INTERVAL))
+        // The runner wakes an idle task as soon as the quota is exceeded.
+        let used = context.usage.used();
+        let has_changed = std::mem::replace(&mut self.last_used, used) != used;
+        let is_active = has_changed || self.is_check_due(context);
+        Step::Sleep(Some(now + if is_active { CHECK_INTERVAL } else { IDLE_INTERVAL }))
+    }
+
+    fn free_tombstones(&mut self, context: &Context<'_>, now: Duration) -> Option<Step> {
+        if now < self.checkpoint_at || !has_many_compacted_tombstones(context) {
+            return None;
+        }
+
+        self.checkpoint_at = now + CHECKPOINT_INTERVAL;
+        Some(Step::TakeSnapshot)
     }
 }
 
@@ -421,7 +483,7 @@ impl QuotaCheck {
 fn tightest_limit(context: &Context<'_>) -> u64 {
     let mut limit = context.usage.limit;
 
-    for alarm in quota_alarms(context.alarms) {
+    for alarm in quota_alarms(context) {
         limit = limit.min(clear_below(alarm.quota));
     }
 
@@ -444,16 +506,18 @@ fn has_many_compacted_tombstones(context: &Context<'_>) -> bool {
     usage.limit / TOMBSTONES_DIVISOR < tombstone_bytes && store.retains_tombstones()
 }
 
-/// Returns all alarms except those of an operator, in the order of their member ids.
-fn quota_alarms(alarms: &Alarms) -> impl Iterator<Item = QuotaAlarm> {
-    alarms.iter().filter_map(|(member, cause)| match cause {
-        Cause::Quota(quota) => Some(QuotaAlarm { member, quota }),
-        Cause::Operator => None,
+/// Returns the alarms for the task's resource, in the order of their member ids.
+fn quota_alarms(context: &Context<'_>) -> impl Iterator<Item = QuotaAlarm> {
+    context.alarms.iter().filter_map(|(member, cause)| {
+        let quota = cause.quota_of(context.usage.resource)?;
+        Some(QuotaAlarm { member, quota })
     })
 }
 
-fn raise_alarm(member: u64, quota: u64) -> Step {
-    Step::Propose(Operation::RaiseAlarm(RaiseAlarm { member, quota }))
+fn raise_alarm(member: u64, usage: Usage) -> Step {
+    // Cluster version 0.2 does not know the field, so an alarm for memory omits it.
+    let is_disk = (usage.resource == Resource::Disk).then_some(true);
+    Step::Propose(Operation::RaiseAlarm(RaiseAlarm { member, quota: usage.limit, is_disk }))
 }
 
 fn clear_alarm(member: u64) -> Step {
@@ -482,7 +546,7 @@ mod tests {
     }
 
     fn raise(member: u64) -> Operation {
-        Operation::RaiseAlarm(RaiseAlarm { member, quota: QUOTA })
+        Operation::RaiseAlarm(RaiseAlarm { member, quota: QUOTA, is_disk: None })
     }
 
     /// Returns the step that follows the read of a check.
@@ -665,7 +729,11 @@ mod tests {
         (0..40).for_each(|_| follower.put(0));
         assert_eq!(follower.check(), []);
 
-        follower.apply(Operation::RaiseAlarm(RaiseAlarm { member: 2, quota: QUOTA / 4 }));
+        follower.apply(Operation::RaiseAlarm(RaiseAlarm {
+            member: 2,
+            quota: QUOTA / 4,
+            is_disk: None,
+        }));
         follower.check();
         assert!(follower.member.usage.can_clear(QUOTA / 4));
     }
@@ -734,7 +802,11 @@ mod tests {
     fn a_full_member_proposes_entries_until_a_tenth_is_free() {
         let pause = Step::Propose(Operation::PauseWrites(Empty {}));
         let (mut member, mut task) = member_using(90_001);
-        member.apply(Operation::RaiseAlarm(RaiseAlarm { member: 1, quota: QUOTA / 2 }));
+        member.apply(Operation::RaiseAlarm(RaiseAlarm {
+            member: 1,
+            quota: QUOTA / 2,
+            is_disk: None,
+        }));
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)), "the quota has changed");
 
         member.apply(raise(1));
@@ -755,7 +827,7 @@ mod tests {
         for id in [1, 2] {
             member.apply(Operation::ActivateAlarm(ActivateAlarm { member: id }));
         }
-        assert_eq!(check(&member, &mut task), sleep_until(100));
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
     }
 
     #[test]
@@ -796,7 +868,11 @@ mod tests {
         assert_eq!(check(&member, &mut task), Step::Propose(trim));
 
         // The check continues after the trim.
-        member.apply(Operation::RaiseAlarm(RaiseAlarm { member: task.member, quota: 1 }));
+        member.apply(Operation::RaiseAlarm(RaiseAlarm {
+            member: task.member,
+            quota: 1,
+            is_disk: None,
+        }));
         assert_eq!(member.step(&mut task, Event::Applied), clear_alarm(task.member));
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));
     }
@@ -817,6 +893,6 @@ mod tests {
             drop(member.state.checkpoint(&[stored]));
             member.now += CHECKPOINT_INTERVAL;
         }
-        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(2100));
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(3000), "the task is idle");
     }
 }

@@ -25,7 +25,7 @@ use crate::fixture::{
 };
 use crate::format::entries;
 
-const RAISE: RaiseAlarm = RaiseAlarm { member: 1, quota: 1 };
+const RAISE: RaiseAlarm = RaiseAlarm { member: 1, quota: 1, is_disk: None };
 
 fn txn(request: quorate_proto::etcdserverpb::request_op::Request) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }

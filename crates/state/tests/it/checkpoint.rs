@@ -56,7 +56,7 @@ impl Member {
     /// Writes a checkpoint, and returns the bytes that it has added to each chain.
     fn checkpoint(&mut self) -> [usize; 2] {
         let stored = self.chains.each_ref().map(|chain| chain.revision);
-        let Checkpoint { head, chains } = self.state.checkpoint(&stored);
+        let Checkpoint { head, chains, .. } = self.state.checkpoint(&stored);
         self.head.clear();
         head(&mut self.head).unwrap();
 
@@ -88,7 +88,7 @@ impl Member {
 
     fn restore(&self, chains: Vec<Vec<DeltaReader>>) -> io::Result<ServerState> {
         let mut copy = ServerState::default();
-        copy.restore_checkpoint(chains, &mut &self.head[..])?;
+        copy.restore_checkpoint(chains, Vec::new(), &mut &self.head[..])?;
         copy.set_version(self.state.cluster_version());
         Ok(copy)
     }

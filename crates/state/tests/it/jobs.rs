@@ -146,7 +146,7 @@ fn topics_get_half_of_the_space_that_live_data_leaves_in_the_smallest_quota() {
 fn an_alarm_stops_only_producers() {
     let topic = || "t".to_owned();
     let mut state = running(WITH_JOBS);
-    apply(&mut state, &[plain(RaiseAlarm { member: 1, quota: 1 })]);
+    apply(&mut state, &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: None })]);
 
     let storing = TransactRequest { appends: vec![], ..finish(txn(RequestPut(put("k", 0))), 1) };
     let rejected = [plain(append(1)), plain(finish(TxnRequest::default(), 1)), plain(storing)];
@@ -166,7 +166,8 @@ fn an_alarm_stops_only_producers() {
 #[test]
 fn an_alarm_hides_an_existing_topic_only_before_the_new_release() {
     let create = |topic: &str| plain(CreateTopicRequest { topic: topic.into(), settings: None });
-    let bodies = [plain(RaiseAlarm { member: 1, quota: 1 }), create("t"), create("new")];
+    let bodies =
+        [plain(RaiseAlarm { member: 1, quota: 1, is_disk: None }), create("t"), create("new")];
 
     for (version, error) in [(Version::FIRST, Error::NoSpace), (WITH_JOBS, Error::Queue(Exists))] {
         assert_eq!(apply(&mut running(version), &bodies)[1..], [Err(error), Err(Error::NoSpace)]);

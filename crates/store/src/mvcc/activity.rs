@@ -25,6 +25,10 @@ pub struct Activity {
     pub entry_steps_max: Counter,
     /// The steps of reads.
     pub read_steps: Counter,
+    /// The values that were not in memory, and were found in the cache.
+    pub cache_hits: Counter,
+    /// The values that were read from files.
+    pub file_reads: Counter,
 }
 
 impl Activity {

@@ -12,6 +12,7 @@ use crate::mvcc::history::{Position, Update};
 use crate::mvcc::leaf::Removed;
 use crate::mvcc::version::Version;
 use crate::mvcc::{Shared, Versions};
+use crate::values::ValueSize;
 
 /// The number of changes that one step compacts.
 const STEP_UPDATES: usize = 64;
@@ -35,7 +36,8 @@ impl Floor {
     }
 }
 
-/// The compacted versions that responses or watchers still hold. The usage excludes them.
+/// The compacted or evicted versions that responses or watchers still hold.
+/// The usage excludes them.
 #[derive(Debug, Default)]
 pub(crate) struct Retained {
     versions: Mutex<Vec<Version>>,
@@ -59,7 +61,7 @@ impl Retained {
     }
 
     /// Adds the versions that somebody else holds.
-    fn keep_shared(&self, mut versions: Vec<Version>) {
+    pub(crate) fn keep_shared(&self, mut versions: Vec<Version>) {
         versions.retain(Version::is_shared);
         if !versions.is_empty() {
             let mut kept = self.lock();
@@ -74,7 +76,7 @@ impl Retained {
 }
 
 fn bytes_of(versions: &[Version]) -> u64 {
-    versions.iter().map(|version| version.bytes().unsigned_abs()).sum()
+    versions.iter().map(Version::memory).sum()
 }
 
 /// The progress of physical compaction.
@@ -132,6 +134,12 @@ impl Compactor {
         let steps =
             (0..STEP_UPDATES).take_while(|_| self.free(&mut versions, &mut removed)).count();
         versions.status.remove(&removed);
+        for version in &removed.list {
+            versions.status.large -= ValueSize::of(version, shared.inline_bytes_max);
+            if version.is_stub() {
+                versions.files.remove_stub(version);
+            }
+        }
 
         // The history can be behind the tree, so it must be faster.
         let trimmed = versions.history.trim(2 * STEP_UPDATES);

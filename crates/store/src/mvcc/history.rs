@@ -7,6 +7,7 @@
 //! A compaction therefore does not end a watcher that is idle or keeps up.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use crate::mvcc::Shared;
@@ -16,7 +17,7 @@ use crate::mvcc::version::Version;
 const CHUNK_UPDATES: usize = 256;
 
 /// The position of a change in the history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) revision: i64,
     /// The sub-revision, which orders the changes within a revision.
@@ -54,7 +55,7 @@ impl Update {
                 && self.version.position() < position)
     }
 
-    /// Returns the size of the versions that the change keeps alive.
+    /// Returns the size of the change's versions, with their values.
     pub(crate) fn bytes(&self) -> usize {
         let bytes = self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes);
         usize::try_from(bytes).expect("a size fits")
@@ -213,6 +214,42 @@ impl History {
     /// Returns the number of changes at or after `position`.
     pub(crate) fn count_from(&self, position: Position) -> u64 {
         self.end - self.find(position)
+    }
+
+    /// Returns the numbers of the changes at or after `position`.
+    pub(crate) fn numbers_from(&self, position: Position) -> Range<u64> {
+        self.find(position)..self.end
+    }
+
+    /// Consumes up to `count` of the `numbers`. Replaces each version of those changes for which
+    /// `replacement` returns one.
+    pub(crate) fn replace_versions(
+        &mut self,
+        numbers: &mut Range<u64>,
+        count: usize,
+        replacement: impl Fn(&Version) -> Option<Version>,
+    ) {
+        // A compaction may have removed the first changes since the last call.
+        numbers.start = numbers.start.max(self.first);
+
+        for number in numbers.take(count) {
+            let update = self.get(number).expect("the change exists");
+            let version = replacement(&update.version);
+            let previous = update.previous.as_ref().and_then(&replacement);
+            if version.is_none() && previous.is_none() {
+                continue;
+            }
+
+            let chunk = self.chunk_of(number);
+            let slot = &mut Arc::make_mut(&mut self.chunks[chunk]).0[slot_of(number)];
+            let update = slot.get_mut().expect("the change exists");
+            if let Some(version) = version {
+                update.version = version;
+            }
+            if previous.is_some() {
+                update.previous = previous;
+            }
+        }
     }
 
     /// Allows [`Self::trim`] to compact the changes below `number` at the revision `floor`.

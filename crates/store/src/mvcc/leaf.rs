@@ -184,6 +184,25 @@ impl Leaf {
         self.entries[self.find(key).ok()?].at(revision)
     }
 
+    /// Returns the version of `key` at `position`, even if it is compacted but not freed yet.
+    pub(crate) fn version_at(&self, key: &[u8], position: Position) -> Option<&Version> {
+        let entry = &self.entries[self.find(key).ok()?];
+        entry.offset_of(position).map(|at| entry.version(at))
+    }
+
+    /// Replaces a version of `key` with its `stub`. Returns whether it is the key's newest one.
+    pub(crate) fn replace(&mut self, key: &[u8], stub: Version) -> bool {
+        let slot = self.find(key).expect("the key exists");
+        let entry = &mut self.entries[slot];
+        let at = entry.offset_of(stub.position()).expect("the version exists");
+
+        // A stub reports the size of its version, so the summary does not change.
+        let older = entry.older.as_mut().and_then(|older| older.get_mut(at));
+        let is_newest = older.is_none();
+        *older.unwrap_or(&mut entry.newest) = stub;
+        is_newest
+    }
+
     /// Runs the part of a scan that lies in this leaf. Each examined key is one of the `steps`.
     pub(crate) fn scan(
         &self,
@@ -575,6 +594,18 @@ impl Entry {
 
     fn version(&self, at: usize) -> &Version {
         self.older.as_ref().and_then(|older| older.get(at)).unwrap_or(&self.newest)
+    }
+
+    /// Returns the offset of the version at `position`.
+    fn offset_of(&self, position: Position) -> Option<usize> {
+        // The revision usually decides, and is known without decoding the version.
+        let is_before = |version: &Version| {
+            let by_position = || version.position().cmp(&position);
+            version.revision().cmp(&position.revision).then_with(by_position).is_lt()
+        };
+
+        let at = self.older.as_ref().map_or(0, |older| older.partition_point(is_before));
+        (self.version(at).position() == position).then_some(at)
     }
 
     /// Collects the changes at or after `from`. If the budget runs out, returns the position to

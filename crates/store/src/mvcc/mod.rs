@@ -28,19 +28,23 @@ pub(crate) mod version;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::hash::StateHash;
 use crate::lease::{LeaseTable, Leases};
 use crate::mvcc::activity::Activity;
 use crate::mvcc::compact::Floor;
 use crate::mvcc::compact::Retained;
-use crate::mvcc::history::History;
+use crate::mvcc::history::{History, Position};
 use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
 use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::tree::{Scan, Tree};
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
+use crate::values::files::ValueFiles;
+use crate::values::load::Cache;
+use crate::values::{ValueLimits, ValueSize};
 use crate::watch::Watches;
 use crate::{Error, Interrupt};
 
@@ -52,6 +56,14 @@ pub(crate) struct Shared {
     pins: Mutex<Pins>,
     watches: Mutex<Watches>,
     pub(crate) retained: Retained,
+    pub(crate) cache: Cache,
+    /// A copy of the only limit that never changes, which each put needs.
+    pub(crate) inline_bytes_max: usize,
+    value_limits: Mutex<ValueLimits>,
+    /// True if the reply to a command lacks a value, because its file was unreadable.
+    pub(crate) has_incomplete_reply: AtomicBool,
+    /// The memory of the large values that were put or loaded since the last flush began.
+    pub(crate) unflushed_bytes: AtomicU64,
 }
 
 /// The tree and its published state.
@@ -68,8 +80,29 @@ pub(crate) struct Versions {
     pub(crate) history: History,
     /// The leases that correspond to `status`. Their sets of keys include unpublished changes.
     pub(crate) leases: Leases,
+    /// The files with the values of the stubs in `tree`.
+    pub(crate) files: Arc<ValueFiles>,
+    /// The revision through which the values in those files have left the memory.
+    pub(crate) evicted: i64,
     /// The trees of earlier epochs that views still read.
-    replaced: BTreeMap<u64, Tree>,
+    replaced: BTreeMap<u64, Replaced>,
+}
+
+/// The tree of an earlier epoch, with its files.
+#[derive(Debug)]
+struct Replaced {
+    tree: Tree,
+    files: Arc<ValueFiles>,
+}
+
+/// The keys with their history, as a restore installs them.
+#[derive(Debug)]
+pub(crate) struct Keys {
+    pub(crate) tree: Tree,
+    pub(crate) history: History,
+    pub(crate) files: ValueFiles,
+    pub(crate) status: Status,
+    pub(crate) hash: StateHash,
 }
 
 /// The pins of all open views.
@@ -99,7 +132,7 @@ pub struct Status {
     pub keys: i64,
     /// The number of stored versions, including tombstones.
     pub versions: i64,
-    /// The size of all versions in bytes, including per-version overhead.
+    /// The size of all versions in bytes, including per-version overhead and the values in files.
     pub bytes: i64,
     /// The size of the newest versions of all live keys, in bytes.
     pub bytes_live: i64,
@@ -107,6 +140,10 @@ pub struct Status {
     pub usage: Usage,
     /// The part of `usage.values` that the newest versions of the live keys need.
     pub usage_live: u64,
+    /// The large values of all versions. `usage` includes their memory.
+    pub large: ValueSize,
+    /// The large values of the newest versions of all live keys.
+    pub large_live: ValueSize,
     /// True if the versions were freed for a restore. The other fields then describe the old state.
     pub is_discarded: bool,
     /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
@@ -115,20 +152,41 @@ pub struct Status {
 }
 
 impl Shared {
-    pub(crate) fn new() -> Self {
-        let status = Status::empty(1, -1);
-        let tree = Tree::new();
-        let hash = StateHash::new();
-        let history = History::default();
-        let leases = Leases::default();
-        let versions =
-            Versions { tree, status, hash, stored: 0, history, leases, replaced: BTreeMap::new() };
+    pub(crate) fn new(value_limits: ValueLimits) -> Self {
+        let versions = Versions {
+            tree: Tree::new(),
+            status: Status::empty(1, -1),
+            hash: StateHash::new(),
+            stored: 0,
+            history: History::default(),
+            leases: Leases::default(),
+            files: Arc::default(),
+            evicted: 0,
+            replaced: BTreeMap::new(),
+        };
 
-        let activity = Activity::default();
-        let pins = Mutex::default();
-        let watches = Mutex::default();
-        let retained = Retained::default();
-        Self { activity, versions: RwLock::new(versions), pins, watches, retained }
+        Self {
+            activity: Activity::default(),
+            versions: RwLock::new(versions),
+            pins: Mutex::default(),
+            watches: Mutex::default(),
+            retained: Retained::default(),
+            cache: Cache::new(value_limits.cache_bytes),
+            inline_bytes_max: value_limits.inline_bytes_max,
+            value_limits: Mutex::new(value_limits),
+            has_incomplete_reply: AtomicBool::new(false),
+            unflushed_bytes: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn value_limits(&self) -> ValueLimits {
+        *self.value_limits.lock().expect(NO_PANIC)
+    }
+
+    pub(crate) fn set_value_limits(&self, limits: ValueLimits) {
+        assert_eq!(limits.inline_bytes_max, self.inline_bytes_max, "this limit is a format");
+        *self.value_limits.lock().expect(NO_PANIC) = limits;
+        self.cache.set_capacity(limits.cache_bytes);
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Versions> {
@@ -180,17 +238,17 @@ impl Shared {
     }
 
     /// Replaces the tree, and the leases if given. Views of the old tree retain it.
-    pub(crate) fn replace(
-        &self,
-        tree: Tree,
-        history: History,
-        status: Status,
-        hash: StateHash,
-        leases: Option<LeaseTable>,
-    ) {
+    pub(crate) fn replace(&self, keys: Keys, leases: Option<LeaseTable>) {
+        let Keys { tree, history, files, status, hash } = keys;
         let mut versions = self.write();
         let leases = leases.map(|leases| versions.leases.replace(leases));
-        let mut old = Some(std::mem::replace(&mut versions.tree, tree));
+
+        // Older deltas may have brought whole versions, although the files have their values too.
+        versions.evicted = if status.large.memory == 0 { files.through() } else { 0 };
+        let mut old = Some(Replaced {
+            tree: std::mem::replace(&mut versions.tree, tree),
+            files: std::mem::replace(&mut versions.files, Arc::new(files)),
+        });
         versions.status = status;
         versions.hash = hash;
         versions.stored = 0;
@@ -226,7 +284,18 @@ impl Versions {
 
     /// Returns the tree for a pin, or the current tree if `pin` is `None`.
     fn tree_of(&self, pin: Option<Pin>) -> &Tree {
-        pin.and_then(|pin| self.replaced.get(&pin.epoch)).unwrap_or(&self.tree)
+        self.replaced_for(pin).map_or(&self.tree, |replaced| &replaced.tree)
+    }
+
+    fn replaced_for(&self, pin: Option<Pin>) -> Option<&Replaced> {
+        self.replaced.get(&pin?.epoch)
+    }
+
+    /// Returns whether the put of `key` at `revision` has survived all compactions.
+    pub(crate) fn is_readable(&self, key: &[u8], revision: i64) -> bool {
+        let compacted = self.status.compacted;
+        let oldest = self.tree.at(key, compacted);
+        compacted <= revision || oldest.is_some_and(|oldest| oldest.revision() == revision)
     }
 }
 
@@ -249,6 +318,8 @@ impl Status {
             bytes_live: 0,
             usage: Usage::default(),
             usage_live: 0,
+            large: ValueSize::default(),
+            large_live: ValueSize::default(),
             is_discarded: false,
             checksum: 0,
         }
@@ -347,6 +418,23 @@ impl ReadContext<'_> {
         read(excerpt.insert(tree))
     }
 
+    /// Returns the files for all stubs that the read has already found.
+    pub(crate) fn files(&self) -> Arc<ValueFiles> {
+        let versions = self.shared.read();
+        let replaced = versions.replaced_for(self.pin);
+        Arc::clone(replaced.map_or(&versions.files, |replaced| &replaced.files))
+    }
+
+    /// Returns the version of `key` that is live at `revision`.
+    pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<Version> {
+        self.shared.read().tree_of(self.pin).at(key, revision).cloned()
+    }
+
+    /// Returns the version of `key` at `position`, even if it is compacted but not freed yet.
+    pub(crate) fn find(&self, key: &[u8], position: Position) -> Option<Version> {
+        self.shared.read().tree_of(self.pin).leaf(key).version_at(key, position).cloned()
+    }
+
     /// Returns the tree's own copy of a decoded version, if it has one.
     pub(crate) fn share(&self, version: Version) -> Version {
         let versions = self.shared.read();
@@ -394,31 +482,30 @@ const NO_PANIC: &str = "no thread panicked while it held the lock";
 mod tests {
     use super::*;
 
+    fn empty(status: Status) -> Keys {
+        let history = History::default();
+        let files = ValueFiles::default();
+        Keys { tree: Tree::new(), history, files, status, hash: StateHash::new() }
+    }
+
     #[test]
     fn a_replaced_tree_is_freed_with_its_last_view() {
-        let shared = Shared::new();
-        let hash = StateHash::new();
+        let shared = Shared::new(ValueLimits::STANDARD);
         let status = shared.read().status;
         let first = shared.pin(&shared.read());
         let second = shared.pin(&shared.read());
 
-        shared.replace(
-            Tree::new(),
-            History::default(),
-            Status { compacted: 5, ..status },
-            hash,
-            None,
-        );
+        shared.replace(empty(Status { compacted: 5, ..status }), None);
         let later = shared.pin(&shared.read());
         assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
 
         shared.unpin(first);
-        shared.replace(Tree::new(), History::default(), status, hash, None);
+        shared.replace(empty(status), None);
         assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
 
-        shared.replace(Tree::new(), History::default(), status, hash, None);
+        shared.replace(empty(status), None);
         assert_eq!(replaced(), [0, 1], "a tree without views is freed");
 
         shared.unpin(second);
@@ -430,7 +517,7 @@ mod tests {
     /// A reader that drops its view must not delay the writer. The poisoned lock reveals any use.
     #[test]
     fn a_pin_of_the_current_tree_is_released_without_the_lock() {
-        let shared = Shared::new();
+        let shared = Shared::new(ValueLimits::STANDARD);
         let pin = shared.pin(&shared.read());
         let poison = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             let _versions = shared.write();

@@ -8,9 +8,11 @@ use std::ops::ControlFlow;
 
 use quorate_proto::mvccpb::KeyValue;
 
+use crate::Error;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::Version;
 use crate::mvcc::{ReadContext, Walk};
+use crate::values::load::Loader;
 
 /// The maximum number of passes. A pass buffers twice its share, or 6 bytes per stored version.
 const PASSES_MAX: usize = 8;
@@ -40,13 +42,61 @@ enum Oldest {
     Live,
 }
 
+/// The versions in revision order, with or without their values.
+struct InOrder {
+    /// The next pass, unless the last one has run.
+    pass: Option<Pass>,
+    /// The remaining versions of the current pass.
+    found: std::vec::IntoIter<Version>,
+}
+
+impl InOrder {
+    fn new(first: Pass) -> Self {
+        Self { pass: Some(first), found: std::vec::IntoIter::default() }
+    }
+
+    fn next(&mut self, context: &ReadContext<'_>) -> Option<Version> {
+        while self.found.as_slice().is_empty() {
+            let mut pass = self.pass.take()?;
+            let versions = usize::try_from(context.status.versions).expect("they are in memory");
+            let limit = versions.div_ceil(PASSES_MAX).max(PASS_VERSIONS_MIN);
+
+            self.found = pass.run(context, limit).into_iter();
+            pass.from = pass.end.take();
+            self.pass = pass.from.is_some().then_some(pass);
+        }
+        self.found.next()
+    }
+}
+
+/// The readable versions with large values, in revision order. Any of them may be a stub.
+pub(crate) struct LargeVersions(InOrder);
+
+impl LargeVersions {
+    /// Selects the revisions after `after`, up to and including `through`.
+    pub(crate) fn new(context: &ReadContext<'_>, after: i64, through: i64) -> Self {
+        let mut pass = Pass::new(context, through, Oldest::Puts);
+        pass.revisions.after = after;
+        pass.inline_bytes_max = Some(context.shared.inline_bytes_max);
+        Self(InOrder::new(pass))
+    }
+
+    /// Returns the next version. `context` must be the same in all calls.
+    pub(crate) fn next(&mut self, context: &ReadContext<'_>) -> Option<Version> {
+        self.0.next(context)
+    }
+}
+
 /// Returns all readable versions.
-pub(crate) fn all(context: ReadContext<'_>) -> impl Iterator<Item = Record> {
+pub(crate) fn all(context: ReadContext<'_>) -> impl Iterator<Item = Result<Record, Error>> {
     in_order(context, Pass::new(&context, context.status.revision, Oldest::All))
 }
 
 /// Returns the versions that etcd's `HashKV` covers at the readable revision `through`.
-pub(crate) fn hashed(context: ReadContext<'_>, through: i64) -> impl Iterator<Item = Record> {
+pub(crate) fn hashed(
+    context: ReadContext<'_>,
+    through: i64,
+) -> impl Iterator<Item = Result<Record, Error>> {
     let mut probe = Pass::new(&context, through, Oldest::Live);
     let mut walk = Walk::new(probe.revisions);
     while !probe.has_live && context.walk(&mut walk, &mut probe) {
@@ -58,34 +108,36 @@ pub(crate) fn hashed(context: ReadContext<'_>, through: i64) -> impl Iterator<It
     in_order(context, Pass::new(&context, through, oldest))
 }
 
-fn in_order(context: ReadContext<'_>, first: Pass) -> impl Iterator<Item = Record> {
-    let versions = usize::try_from(context.status.versions).expect("the versions are in memory");
-    let limit = versions.div_ceil(PASSES_MAX).max(PASS_VERSIONS_MIN);
+/// Loads each value. This is the order of the files, so each block is read once.
+fn in_order(context: ReadContext<'_>, first: Pass) -> impl Iterator<Item = Result<Record, Error>> {
+    let mut versions = InOrder::new(first);
+    let mut loader = Loader::for_scan();
 
-    let mut next = Some(first);
-    let passes = std::iter::from_fn(move || {
-        let mut pass = next.take()?;
-        let found = pass.run(&context, limit);
-        pass.from = pass.end.take();
-        next = pass.from.is_some().then_some(pass);
-        Some(found)
-    });
+    std::iter::from_fn(move || {
+        let version = versions.next(&context)?;
+        Some(loader.load_in(&context, &version).map(|version| Record::of(&version)))
+    })
+}
 
-    passes.flatten().map(|version| {
+impl Record {
+    fn of(version: &Version) -> Self {
         let metadata = version.metadata();
         let is_tombstone = version.is_tombstone();
-        let pair = match is_tombstone {
-            true => KeyValue { key: version.key(), ..KeyValue::default() },
-            false => version.key_value(&metadata),
+        let pair = if is_tombstone {
+            KeyValue { key: version.key(), ..KeyValue::default() }
+        } else {
+            version.key_value(&metadata)
         };
-        Record { revision: version.revision(), sub: metadata.sub, is_tombstone, pair }
-    })
+        Self { revision: version.revision(), sub: metadata.sub, is_tombstone, pair }
+    }
 }
 
 /// A visitor that collects the selected versions in the range `from..end`.
 struct Pass {
     revisions: Revisions,
     oldest: Oldest,
+    /// The length that a selected value must exceed, if any.
+    inline_bytes_max: Option<usize>,
     from: Option<Version>,
     end: Option<Version>,
     found: Vec<Version>,
@@ -102,6 +154,7 @@ impl Pass {
         Self {
             revisions: Revisions { after: 0, through, compacted: context.status.compacted },
             oldest,
+            inline_bytes_max: None,
             from: None,
             end: None,
             found: Vec::new(),
@@ -113,8 +166,10 @@ impl Pass {
 
     /// Returns the earliest versions in order. If more than `limit` remain, it may set `end`.
     fn run(&mut self, context: &ReadContext<'_>, limit: usize) -> Vec<Version> {
-        // The spare capacity is for the step that exceeds the threshold.
-        self.found.reserve_exact(2 * limit + PASS_VERSIONS_MIN);
+        // The spare capacity is for the step that exceeds the threshold. A flush needs far less.
+        if self.revisions.after == 0 {
+            self.found.reserve_exact(2 * limit + PASS_VERSIONS_MIN);
+        }
         let mut walk = Walk::new(self.revisions);
         while context.walk(&mut walk, self) {
             // The selection runs between steps, because a step may hold the store's lock.
@@ -148,6 +203,7 @@ impl HistoryVisitor for Pass {
         };
 
         if (is_selected || self.revisions.compacted < version.revision())
+            && self.inline_bytes_max.is_none_or(|bytes_max| version.is_large(bytes_max))
             && self.from.as_ref().is_none_or(|from| order(from, version).is_le())
             && self.end.as_ref().is_none_or(|end| order(version, end).is_lt())
         {

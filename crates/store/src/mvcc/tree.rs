@@ -69,7 +69,7 @@ impl Tree {
         self.root.find(key).1
     }
 
-    /// Removes versions or keys from the leaf of `key`.
+    /// Removes or replaces versions or keys in the leaf of `key`.
     pub(crate) fn edit<T>(&mut self, key: &[u8], remove: impl FnOnce(&mut Leaf) -> T) -> T {
         let mut result = None;
         self.change(Some(key), |leaf| {
@@ -107,6 +107,12 @@ impl Tree {
     /// Returns the version of `key` that is live at `revision`.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
         self.leaf(key).at(key, revision)
+    }
+
+    /// Returns the tree's own copy of a version, even if it is compacted but not freed yet.
+    pub(crate) fn find(&self, version: &Version) -> Option<&Version> {
+        let key = version.key_bytes();
+        self.leaf(key).version_at(key, version.position())
     }
 
     /// Runs a bounded part of a scan. If `shares` is true, it leaves most keys to the caller, who

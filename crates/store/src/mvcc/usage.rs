@@ -19,9 +19,7 @@ impl Usage {
     /// Returns the memory of one version.
     pub(crate) fn of(key: &[u8], version: &Version) -> u64 {
         // A key is also stored in its leaf, and possibly in a fence.
-        version.bytes().cast_unsigned()
-            + version.padding()
-            + (2 * key.len() + VERSION_OVERHEAD) as u64
+        version.memory() + version.padding() + (2 * key.len() + VERSION_OVERHEAD) as u64
     }
 
     pub(crate) fn add(&mut self, key: &[u8], version: &Version) {

@@ -6,6 +6,9 @@
 //! The buffer starts with a checksum and five varints: key length, sub-revision, revisions since
 //! creation, version and lease. The key and the value follow.
 //! This layout exists only in memory.
+//!
+//! A *stub* is a version whose value is in a [file](crate::values). Its buffer ends with the length
+//! of the value. By default, its methods report the sizes of the whole version.
 
 use std::sync::Arc;
 
@@ -18,6 +21,11 @@ use crate::mvcc::history::Position;
 
 const CHECKSUM_BYTES: usize = size_of::<u32>();
 
+/// The flags in the lowest bits of [`Version::stamp`].
+const IS_TOMBSTONE: i64 = 1;
+const IS_STUB: i64 = 2;
+const FLAG_BITS: u32 = 2;
+
 /// The size above which an allocation shares no page with others.
 const OWN_PAGES_BYTES: usize = 512 << 10;
 
@@ -27,8 +35,7 @@ const SIZE_STEP_MAX: u64 = 64 << 10;
 /// The state of a key after a put or a delete.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
-    /// Twice the revision, plus one for a tombstone. A scan can thus check the revision and the
-    /// tombstone flag without decoding `record`.
+    /// The revision, followed by two flags. A scan can check these without decoding `record`.
     stamp: i64,
     /// The encoded metadata, key and value. `Bytes` would need up to 48 more bytes per version.
     record: Arc<[u8]>,
@@ -60,6 +67,24 @@ pub(crate) struct Fields<'a> {
     pub(crate) value: &'a [u8],
 }
 
+/// The fields that a stub has instead of its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Omitted {
+    pub(crate) value_len: u32,
+    /// The [checksum](Version::checksum) of the whole version.
+    pub(crate) checksum: u32,
+}
+
+const IS_LOADED: &str = "a value is loaded before it is used";
+
+impl Metadata {
+    /// Returns the fields of this version, with another value.
+    pub(crate) fn fields<'a>(&self, value: &'a [u8]) -> Fields<'a> {
+        let Self { create_revision, version, lease, .. } = *self;
+        Fields { create_revision, version, lease, value }
+    }
+}
+
 impl Version {
     /// The memory of a version apart from its varints, key and value.
     pub(crate) const OVERHEAD_BYTES: usize =
@@ -72,16 +97,53 @@ impl Version {
 
         let mut hash = StateHash::new();
         hash.set((revision, sub), key, fields.value, fields.lease);
-        Self { stamp: revision * 2, record: record(hash.short(), key, numbers, fields.value) }
+        let record = record(hash.short(), key, numbers, fields.value);
+        Self { stamp: revision << FLAG_BITS, record }
+    }
+
+    /// Creates the stub for a put at `revision`. The value in `fields` is ignored.
+    pub(crate) fn stub(
+        Position { revision, sub }: Position,
+        key: &[u8],
+        fields: Fields<'_>,
+        Omitted { value_len, checksum }: Omitted,
+    ) -> Self {
+        let age = revision - fields.create_revision;
+        let numbers = [sub, age, fields.version, fields.lease];
+
+        let record = record(checksum, key, numbers, &value_len.to_le_bytes());
+        Self { stamp: revision << FLAG_BITS | IS_STUB, record }
+    }
+
+    /// Returns this put without its value.
+    pub(crate) fn to_stub(&self) -> Self {
+        let metadata = self.metadata();
+        Self::stub(self.position(), self.key_in(&metadata), metadata.fields(&[]), self.omitted())
+    }
+
+    /// Returns the fields with which a stub replaces the value of this put.
+    pub(crate) fn omitted(&self) -> Omitted {
+        let value_len = self.value_len().try_into().expect("a request has less than 2 GiB");
+        Omitted { value_len, checksum: self.checksum() }
+    }
+
+    /// Returns this put with `value`, or `None` if that is not its value.
+    pub(crate) fn with_value(&self, value: &[u8]) -> Option<Self> {
+        let metadata = self.metadata();
+        let key = self.key_in(&metadata);
+        let whole = Self::set(self.revision(), metadata.sub, key, metadata.fields(value));
+
+        (whole.omitted() == self.omitted()).then_some(whole)
     }
 
     /// Creates the version for a delete at `revision`.
     pub(crate) fn tombstone(revision: i64, sub: i64, key: &[u8]) -> Self {
-        Self { stamp: revision * 2 + 1, record: record(0, key, [sub, 0, 0, 0], &[]) }
+        let record = record(0, key, [sub, 0, 0, 0], &[]);
+        Self { stamp: revision << FLAG_BITS | IS_TOMBSTONE, record }
     }
 
     pub(crate) fn revision(&self) -> i64 {
-        self.stamp >> 1
+        self.stamp >> FLAG_BITS
     }
 
     /// Returns the position of this version in the history.
@@ -95,7 +157,34 @@ impl Version {
     }
 
     pub(crate) fn is_tombstone(&self) -> bool {
-        self.stamp & 1 == 1
+        self.stamp & IS_TOMBSTONE != 0
+    }
+
+    pub(crate) fn is_stub(&self) -> bool {
+        self.stamp & IS_STUB != 0
+    }
+
+    /// Returns whether the value belongs into a file, or is already there.
+    pub(crate) fn is_large(&self, inline_bytes_max: usize) -> bool {
+        // Most records are short, and need not be decoded.
+        let may_be_large = inline_bytes_max < self.record.len();
+        self.is_stub() || (may_be_large && inline_bytes_max < self.value_len())
+    }
+
+    /// Returns the length of the value.
+    pub(crate) fn value_len(&self) -> usize {
+        self.omitted_len().unwrap_or_else(|| self.record.len() - self.metadata().value_at)
+    }
+
+    /// Works like [`Self::value_len`], without decoding the metadata again.
+    pub(crate) fn value_len_in(&self, metadata: &Metadata) -> usize {
+        self.omitted_len().unwrap_or(self.record.len() - metadata.value_at)
+    }
+
+    /// Returns the length of the value, if this is a stub.
+    fn omitted_len(&self) -> Option<usize> {
+        let length = self.record.last_chunk().filter(|_| self.is_stub())?;
+        Some(u32::from_le_bytes(*length) as usize)
     }
 
     /// Returns a hash of the put, or 0 for a tombstone.
@@ -103,10 +192,15 @@ impl Version {
         u32::from_le_bytes(*self.record.first_chunk().expect("the record is valid"))
     }
 
-    /// Returns the memory size of this version.
+    /// Returns the size of this version in memory, if it has its value.
     pub(crate) fn bytes(&self) -> i64 {
-        let bytes = self.record.len() - CHECKSUM_BYTES + Self::OVERHEAD_BYTES;
+        let bytes = self.record_bytes() - CHECKSUM_BYTES + Self::OVERHEAD_BYTES;
         i64::try_from(bytes).expect("a size fits")
+    }
+
+    /// Returns the size of this version in memory. For a stub, that excludes the value.
+    pub(crate) fn memory(&self) -> u64 {
+        (self.record.len() - CHECKSUM_BYTES + Self::OVERHEAD_BYTES) as u64
     }
 
     /// Returns the bytes that the allocator adds to the record. Like mimalloc and jemalloc, this
@@ -134,6 +228,9 @@ impl Version {
 
     /// Returns the size of the metadata, the key and the value.
     pub(crate) fn record_bytes(&self) -> usize {
+        if self.is_stub() {
+            return self.record.len() - size_of::<u32>() + self.value_len();
+        }
         self.record.len()
     }
 
@@ -173,17 +270,21 @@ impl Version {
         &self.record[metadata.key_at..metadata.value_at]
     }
 
+    /// Returns the value. This method and the next two panic for a stub.
     pub(crate) fn value(&self, metadata: &Metadata) -> &[u8] {
+        assert!(!self.is_stub(), "{IS_LOADED}");
         &self.record[metadata.value_at..]
     }
 
     /// Returns the value without copying it.
     pub(crate) fn value_shared(&self, metadata: &Metadata) -> Bytes {
+        assert!(!self.is_stub(), "{IS_LOADED}");
         self.shared().slice(metadata.value_at..)
     }
 
     /// Returns the protobuf pair, which shares the version's memory.
     pub(crate) fn key_value(&self, metadata: &Metadata) -> KeyValue {
+        assert!(!self.is_stub(), "{IS_LOADED}");
         let mut record = self.shared();
         KeyValue { value: record.split_off(metadata.value_at), ..self.pair(record, metadata) }
     }

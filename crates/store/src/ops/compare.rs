@@ -19,9 +19,10 @@ use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
 use crate::ops::cost::STEP_BYTES;
 use crate::ops::work::Work;
+use crate::values::load::Loader;
 
 /// Returns whether all comparisons hold at the current revision. Fails before a comparison that
-/// would exceed the limit of `work`.
+/// would exceed the limit of `work`, or if a compared value is unreadable.
 pub(super) fn all_hold(
     context: &ReadContext<'_>,
     compares: &[Compare],
@@ -31,19 +32,36 @@ pub(super) fn all_hold(
         if let Some(work) = work {
             work.add_comparison(context, compare)?;
         }
-        if !holds(context, compare) {
+        if !holds(context, compare)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn holds(context: &ReadContext<'_>, compare: &Compare) -> bool {
-    let mut comparer = Comparer { compare, holds: true, found: false, bytes: 0 };
-    let span = Span::new(&compare.key, &compare.range_end);
-    context.scan(&span, context.status.revision, &mut comparer);
+/// Evaluates one comparison. A compared value that is in a file blocks on the disk.
+pub(super) fn holds(context: &ReadContext<'_>, compare: &Compare) -> Result<bool, Error> {
+    let mut comparer = Comparer { compare, holds: true, found: false, bytes: 0, stub: None };
+    let revision = context.status.revision;
+    context.scan(&Span::new(&compare.key, &compare.range_end), revision, &mut comparer);
+
+    // A scan may hold the lock, so it stops at each stub, and resumes once that is compared.
+    let mut loader = Loader::for_request();
+    while let Some(stub) = comparer.stub.take() {
+        comparer.holds = holds_for(compare, &loader.load_in(context, &stub)?);
+        if comparer.holds && !compare.range_end.is_empty() {
+            let next_key = [stub.key_bytes(), &[0]].concat();
+            context.scan(&Span::new(&next_key, &compare.range_end), revision, &mut comparer);
+        }
+    }
+
     context.on_steps(comparer.bytes / STEP_BYTES);
-    if comparer.found { comparer.holds } else { holds_for_none(compare) }
+    Ok(if comparer.found { comparer.holds } else { holds_for_none(compare) })
+}
+
+/// Returns whether a comparison needs the values of its keys.
+pub(super) fn compares_values(compare: &Compare) -> bool {
+    compare.target == i32::from(CompareTarget::Value)
 }
 
 /// A visitor that stops at the first key that fails the comparison.
@@ -53,12 +71,19 @@ struct Comparer<'r> {
     holds: bool,
     /// An upper bound on the compared bytes of values.
     bytes: usize,
+    /// The version at which the scan has stopped, because its value is in a file.
+    stub: Option<Version>,
 }
 
 impl Visitor for Comparer<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
         self.found = true;
         self.bytes += value(self.compare).len().min(version.record_bytes());
+        if version.is_stub() && compares_values(self.compare) {
+            self.stub = Some(version.clone());
+            return ControlFlow::Break(());
+        }
+
         self.holds = holds_for(self.compare, version);
         if self.holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }

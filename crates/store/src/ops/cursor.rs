@@ -10,7 +10,8 @@ use super::range::{header, limit};
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
-use crate::{Error, Reader};
+use crate::values::unloaded::Stubs;
+use crate::{Error, Reader, Unloaded};
 
 /// A position in a range at one revision. It returns the keys in order, and ignores filters.
 ///
@@ -44,7 +45,7 @@ impl RangeCursor {
         mut self,
         reader: &Reader,
         bytes: usize,
-    ) -> Result<(RangeResponse, Option<Self>), Error> {
+    ) -> Result<(Unloaded<RangeResponse>, Option<Self>), Error> {
         let view = reader.view();
         let request = &self.request;
         let revision = view.status().revision_to_read(request.revision)?;
@@ -60,7 +61,8 @@ impl RangeCursor {
 
         if let Some(key) = chunk.next_key {
             self.request.key = key;
-            return Ok((RangeResponse { kvs: chunk.pairs, ..Default::default() }, Some(self)));
+            let response = RangeResponse { kvs: chunk.pairs, ..Default::default() };
+            return Ok((view.unloaded(response, chunk.stubs), Some(self)));
         }
 
         let last = RangeResponse {
@@ -69,7 +71,7 @@ impl RangeCursor {
             more: 0 < chunk.omitted && !request.count_only,
             count: i64::try_from(self.returned + chunk.omitted).unwrap_or(i64::MAX),
         };
-        Ok((last, None))
+        Ok((view.unloaded(last, chunk.stubs), None))
     }
 }
 
@@ -80,6 +82,7 @@ struct Chunk {
     pairs_max: usize,
     bytes_left: usize,
     pairs: Vec<KeyValue>,
+    stubs: Stubs,
     /// The first key of the next chunk.
     next_key: Option<Bytes>,
     /// The number of keys that follow the request's limit.
@@ -94,9 +97,15 @@ impl Visitor for Chunk {
             return ControlFlow::Break(());
         }
 
+        if version.is_stub() && !self.keys_only {
+            self.stubs.push(self.pairs.len(), version.clone());
+        }
+
+        let has_value = !self.keys_only && !version.is_stub();
         let pair =
-            if self.keys_only { version.key_only(&metadata) } else { version.key_value(&metadata) };
-        let bytes = pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
+            if has_value { version.key_value(&metadata) } else { version.key_only(&metadata) };
+        let value_bytes = if self.keys_only { 0 } else { version.value_len_in(&metadata) };
+        let bytes = pair.key.len() + value_bytes + Reader::PAIR_BYTES;
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.pairs.push(pair);
         ControlFlow::Continue(())

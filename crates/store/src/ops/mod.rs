@@ -3,7 +3,9 @@
 mod compare;
 pub(crate) mod cost;
 pub(crate) mod cursor;
+pub(crate) mod prefetch;
 pub(crate) mod range;
+mod sort;
 pub(crate) mod summary;
 pub(crate) mod txn;
 pub(crate) mod work;

@@ -11,6 +11,9 @@
 //! stops as soon as the size is exceeded. If the sort order determines which pairs are returned,
 //! the size is checked after sorting. To bound memory, the scan periodically sorts its pairs and
 //! drops those that cannot be returned.
+//!
+//! Only a sort by value reads files. Otherwise a pair whose value is in a file has an empty one,
+//! and the caller receives its stub.
 
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -26,6 +29,8 @@ use crate::mvcc::tree::Scan;
 use crate::mvcc::version::{Metadata, Version};
 use crate::mvcc::{ReadContext, Status};
 use crate::ops::cost::STEP_BYTES;
+use crate::ops::sort::sort_by_value;
+use crate::values::unloaded::Stubs;
 use crate::{Error, Reader};
 
 /// The limit on the size of a read's response.
@@ -42,8 +47,9 @@ impl SizeLimit {
         Self { bytes_max, pairs_max: usize::MAX, bytes: 0, pairs: 0 }
     }
 
-    fn charge(&mut self, pair: &KeyValue) -> Result<(), Error> {
-        self.bytes += pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
+    /// Adds a pair whose key and value together have this length.
+    fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes += bytes + Reader::PAIR_BYTES;
         self.pairs += 1;
         if self.bytes_max < self.bytes {
             Err(Error::ReadTooLarge { bytes_max: self.bytes_max })
@@ -60,26 +66,33 @@ impl SizeLimit {
     }
 }
 
-/// Executes a range request.
+/// Executes a range request. Adds the pairs that lack their values to `stubs`.
 pub(crate) fn range(
     context: &ReadContext<'_>,
     request: &RangeRequest,
-    size_limit: Option<&mut SizeLimit>,
+    mut size_limit: Option<&mut SizeLimit>,
+    stubs: &mut Stubs,
 ) -> Result<RangeResponse, Error> {
     context.shared.activity.ranges.add(1);
     let sorting = sorting(request)?;
     let revision = context.status.revision_to_read(request.revision)?;
 
-    let mut collector = Collector::new(request, sorting, size_limit);
+    let mut collector = Collector::new(request, sorting, size_limit.as_deref_mut());
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
+
+    if collector.has_stubs && sorts_values(request) {
+        collector = Collector::new(request, sorting, size_limit);
+        collector.sort_stored_values(context, span, revision)?;
+    }
 
     // The response of an interrupted read is discarded, so it need not be sorted.
     if context.is_interrupted() {
         return Ok(RangeResponse::default());
     }
 
-    let response = collector.respond(context.status.revision);
+    let version_of = |key: &[u8]| context.at(key, revision);
+    let response = collector.respond(context.status.revision, version_of, stubs);
     context.on_steps(collector.compared_bytes.get() / STEP_BYTES);
     response
 }
@@ -103,13 +116,17 @@ pub(crate) fn get<'v>(
     at: impl FnOnce(&[u8], i64) -> Option<&'v Version>,
     status: &Status,
     request: &RangeRequest,
+    stubs: &mut Stubs,
 ) -> Result<RangeResponse, Error> {
-    let sorting = sorting(request)?;
+    // One pair needs no sort, which might otherwise read its value.
+    sorting(request)?;
+    let sorting = (SortOrder::None, SortTarget::Key);
     let revision = status.revision_to_read(request.revision)?;
     // No size limit is needed, because a single pair is no larger than the put that stored it.
     let mut collector = Collector::new(request, sorting, None);
 
-    if let Some(version) = at(&request.key, revision) {
+    let found = at(&request.key, revision);
+    if let Some(version) = found {
         if collector.counts_only() {
             collector.count(1);
         } else {
@@ -118,7 +135,7 @@ pub(crate) fn get<'v>(
         }
     }
 
-    collector.respond(status.revision)
+    collector.respond(status.revision, |_| found.cloned(), stubs)
 }
 
 /// Returns whether a request reads a single key.
@@ -157,6 +174,10 @@ struct Collector<'r> {
     is_final: bool,
     /// True once `pairs` begins with the `usable` best pairs of an intermediate sort.
     is_truncated: bool,
+    /// True if `pairs` has the order of the response.
+    is_sorted: bool,
+    /// True if the scan has found a stub whose value the request needs.
+    has_stubs: bool,
     /// The error that stopped the scan.
     error: Option<Error>,
 }
@@ -195,11 +216,19 @@ impl<'r> Collector<'r> {
             size_limit,
             is_final,
             is_truncated: false,
+            is_sorted: target == SortTarget::Key,
+            has_stubs: false,
             error,
         }
     }
 
-    fn respond(&mut self, revision: i64) -> Result<RangeResponse, Error> {
+    /// Builds the response. `version_of` returns the version that the read has found for a key.
+    fn respond(
+        &mut self,
+        revision: i64,
+        version_of: impl Fn(&[u8]) -> Option<Version>,
+        stubs: &mut Stubs,
+    ) -> Result<RangeResponse, Error> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -217,9 +246,26 @@ impl<'r> Collector<'r> {
                 pair.value.clear();
             }
         }
-        if let Some(size_limit) = self.size_limit.as_mut().filter(|_| !is_final) {
-            pairs.iter().try_for_each(|pair| size_limit.charge(pair))?;
+
+        // The stubs are found again only now, because a sort has moved and dropped pairs.
+        let lacks_values = self.has_stubs && !request.keys_only;
+        let mut uncharged = self.size_limit.as_mut().filter(|_| !is_final);
+        let needs_visit = lacks_values || uncharged.is_some();
+
+        for (number, pair) in pairs.iter().enumerate().take_while(|_| needs_visit) {
+            let may_be_stub = lacks_values && pair.value.is_empty();
+            let stub =
+                may_be_stub.then(|| version_of(&pair.key)).flatten().filter(Version::is_stub);
+
+            if let Some(size_limit) = &mut uncharged {
+                let value_len = stub.as_ref().map_or(pair.value.len(), Version::value_len);
+                size_limit.charge(pair.key.len() + value_len)?;
+            }
+            if let Some(stub) = stub {
+                stubs.push(number, stub);
+            }
         }
+        stubs.end_range(pairs.len());
 
         let count = i64::try_from(count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
@@ -228,20 +274,28 @@ impl<'r> Collector<'r> {
     fn add(&mut self, version: &Version) {
         self.count += 1;
         let metadata = version.metadata();
-        if !self.passes_filters(version, &metadata) || self.is_outranked(version, &metadata) {
+        if !passes_filters(self.request, version, &metadata) {
             return;
         }
 
         // Values that are needed only for sorting are cleared afterwards.
-        let pair = if self.request.keys_only && !sorts_values(self.request) {
-            version.key_only(&metadata)
-        } else {
+        let needs_value = !self.request.keys_only || self.target == SortTarget::Value;
+        self.has_stubs |= needs_value && version.is_stub();
+        if self.needs_files() || self.is_outranked(version, &metadata) {
+            return;
+        }
+
+        let pair = if needs_value && !version.is_stub() {
             version.key_value(&metadata)
+        } else {
+            version.key_only(&metadata)
         };
 
         let is_returned = self.is_final && self.pairs.len() < limit(self.request);
         if let Some(size_limit) = self.size_limit.as_mut().filter(|_| is_returned) {
-            self.error = size_limit.charge(&pair).err();
+            let is_omitted = needs_value && version.is_stub();
+            let value_len = if is_omitted { version.value_len() } else { pair.value.len() };
+            self.error = size_limit.charge(pair.key.len() + value_len).err();
         }
         self.pairs.push(pair);
 
@@ -250,6 +304,38 @@ impl<'r> Collector<'r> {
             self.pairs.truncate(self.usable);
             self.is_truncated = true;
         }
+    }
+
+    /// Returns whether the scan must be repeated by [`Self::sort_stored_values`].
+    fn needs_files(&self) -> bool {
+        self.has_stubs && self.target == SortTarget::Value
+    }
+
+    /// Collects the pairs of a sort by value, without holding all values in memory.
+    fn sort_stored_values(
+        &mut self,
+        context: &ReadContext<'_>,
+        span: Span<'_>,
+        revision: i64,
+    ) -> Result<(), Error> {
+        let Self { request, wanted, .. } = *self;
+        let mut candidates = Candidates { request, wanted, versions: Vec::new(), count: 0 };
+        context.scan(&span, revision, &mut candidates);
+
+        let is_descending = self.order == SortOrder::Descend;
+        for version in sort_by_value(context, &candidates.versions, is_descending, self.usable)? {
+            let metadata = version.metadata();
+            self.pairs.push(if version.is_stub() {
+                version.key_only(&metadata)
+            } else {
+                version.key_value(&metadata)
+            });
+        }
+
+        self.count = candidates.count;
+        self.is_sorted = true;
+        self.has_stubs = true;
+        Ok(())
     }
 
     /// Returns whether enough collected pairs sort before this version, which then needs no pair.
@@ -271,8 +357,8 @@ impl<'r> Collector<'r> {
 
     /// Sorts the pairs. The sort is stable, so ties stay in key order.
     fn sort(&mut self) {
-        // The scan has the direction of the order.
-        if self.target == SortTarget::Key {
+        // For a sort by key, the scan has the direction of the order.
+        if self.is_sorted {
             return;
         }
 
@@ -317,25 +403,50 @@ impl<'r> Collector<'r> {
         self.compared_bytes.update(|bytes| bytes.saturating_add(left.len().min(right.len())));
         left.cmp(right)
     }
+}
 
-    fn passes_filters(&self, version: &Version, metadata: &Metadata) -> bool {
-        let request = self.request;
-        let within = |value: i64, min: i64, max: i64| {
-            (min == 0 || min <= value) && (max == 0 || value <= max)
-        };
-        within(version.revision(), request.min_mod_revision, request.max_mod_revision)
-            && within(
-                metadata.create_revision,
-                request.min_create_revision,
-                request.max_create_revision,
-            )
+fn passes_filters(request: &RangeRequest, version: &Version, metadata: &Metadata) -> bool {
+    let within =
+        |value: i64, min: i64, max: i64| (min == 0 || min <= value) && (max == 0 || value <= max);
+    let created = metadata.create_revision;
+
+    within(version.revision(), request.min_mod_revision, request.max_mod_revision)
+        && within(created, request.min_create_revision, request.max_create_revision)
+}
+
+/// A visitor that collects the versions which a sort must compare.
+struct Candidates<'r> {
+    request: &'r RangeRequest,
+    /// [`Collector::wanted`].
+    wanted: usize,
+    versions: Vec<Version>,
+    /// The number of keys visited.
+    count: usize,
+}
+
+impl Visitor for Candidates<'_> {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        self.count += 1;
+        if passes_filters(self.request, version, &version.metadata()) {
+            self.versions.push(version.clone());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn counts_only(&self) -> bool {
+        self.versions.len() >= self.wanted
+    }
+
+    fn count(&mut self, keys: usize) {
+        self.count += keys;
     }
 }
 
 impl Visitor for Collector<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
         self.add(version);
-        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        let has_ended = self.error.is_some() || self.needs_files();
+        if has_ended { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn counts_only(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_proto::mvccpb::KeyValue;
+use bytes::Bytes;
 
 use crate::View;
 use crate::mvcc::Walk;
@@ -15,7 +15,9 @@ use crate::mvcc::version::Version;
 pub struct KeySummary<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The current value, or `None` if the key is deleted.
+    /// The length of the current value, or `None` if the key is deleted.
+    pub value_bytes: Option<usize>,
+    /// The current value, unless it is in a file or the key is deleted.
     pub value: Option<&'a [u8]>,
     /// The id of the current lease, or 0.
     pub lease: i64,
@@ -25,9 +27,20 @@ pub struct KeySummary<'a> {
     pub history_bytes: usize,
 }
 
+/// A live key without its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FirstKey {
+    /// The key.
+    pub key: Bytes,
+    /// The length of its value.
+    pub value_bytes: usize,
+    /// The id of its lease, or 0.
+    pub lease: i64,
+}
+
 impl View {
     /// Returns the first key of a range. Unlike a range request, it visits no other key.
-    pub fn first(&self, key: &[u8], range_end: &[u8]) -> Option<KeyValue> {
+    pub fn first(&self, key: &[u8], range_end: &[u8]) -> Option<FirstKey> {
         let mut first = First(None);
         self.context().scan(&Span::new(key, range_end), self.revision(), &mut first);
         first.0
@@ -46,11 +59,12 @@ impl View {
     }
 }
 
-struct First(Option<KeyValue>);
+struct First(Option<FirstKey>);
 
 impl Visitor for First {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        self.0 = Some(version.key_value(&version.metadata()));
+        let lease = version.metadata().lease;
+        self.0 = Some(FirstKey { key: version.key(), value_bytes: version.value_len(), lease });
         ControlFlow::Break(())
     }
 }
@@ -78,15 +92,16 @@ impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
 
         let metadata = version.metadata();
         let key = version.key_in(&metadata);
-        let value = version.value(&metadata);
+        let value_bytes = version.value_len_in(&metadata);
         self.left -= 1;
         let is_current = self.left == 0 && !version.is_tombstone();
-        self.history_bytes += if is_current { 0 } else { key.len() + value.len() };
+        self.history_bytes += if is_current { 0 } else { key.len() + value_bytes };
 
         if self.left == 0 {
             (self.visit)(KeySummary {
                 key,
-                value: is_current.then_some(value),
+                value_bytes: is_current.then_some(value_bytes),
+                value: (is_current && !version.is_stub()).then(|| version.value(&metadata)),
                 lease: metadata.lease,
                 create_revision: metadata.create_revision,
                 history_bytes: self.history_bytes,

@@ -4,6 +4,7 @@
 //!
 //! 1. Evaluate the comparisons, including nested ones, to select the branches.
 //! 2. Validate the selected operations against the state, and [count](super::work) their steps.
+//!    Load the values that `ignore_value` copies.
 //! 3. Execute the operations.
 //!
 //! Only the last step changes the store, and it cannot fail. Transactions are therefore atomic,
@@ -26,7 +27,8 @@ use crate::mvcc::{ReadContext, Shared, Versions};
 use crate::ops::compare;
 use crate::ops::range::{SizeLimit, header, is_get, limit, range, sorting};
 use crate::ops::work::{Puts, Work, WorkLimit};
-use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
+use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put, put_response};
+use crate::values::unloaded::Stubs;
 use crate::{Error, ReplyMode};
 
 /// The number of pairs by which the reads of a transaction may exceed the number of keys in the
@@ -70,6 +72,7 @@ pub(crate) fn read(
     context: &ReadContext<'_>,
     request: &TxnRequest,
     size_limit: &mut SizeLimit,
+    stubs: &mut Stubs,
 ) -> Result<TxnResponse, Error> {
     if !is_read_only(request) {
         return Err(Error::WritesInRead);
@@ -78,7 +81,7 @@ pub(crate) fn read(
     context.shared.activity.txns.add(1);
     let plan = Plan::checked(context, request, WorkLimit::Unlimited)?;
 
-    let response = plan.read(context, size_limit)?;
+    let response = plan.read(context, size_limit, stubs)?;
     Ok(TxnResponse { header: header(context.status.revision), ..response })
 }
 
@@ -91,6 +94,10 @@ pub(crate) fn apply(
 ) -> Result<TxnResponse, Error> {
     shared.activity.txns.add(1);
     let plan = Plan::checked(&change.context(shared), request, work_limit)?;
+    plan.for_each(&mut |step| match step {
+        Step::Put(request) => change.load_kept(request),
+        Step::Range(_) | Step::DeleteRange(_) | Step::Txn(_) | Step::Nothing => Ok(()),
+    })?;
 
     let response = plan.apply(&mut Writer::new(shared), change).expect("the plan was checked");
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
@@ -239,12 +246,17 @@ impl<'r> Plan<'r> {
     }
 
     /// Executes a read-only plan.
-    fn read(&self, context: &ReadContext<'_>, size: &mut SizeLimit) -> Result<TxnResponse, Error> {
+    fn read(
+        &self,
+        context: &ReadContext<'_>,
+        size: &mut SizeLimit,
+        stubs: &mut Stubs,
+    ) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
             Step::Range(request) => {
-                Ok(Some(Response::ResponseRange(range(context, request, Some(size))?)))
+                Ok(Some(Response::ResponseRange(range(context, request, Some(size), stubs)?)))
             }
-            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.read(context, size)?))),
+            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.read(context, size, stubs)?))),
             Step::Put(_) | Step::DeleteRange(_) => Err(Error::WritesInRead),
             Step::Nothing => Ok(None),
         })
@@ -306,14 +318,15 @@ impl<'s> Writer<'s> {
         let reply_mode = if change.pairs_left == 0 { ReplyMode::NoReply } else { ReplyMode::Reply };
 
         let versions = self.versions.get_or_insert_with(|| self.shared.write());
-        let response = put(versions, change, request, reply_mode);
+        let previous = put(versions, change, request, reply_mode);
 
         // With `ignore_value`, a small request may have copied a large value.
         self.puts += 1;
-        if self.puts == PUT_STEP || request.ignore_value {
+        let reads_file = previous.as_ref().is_some_and(Version::is_stub);
+        if self.puts == PUT_STEP || request.ignore_value || reads_file {
             self.unlock();
         }
-        response
+        put_response(change, previous.as_ref())
     }
 
     /// Releases the lock, and returns the store for an operation that locks it by itself.
@@ -341,15 +354,27 @@ fn range_in_change(
     request: &RangeRequest,
 ) -> Result<RangeResponse, Error> {
     let context = change.context(shared);
-    let response = match i64::try_from(change.pairs_left) {
-        Ok(0) => RangeResponse::default(),
+    let mut stubs = Stubs::default();
+    let found = match i64::try_from(change.pairs_left) {
+        Ok(0) => Ok(RangeResponse::default()),
         Ok(left) if change.pairs_left < limit(request) => {
-            range(&context, &RangeRequest { limit: left, ..request.clone() }, None)?
+            range(&context, &RangeRequest { limit: left, ..request.clone() }, None, &mut stubs)
         }
-        Ok(_) | Err(_) => range(&context, request, None)?,
+        Ok(_) | Err(_) => range(&context, request, None, &mut stubs),
     };
 
-    change.pairs_left -= response.kvs.len();
+    // A sort by value has read a damaged file. That affects only the reply.
+    if matches!(found, Err(Error::Unreadable)) {
+        change.on_unreadable_reply();
+        return Ok(RangeResponse::default());
+    }
+
+    let mut response = found?;
+    for (number, stub) in stubs.iter() {
+        response.kvs[number] = change.reply_pair(stub);
+    }
+
+    change.pairs_left = change.pairs_left.saturating_sub(response.kvs.len());
     Ok(response)
 }
 

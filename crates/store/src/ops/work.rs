@@ -329,5 +329,5 @@ impl Visitor for Census<'_> {
 }
 
 fn value_bytes(version: &Version) -> u64 {
-    version.value(&version.metadata()).len() as u64
+    version.value_len() as u64
 }

@@ -5,10 +5,12 @@
 //! therefore release the lock between steps.
 
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
 };
+use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
@@ -19,7 +21,12 @@ use crate::mvcc::version::{Fields, Version};
 use crate::mvcc::{ReadContext, Shared, Status, Versions};
 use crate::ops::cost::{STEP_BYTES, WRITE_STEPS};
 use crate::ops::range::header;
-use crate::{Counter, Error, ReplyMode};
+use crate::values::ValueSize;
+use crate::values::load::Loader;
+use crate::{Error, ReplyMode};
+
+/// The size of the smallest encoded pair. That many bytes from a file equal one pair of a reply.
+const PAIR_BYTES_MIN: usize = 8;
 
 /// The unpublished changes of one command.
 #[derive(Debug)]
@@ -33,15 +40,71 @@ pub(crate) struct Change<'c> {
     pub(crate) pairs_left: usize,
     /// The leases that have lost their last key, and end unless they get another.
     unused: Vec<i64>,
-    /// The steps of the changes, and the counter that they are added to.
-    steps: (usize, &'c Counter),
+    /// The steps of the changes.
+    steps: usize,
+    /// The versions whose values `ignore_value` copies, if they were in files.
+    kept: Vec<Version>,
+    loader: Loader,
+    shared: &'c Shared,
 }
 
 impl<'c> Change<'c> {
     /// Starts an empty change on top of `status`, whose reply needs no pairs.
     pub(crate) fn new(shared: &'c Shared, status: Status, hash: &'c mut StateHash) -> Self {
-        let steps = (0, &shared.activity.apply_steps);
-        Self { status, made: 0, hash, pairs_left: 0, unused: Vec::new(), steps }
+        Self {
+            status,
+            made: 0,
+            hash,
+            pairs_left: 0,
+            unused: Vec::new(),
+            steps: 0,
+            kept: Vec::new(),
+            loader: Loader::for_request(),
+            shared,
+        }
+    }
+
+    /// Loads the value that a put keeps, if it is in a file. This must precede the first change.
+    pub(crate) fn load_kept(&mut self, request: &PutRequest) -> Result<(), Error> {
+        if !request.ignore_value {
+            return Ok(());
+        }
+
+        let context = self.context(self.shared);
+        let old = context.at(&request.key, context.status.revision);
+        if let Some(stub) = old.filter(Version::is_stub) {
+            self.kept.push(self.loader.load_in(&context, &stub)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the pair of a version for the reply. The caller must not hold the store's lock.
+    ///
+    /// The pair lacks its value if the reply is already too large to be of use. It also lacks an
+    /// unreadable one. The command then still succeeds, because it must on all members.
+    pub(crate) fn reply_pair(&mut self, version: &Version) -> KeyValue {
+        let metadata = version.metadata();
+        if !version.is_stub() {
+            return version.key_value(&metadata);
+        }
+        if self.pairs_left == 0 {
+            return version.key_only(&metadata);
+        }
+
+        let context = self.context(self.shared);
+        let Ok(loaded) = self.loader.load_in(&context, version) else {
+            self.on_unreadable_reply();
+            return version.key_only(&metadata);
+        };
+
+        self.pairs_left = self.pairs_left.saturating_sub(version.value_len() / PAIR_BYTES_MIN);
+        loaded.key_value(&loaded.metadata())
+    }
+
+    /// Records that the reply is useless, so that it needs no further pairs.
+    pub(crate) fn on_unreadable_reply(&mut self) {
+        self.shared.has_incomplete_reply.store(true, Ordering::Relaxed);
+        self.pairs_left = 0;
     }
 
     /// Returns the store as the command itself sees it.
@@ -59,7 +122,7 @@ impl<'c> Change<'c> {
     /// Makes the changes visible to readers.
     pub(crate) fn publish(self, versions: &mut Versions) {
         versions.status = self.visible_status();
-        self.steps.1.add(self.steps.0 as u64);
+        self.shared.activity.apply_steps.add(self.steps as u64);
         for id in self.unused {
             maybe_end_unused(versions, self.hash, id);
         }
@@ -69,6 +132,12 @@ impl<'c> Change<'c> {
     /// Returns the revision and sub-revision of the next change.
     fn position(&self) -> (i64, i64) {
         (self.status.revision + 1, self.made)
+    }
+
+    /// Returns the version that [`Self::load_kept`] has loaded for a stub.
+    fn kept_for(&self, stub: &Version) -> Version {
+        let kept = self.kept.iter().find(|kept| kept.position() == stub.position());
+        kept.expect("the value was loaded before the first change").clone()
     }
 
     fn attach(&mut self, leases: &mut LeaseTable, key: &[u8], from: i64, to: i64) {
@@ -81,17 +150,26 @@ impl<'c> Change<'c> {
     fn count(&mut self, old: Option<&Version>, new: &Version) {
         let live = |version: &&Version| !version.is_tombstone();
         self.made += 1;
-        self.steps.0 += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
+        self.steps += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
         self.status.versions += 1;
         self.status.bytes += new.bytes();
         self.status.usage.add(new.key_bytes(), new);
         self.status.usage.add_update(new);
 
+        let inline_bytes_max = self.shared.inline_bytes_max;
+        let large = ValueSize::of(new, inline_bytes_max);
+        self.status.large += large;
+        self.status.large_live += large;
+        if 0 < large.memory {
+            self.shared.unflushed_bytes.fetch_add(large.memory, Ordering::Relaxed);
+        }
+
         if let Some(old) = old.filter(live) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
             self.status.usage_live -= Usage::of(old.key_bytes(), old);
+            self.status.large_live -= ValueSize::of(old, inline_bytes_max);
         }
         if let Some(new) = Some(new).filter(live) {
             self.status.keys += 1;
@@ -134,21 +212,27 @@ pub(crate) fn check_ignore_flags(
 /// Sets a key. This cannot fail, because the request was validated before the command's first
 /// change. If the same transaction has since deleted the key, `ignore_value` and `ignore_lease`
 /// have no effect.
+///
+/// Returns the previous version if the reply needs it, for [`put_response`].
 pub(crate) fn put(
     versions: &mut Versions,
     change: &mut Change<'_>,
     request: &PutRequest,
     reply_mode: ReplyMode,
-) -> PutResponse {
+) -> Option<Version> {
     let (revision, sub) = change.position();
-    let mut response = PutResponse { header: header(revision), prev_kv: None };
+    let mut previous = None;
     versions.tree.push(&request.key, |newest| {
         let old = newest.filter(|version| !version.is_tombstone());
+        if request.prev_kv && reply_mode == ReplyMode::Reply {
+            previous = old.cloned();
+        }
+
+        let stub = old.filter(|old| request.ignore_value && old.is_stub());
+        let loaded = stub.map(|stub| change.kept_for(stub));
+        let old = loaded.as_ref().or(old);
         let metadata = old.map(Version::metadata);
         let old = old.zip(metadata.as_ref());
-        if request.prev_kv && reply_mode == ReplyMode::Reply {
-            response.prev_kv = old.map(|(old, metadata)| old.key_value(metadata));
-        }
 
         let kept = |ignore: bool| old.filter(|_| ignore);
         let value = kept(request.ignore_value)
@@ -172,7 +256,14 @@ pub(crate) fn put(
         new
     });
 
-    response
+    previous
+}
+
+/// Returns the response to a put that has been made. If `previous` is a stub, the caller must not
+/// hold the store's lock.
+pub(crate) fn put_response(change: &mut Change<'_>, previous: Option<&Version>) -> PutResponse {
+    let prev_kv = previous.map(|previous| change.reply_pair(previous));
+    PutResponse { header: header(change.visible_status().revision), prev_kv }
 }
 
 /// Deletes a range of keys by adding a tombstone to each.
@@ -193,8 +284,8 @@ pub(crate) fn delete_range(
         context.scan(&span, context.status.revision, &mut batch);
 
         let pairs = if request.prev_kv { change.pairs_left.min(batch.0.len()) } else { 0 };
-        prev_kvs.extend(batch.0[..pairs].iter().map(|old| old.key_value(&old.metadata())));
-        change.pairs_left -= pairs;
+        prev_kvs.extend(batch.0[..pairs].iter().map(|old| change.reply_pair(old)));
+        change.pairs_left = change.pairs_left.saturating_sub(pairs);
 
         for step in batch.0.chunks(DELETE_STEP) {
             let mut versions = shared.write();

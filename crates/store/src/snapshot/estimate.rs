@@ -12,10 +12,14 @@ use crate::mvcc::version::Version;
 /// The size of data that was not loaded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
-    /// The usage with the whole history, in bytes.
+    /// The memory with the whole history, in bytes.
     pub usage: u64,
-    /// The usage after a compaction at the current revision, in bytes.
+    /// The memory after a compaction at the current revision, in bytes.
     pub usage_live: u64,
+    /// The length of the large values, which need no memory, with the whole history.
+    pub large_bytes: u64,
+    /// That length after a compaction at the current revision.
+    pub large_live_bytes: u64,
     /// The number of live keys.
     pub keys: usize,
     /// The size of the largest key with its value, including the history.
@@ -27,13 +31,23 @@ pub struct Estimate {
 #[derive(Debug, Default)]
 pub(super) struct Estimator {
     usage: Usage,
-    /// The usage of each live key's version and of its attachment to a lease, by the key's hash.
-    live: BTreeMap<u64, [u64; 2]>,
+    large_bytes: u64,
+    /// The live keys by their hashes.
+    live: BTreeMap<u64, LiveKey>,
     pair_bytes_max: usize,
 }
 
+/// The sizes of a key's current version.
+#[derive(Clone, Copy, Debug)]
+struct LiveKey {
+    memory: u64,
+    /// The memory of its attachment to a lease.
+    attachment: u64,
+    large_bytes: u64,
+}
+
 impl Estimator {
-    /// Adds the next version in revision order.
+    /// Adds the next version in revision order. A large one must be a stub.
     pub(super) fn add(&mut self, version: &Version, pair: &KeyValue, compacted: i64) {
         let key = &pair.key;
         let hash = fnv1a(pair.key.iter().copied());
@@ -44,23 +58,31 @@ impl Estimator {
         }
 
         let attachment = if pair.lease == 0 { 0 } else { key.len() as u64 + ATTACHMENT_BYTES };
+        let large_bytes = if version.is_stub() { version.value_len() as u64 } else { 0 };
+        self.large_bytes += large_bytes;
+
+        let live = LiveKey { memory: Usage::of(key, version), attachment, large_bytes };
         let replaced = match version.is_tombstone() {
             true => self.live.remove(&hash),
-            false => self.live.insert(hash, [Usage::of(key, version), attachment]),
+            false => self.live.insert(hash, live),
         };
 
         // An import completes the compaction that etcd has begun.
-        if let Some([obsolete, _]) = replaced.filter(|_| version.revision() <= compacted) {
-            self.usage.values -= obsolete;
+        if let Some(obsolete) = replaced.filter(|_| version.revision() <= compacted) {
+            self.usage.values -= obsolete.memory;
+            self.large_bytes -= obsolete.large_bytes;
         }
     }
 
     pub(super) fn finish(&self, leases: usize, compacted: i64) -> Estimate {
-        let [live, attachments] = [0, 1].map(|at| self.live.values().map(|it| it[at]).sum::<u64>());
-        let leases = leases as u64 * LEASE_BYTES + attachments;
+        let sum = |size: fn(&LiveKey) -> u64| self.live.values().map(size).sum::<u64>();
+        let leases = leases as u64 * LEASE_BYTES + sum(|key| key.attachment);
+
         Estimate {
             usage: self.usage.values + leases,
-            usage_live: live + leases,
+            usage_live: sum(|key| key.memory) + leases,
+            large_bytes: self.large_bytes,
+            large_live_bytes: sum(|key| key.large_bytes),
             keys: self.live.len(),
             pair_bytes_max: self.pair_bytes_max,
             is_compacted: 0 <= compacted,

@@ -2,10 +2,15 @@
 //!
 //! The records pass through the snapshot format. An imported state is therefore always one that a
 //! member can write to a checkpoint and load again.
+//!
+//! The records have the order of value files, so the large values stream into a spool.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_codec::ValueFile;
 
 use super::estimate::{Estimate, Estimator};
 use super::write::{Page, Pages};
@@ -14,7 +19,8 @@ use crate::hash::StateHash;
 use crate::lease::Lease;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Version};
-use crate::{Record, Store};
+use crate::values::write::new_file;
+use crate::{MemorySpool, Record, Spool, Store, ValueFiles, ValueLimits};
 
 /// A store under construction. Equal calls produce stores with equal state hashes.
 #[derive(Debug)]
@@ -25,6 +31,12 @@ pub struct Import {
     hash: StateHash,
     versions: Vec<Version>,
     leases: BTreeMap<i64, Lease>,
+    limits: ValueLimits,
+    spool: Arc<dyn Spool>,
+    /// The versions whose large values are in no file yet, and the length of those values.
+    unflushed: Vec<Version>,
+    unflushed_bytes: u64,
+    files: Vec<ValueFile>,
     /// The receiver of the versions, if they are only measured.
     estimator: Option<Estimator>,
 }
@@ -41,6 +53,9 @@ pub enum ImportError {
     /// A version does not continue the history of its key.
     #[error("the history of the key that changed at revision {0} has a gap")]
     Gap(i64),
+    /// The spool has failed.
+    #[error("cannot write the values to a temporary file: {0}")]
+    Spool(#[from] io::Error),
     /// The data violates another rule of the store.
     #[error(transparent)]
     Rejected(#[from] RestoreError),
@@ -52,10 +67,26 @@ impl Import {
         let mut hash = StateHash::new();
         hash.compact(compacted);
 
-        let versions = Vec::new();
-        let leases = BTreeMap::new();
-        let estimator = None;
-        Self { compacted, last: (1, i64::MAX), hash, versions, leases, estimator }
+        Self {
+            compacted,
+            last: (1, i64::MAX),
+            hash,
+            versions: Vec::new(),
+            leases: BTreeMap::new(),
+            limits: ValueLimits::STANDARD,
+            spool: Arc::new(MemorySpool),
+            unflushed: Vec::new(),
+            unflushed_bytes: 0,
+            files: Vec::new(),
+            estimator: None,
+        }
+    }
+
+    /// Sets the spool for the large values, which otherwise stay in memory, and the limits of the
+    /// new store. Call this before the first record.
+    #[must_use]
+    pub fn with_spool(self, spool: Arc<dyn Spool>, limits: ValueLimits) -> Self {
+        Self { limits, spool, ..self }
     }
 
     /// Starts an import that retains no versions, and ends with [`Self::estimate`].
@@ -106,6 +137,11 @@ impl Import {
             return Err(ImportError::Missing(revision));
         }
 
+        // A file ends only between two revisions.
+        if self.limits.unflushed_bytes_max <= self.unflushed_bytes && self.last.0 < revision {
+            self.flush()?;
+        }
+
         self.last = position;
         let version = if is_tombstone {
             self.hash.remove(position, &pair.key);
@@ -119,10 +155,30 @@ impl Import {
             Version::set(revision, sub, &pair.key, fields)
         };
 
-        match &mut self.estimator {
-            Some(estimator) => estimator.add(&version, pair, self.compacted),
-            None => self.versions.push(version),
+        let is_large = version.is_large(self.limits.inline_bytes_max);
+        let stored = if is_large { version.to_stub() } else { version.clone() };
+        if let Some(estimator) = &mut self.estimator {
+            estimator.add(&stored, pair, self.compacted);
+            return Ok(());
         }
+
+        self.versions.push(stored);
+        if is_large {
+            self.unflushed_bytes += pair.value.len() as u64;
+            self.unflushed.push(version);
+        }
+        Ok(())
+    }
+
+    /// Writes any waiting large values to a file.
+    fn flush(&mut self) -> io::Result<()> {
+        let versions = std::mem::take(&mut self.unflushed);
+        let Some(through) = versions.last().map(Version::revision) else { return Ok(()) };
+        self.unflushed_bytes = 0;
+
+        let after = self.files.last().map_or(0, |file| file.through.cast_signed());
+        let file = new_file(after, through, versions.into_iter().map(Ok), self.limits.block_bytes);
+        self.files.push(self.spool.write(file)?);
         Ok(())
     }
 
@@ -131,9 +187,12 @@ impl Import {
     ///
     /// # Errors
     /// Fails if no sequence of commands could have produced the data.
-    pub fn finish(self) -> Result<(Store, Vec<Bytes>), ImportError> {
+    pub fn finish(mut self) -> Result<(Store, Vec<Bytes>), ImportError> {
+        self.flush()?;
         let through = self.revision();
-        let Self { compacted, hash, mut versions, leases, .. } = self;
+        let Self { compacted, hash, mut versions, leases, limits, spool, files, .. } = self;
+        let files = ValueFiles::open(files)?;
+
         // The sort is stable, so the versions of each key stay in order.
         versions.sort_by(|one, other| one.key_bytes().cmp(other.key_bytes()));
 
@@ -143,15 +202,22 @@ impl Import {
             let obsolete = count_obsolete(history, compacted);
             check_history(&history[obsolete..], compacted)?;
             counts.push((history.len(), obsolete));
-            detached.extend(history.last_mut().and_then(|newest| maybe_detach(newest, &leases)));
+
+            let newest = history.last_mut().expect("a key has a version");
+            let lease = newest.metadata().lease;
+            if lease != 0 && !leases.contains_key(&lease) {
+                *newest = without_lease(newest, &files, &limits)?;
+                detached.push(newest.key());
+            }
         }
 
         let revisions = Revisions { after: 0, through, compacted };
         let mut counts = counts.into_iter();
         let mut versions = versions.into_iter();
-        let preamble = Preamble { revisions, hash, checksum: None };
+        let preamble = Preamble { revisions, hash, checksum: None, omits_values: true };
         let leases: Vec<_> = leases.into_iter().collect();
-        let mut pages = Pages::boxed(&preamble, &leases, move |page: &mut Page| {
+        let first_page = Page::new(&preamble, &leases, limits.inline_bytes_max);
+        let mut pages = Pages::boxed(first_page, move |page: &mut Page| {
             let Some((count, obsolete)) = counts.next() else { return Ok(false) };
             let history: Vec<_> = versions.by_ref().take(count).collect();
             if obsolete < count {
@@ -160,8 +226,8 @@ impl Import {
             Ok(true)
         });
 
-        let mut store = Store::new();
-        store.restore(&mut pages)?;
+        let mut store = Store::with_value_limits(limits).with_spool(spool);
+        store.restore_spooled(files, &mut pages)?;
         Ok((store, detached))
     }
 
@@ -202,16 +268,12 @@ fn check_history(history: &[Version], compacted: i64) -> Result<(), ImportError>
     Ok(())
 }
 
-/// Clears the lease of a version if that lease is missing, and then returns the key.
-fn maybe_detach(newest: &mut Version, leases: &BTreeMap<i64, Lease>) -> Option<Bytes> {
-    let metadata = newest.metadata();
-    if metadata.lease == 0 || leases.contains_key(&metadata.lease) {
-        return None;
-    }
+/// Returns a put without its lease. That changes its checksum, which needs the value.
+fn without_lease(put: &Version, files: &ValueFiles, limits: &ValueLimits) -> io::Result<Version> {
+    let whole = files.read(put)?;
+    let metadata = whole.metadata();
+    let fields = Fields { lease: 0, ..metadata.fields(whole.value(&metadata)) };
 
-    let create_revision = metadata.create_revision;
-    let version = metadata.version;
-    let fields = Fields { create_revision, version, lease: 0, value: newest.value(&metadata) };
-    *newest = Version::set(newest.revision(), metadata.sub, newest.key_bytes(), fields);
-    Some(newest.key())
+    let detached = Version::set(put.revision(), metadata.sub, put.key_bytes(), fields);
+    Ok(if detached.is_large(limits.inline_bytes_max) { detached.to_stub() } else { detached })
 }

@@ -13,14 +13,14 @@ use std::vec;
 
 use super::read::{Batch, Decoded, Delta, Header};
 use super::{Preamble, RestoreError};
-use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
-use crate::mvcc::Status;
 use crate::mvcc::history::{History, Update};
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
+use crate::mvcc::{Keys, Status};
+use crate::{ValueFiles, ValueLimits, ValueSize};
 
 /// The size of a key's history above which a merge avoids copies of its versions.
 const COPIED_BYTES_MAX: i64 = 1 << 20;
@@ -28,20 +28,44 @@ const COPIED_BYTES_MAX: i64 = 1 << 20;
 /// A state that is ready for [`Store::replace`](crate::Store::replace).
 #[derive(Debug)]
 pub struct Loaded {
-    pub(crate) tree: Tree,
-    pub(crate) history: History,
-    pub(crate) status: Status,
-    pub(crate) hash: StateHash,
+    pub(crate) keys: Keys,
+    /// [`Values::is_durable`].
+    pub(crate) has_durable_files: bool,
+    /// [`Values::inline_bytes_max`].
+    pub(crate) inline_bytes_max: usize,
     /// The revision at which the checkpoint's deltas end, or 0.
     pub(crate) stored: i64,
     pub(crate) leases: LeaseTable,
 }
 
-/// Loads the state from `deltas`, oldest first, and from the `last` delta.
+/// The large values of a state that is being loaded.
+#[derive(Debug)]
+pub struct Values {
+    /// The files with the values that the deltas omit.
+    pub files: ValueFiles,
+    /// True if the files are those of the member's checkpoint, and false if a spool has them.
+    pub is_durable: bool,
+    /// The [limit](ValueLimits::inline_bytes_max) of the store that receives the state.
+    pub inline_bytes_max: usize,
+}
+
+impl Default for Values {
+    fn default() -> Self {
+        let inline_bytes_max = ValueLimits::STANDARD.inline_bytes_max;
+        Self { files: ValueFiles::default(), is_durable: false, inline_bytes_max }
+    }
+}
+
+/// Loads the state from `deltas`, oldest first, and from the `last` delta. It reads no value file.
 ///
 /// # Errors
-/// Fails if a delta is unreadable or invalid, or if the deltas do not cover all revisions.
-pub fn load<I>(deltas: Vec<Delta<I>>, last: &mut dyn Read) -> Result<Loaded, RestoreError>
+/// Fails if a delta is unreadable or invalid, or if the deltas or the files do not cover all
+/// revisions.
+pub fn load<I>(
+    deltas: Vec<Delta<I>>,
+    last: &mut dyn Read,
+    Values { files, is_durable, inline_bytes_max }: Values,
+) -> Result<Loaded, RestoreError>
 where
     I: Iterator<Item = Result<Batch, RestoreError>>,
 {
@@ -54,10 +78,13 @@ where
     let deltas = deltas.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
     let mut merge = Merge::new(deltas.collect(), last)?;
 
-    let Preamble { revisions, hash, checksum } = merge.preamble;
+    let Preamble { revisions, hash, checksum, .. } = merge.preamble;
     let Revisions { after, through: revision, compacted } = revisions;
     if after != 0 {
         return Err(RestoreError::Mismatch("the first delta is missing"));
+    }
+    if revision < files.through() {
+        return Err(RestoreError::Mismatch("a value file is newer than the keys"));
     }
 
     // Sizes are recomputed, because the memory layout is not part of the format.
@@ -71,6 +98,8 @@ where
             status.versions += 1;
             status.bytes += version.bytes();
             status.usage.add(&merge.key, version);
+            status.large += ValueSize::of(version, inline_bytes_max);
+            count_stub(&files, version)?;
             if compacted <= version.revision() {
                 status.usage.add_update(version);
                 updates.push(Update { version: version.clone(), previous: previous.cloned() });
@@ -83,6 +112,7 @@ where
             status.checksum ^= merge.checksum;
             status.bytes_live += live.bytes();
             status.usage_live += Usage::of(&merge.key, live);
+            status.large_live += ValueSize::of(live, inline_bytes_max);
             attach(&mut leases, live)?;
         }
 
@@ -94,7 +124,26 @@ where
     }
 
     let history = History::new(compacted, updates);
-    Ok(Loaded { tree, history, status, hash, leases, stored: if is_head { revision } else { 0 } })
+    Ok(Loaded {
+        keys: Keys { tree, history, files, status, hash },
+        has_durable_files: is_durable,
+        inline_bytes_max,
+        stored: if is_head { revision } else { 0 },
+        leases,
+    })
+}
+
+/// Adds a version to the live bytes of its file, if it is a stub.
+fn count_stub(files: &ValueFiles, version: &Version) -> Result<(), RestoreError> {
+    if !version.is_stub() {
+        return Ok(());
+    }
+    if files.through() < version.revision() {
+        return Err(RestoreError::Mismatch("the last value file is missing"));
+    }
+
+    files.add_stub(version);
+    Ok(())
 }
 
 /// Adds a live key to its lease, if it has one.

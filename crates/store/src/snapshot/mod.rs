@@ -6,6 +6,9 @@
 //! A *delta* is the part of a snapshot after some revision. A whole snapshot is the delta after
 //! revision 0. Deltas that cover all revisions merge into the same state as one snapshot.
 //!
+//! A snapshot either includes all values, or omits the large ones, which are then in
+//! [value files](crate::values). Deltas of both kinds can be merged.
+//!
 //! # Invariants
 //!
 //! - A snapshot contains exactly the versions that remain after a complete physical compaction. It
@@ -32,7 +35,7 @@ use crate::mvcc::leaf::Revisions;
 
 pub use estimate::Estimate;
 pub use import::{Import, ImportError};
-pub use merge::{Loaded, load};
+pub use merge::{Loaded, Values, load};
 pub use read::{Batch, Decoder, Delta};
 pub use write::Snapshot;
 
@@ -43,6 +46,8 @@ struct Preamble {
     hash: StateHash,
     /// The checksum of all live keys of the store, or `None` in a whole snapshot.
     checksum: Option<u32>,
+    /// True if the format can omit values.
+    omits_values: bool,
 }
 
 /// The reason for rejecting a snapshot. The store is left unchanged.
@@ -66,7 +71,7 @@ pub enum RestoreError {
     #[error("the deltas of the snapshot do not match: {0}")]
     Mismatch(&'static str),
     /// Another version of quorate wrote the snapshot.
-    #[error("snapshot format {found} is not format {VERSION}; use the version that wrote it")]
+    #[error("snapshot format {found} is unknown; use the version that wrote it")]
     Incompatible {
         /// The format version of the snapshot.
         found: u32,
@@ -96,8 +101,11 @@ impl From<RestoreError> for io::Error {
 /// The first bytes of a snapshot, in every format version.
 const MAGIC: [u8; 8] = *b"quorst\r\n";
 
-/// The format version.
-const VERSION: u32 = 4;
+/// The format that includes all values.
+const VERSION_WITH_VALUES: u32 = 4;
+
+/// The format that omits large values. It needs cluster version 0.3.
+const VERSION_WITH_STUBS: u32 = 5;
 
 /// The largest revision or counter that a snapshot may contain. No real store reaches this value,
 /// and even twice this value overflows no counter.

@@ -4,11 +4,12 @@ use std::io::Read;
 use std::ops::{Range, RangeInclusive};
 
 use super::input::Input;
-use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION};
+use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION_WITH_STUBS, VERSION_WITH_VALUES};
 use crate::hash::StateHash;
 use crate::lease::{LEASE_TTL_MAX, Lease};
+use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Revisions;
-use crate::mvcc::version::{Fields, Version};
+use crate::mvcc::version::{Fields, Omitted, Version};
 
 /// An open delta, whose versions come from the iterator `I`.
 #[derive(Debug)]
@@ -26,7 +27,7 @@ impl<R: Read> Delta<Decoder<R>> {
     /// Fails if `source` fails or does not begin with a delta of a known format.
     pub fn open(source: R) -> Result<Self, RestoreError> {
         let mut input = Input::new(source);
-        check_format(&mut input)?;
+        let omits_values = read_format(&mut input)?;
 
         let through = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
         let compacted = fixed(&mut input, -1..=through, "the compacted revision is out of range")?;
@@ -39,6 +40,7 @@ impl<R: Read> Delta<Decoder<R>> {
         let batches = Decoder {
             input,
             revisions,
+            omits_values,
             key: None,
             unread: 0,
             last: None,
@@ -47,7 +49,7 @@ impl<R: Read> Delta<Decoder<R>> {
             live: 0,
             is_ended: false,
         };
-        Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches, leases })
+        Ok(Self { preamble: Preamble { revisions, hash, checksum, omits_values }, batches, leases })
     }
 }
 
@@ -91,6 +93,7 @@ pub(super) struct Decoded {
 pub struct Decoder<R> {
     input: Input<R>,
     revisions: Revisions,
+    omits_values: bool,
     /// The current key.
     key: Option<Vec<u8>>,
     /// The number of its unread versions. A long history is split between batches.
@@ -299,10 +302,25 @@ impl<R: Read> Decoder<R> {
         };
 
         let lease = self.input.number()?.cast_signed();
-        let length = self.length()?;
+        let fields = Fields { create_revision, version, lease, value: &[] };
+
+        // The lowest bit of the length marks an omitted value, if the format has any.
+        let mut length = self.length()?;
+        let is_omitted = self.omits_values && length % 2 == 1;
+        length >>= u8::from(self.omits_values);
+
+        if is_omitted {
+            if VALUE_BYTES_MAX < length {
+                return Err(self.input.damaged("a value is longer than any request"));
+            }
+
+            let value_len = length.try_into().expect("the length was checked");
+            let omitted = Omitted { value_len, checksum: u32::from_le_bytes(self.input.array()?) };
+            return Ok(Version::stub(Position { revision, sub }, key, fields, omitted));
+        }
+
         let value = self.input.take(length)?;
-        let fields = Fields { create_revision, version, lease, value };
-        Ok(Version::set(revision, sub, key, fields))
+        Ok(Version::set(revision, sub, key, Fields { value, ..fields }))
     }
 
     /// Verifies the totals in the end marker.
@@ -333,13 +351,14 @@ impl<R: Read> Decoder<R> {
     }
 }
 
-/// Checks the magic bytes and the format version.
-fn check_format(input: &mut Input<impl Read>) -> Result<(), RestoreError> {
+/// Checks the magic bytes and the format version. Returns whether the format can omit values.
+fn read_format(input: &mut Input<impl Read>) -> Result<bool, RestoreError> {
     if input.array()? != MAGIC {
         return Err(RestoreError::NoSnapshot);
     }
     match u32::from_le_bytes(input.array()?) {
-        VERSION => Ok(()),
+        VERSION_WITH_VALUES => Ok(false),
+        VERSION_WITH_STUBS => Ok(true),
         found => Err(RestoreError::Incompatible { found }),
     }
 }
@@ -389,3 +408,6 @@ const FIRST_REVISION: i64 = 2;
 /// The longest key that protobuf allows. The tree's leaves rely on this limit, because they store
 /// 32-bit key offsets.
 const KEY_BYTES_MAX: usize = (1 << 31) - 1;
+
+/// The longest value that protobuf allows.
+const VALUE_BYTES_MAX: usize = (1 << 31) - 1;

@@ -5,15 +5,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_codec::NewValueFile;
+use quorate_codec::NewValueFiles;
 
 use super::merge::Merge;
-use super::{Delta, MAGIC, Preamble, VERSION};
-use crate::View;
+use super::{Delta, MAGIC, Preamble, VERSION_WITH_STUBS, VERSION_WITH_VALUES};
 use crate::hash::StateHash;
 use crate::lease::Lease;
-use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
-use crate::mvcc::version::{Metadata, Version};
+use crate::mvcc::version::{Metadata, Omitted, Version};
+use crate::mvcc::{ReadContext, Walk};
+use crate::values::load::Loader;
+use crate::{View, values};
 
 /// A [`View`] with its state hash and leases, ready to be serialized.
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.
@@ -22,11 +25,45 @@ pub struct Snapshot {
     view: Arc<View>,
     hash: StateHash,
     leases: Vec<(i64, Lease)>,
+    omits_values: bool,
 }
 
 impl Snapshot {
     pub(crate) fn new(view: View, hash: StateHash, leases: Vec<(i64, Lease)>) -> Self {
-        Self { view: Arc::new(view), hash, leases }
+        Self { view: Arc::new(view), hash, leases, omits_values: false }
+    }
+
+    /// Selects the format that omits the large values. Loading it needs value files.
+    #[must_use]
+    pub fn omitting_values(self) -> Self {
+        Self { omits_values: true, ..self }
+    }
+
+    /// Returns whether the snapshot is [`omitting_values`](Self::omitting_values).
+    pub fn omits_values(&self) -> bool {
+        self.omits_values
+    }
+
+    /// Returns files with all readable large values after the revision `after`. Stores with the
+    /// same commands and limits return identical bytes. A file fails if a value is unreadable.
+    pub fn value_files(&self, after: i64) -> NewValueFiles {
+        self.value_files_through(after, self.view.revision())
+    }
+
+    /// Works like [`Self::value_files`], but omits the values after the revision `through`.
+    pub fn value_files_through(&self, after: i64, through: i64) -> NewValueFiles {
+        let limits = self.view.context().shared.value_limits();
+        values::write::flush(&self.view, after, through.min(self.view.revision()), limits)
+    }
+
+    /// Returns a file without values, for a range of revisions that has none.
+    pub fn empty_value_file(&self, after: i64, through: i64) -> NewValueFile {
+        let block_bytes = self.view.context().shared.value_limits().block_bytes;
+        values::write::new_file(after, through, std::iter::empty(), block_bytes)
+    }
+
+    pub(crate) fn shared_view(&self) -> &Arc<View> {
+        &self.view
     }
 
     /// Returns the underlying view.
@@ -46,7 +83,15 @@ impl Snapshot {
         // Subtract the per-version overhead that exists only in memory; see
         // `docs/internals/snapshots.md`.
         let overhead = i64::try_from(Version::OVERHEAD_BYTES).expect("a size is small");
-        status.bytes.saturating_sub(status.versions.saturating_mul(overhead)).cast_unsigned()
+        let bytes = status.bytes.saturating_sub(status.versions.saturating_mul(overhead));
+        bytes.cast_unsigned() - if self.omits_values { status.large.bytes } else { 0 }
+    }
+
+    /// Estimates the size of the [`base`](Self::base).
+    pub fn base_bytes_estimate(&self) -> u64 {
+        let status = self.view.status();
+        let omitted_bytes = if self.omits_values { status.large_live.bytes } else { 0 };
+        status.bytes_live.cast_unsigned() - omitted_bytes
     }
 
     /// Returns the state hash of the snapshot.
@@ -62,7 +107,8 @@ impl Snapshot {
     /// the size of the store. `out` is not flushed.
     ///
     /// # Errors
-    /// Fails if `out` fails. The partial output is not a valid snapshot.
+    /// Fails if `out` fails, or if an included value is unreadable. The partial output is not a
+    /// valid snapshot.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         self.write_after(0, out)
     }
@@ -81,9 +127,11 @@ impl Snapshot {
     /// Panics unless `stored` is 0 or the snapshot [can continue](Self::can_continue) there.
     pub fn write_after(&self, stored: i64, out: &mut dyn Write) -> io::Result<()> {
         let preamble = self.preamble(stored);
-        let mut page = Page::new(&preamble, &self.leases);
+        let context = self.view.context();
+        let mut page = self.first_page(&preamble, &self.leases);
         let mut walk = Walk::new(preamble.revisions);
-        while self.view.context().walk(&mut walk, &mut page) {
+        while context.walk(&mut walk, &mut page) {
+            page.load_value(&context)?;
             page.write_to(out)?;
         }
 
@@ -94,7 +142,7 @@ impl Snapshot {
     /// Returns the empty delta that completes the deltas up to the snapshot's revision. It has
     /// the current compacted revision, hash and leases, which can change without a new revision.
     pub fn head(&self) -> Vec<u8> {
-        let mut page = Page::new(&self.preamble(self.view.revision()), &self.leases);
+        let mut page = self.first_page(&self.preamble(self.view.revision()), &self.leases);
         page.end();
         page.bytes
     }
@@ -113,17 +161,17 @@ impl Snapshot {
         stored: i64,
     ) -> io::Result<Box<dyn Read + Send>> {
         let changes = self.encode(&self.preamble(stored));
-        let view = self.view;
         if earlier.is_empty() {
             return Ok(changes);
         }
 
         let earlier = earlier.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
         let mut merge = Merge::new(earlier, Delta::open(changes)?)?;
-        let preamble = merge.preamble;
+        let page = self.first_page(&merge.preamble, &[]);
+        let view = self.view;
         let mut written = 0;
 
-        Ok(Pages::boxed(&preamble, &[], move |page: &mut Page| {
+        Ok(Pages::boxed(page, move |page: &mut Page| {
             if written == merge.history.len() {
                 if !merge.advance(|version| view.context().share(version))? {
                     return Ok(false);
@@ -139,6 +187,7 @@ impl Snapshot {
                 }
             }
 
+            page.load_value(&view.context())?;
             page.copy_value();
             Ok(true)
         }))
@@ -157,18 +206,24 @@ impl Snapshot {
     fn encode(&self, preamble: &Preamble) -> Box<dyn Read + Send> {
         let mut walk = Walk::new(preamble.revisions);
         let view = Arc::clone(&self.view);
-        Pages::boxed(preamble, &[], move |page: &mut Page| {
+        Pages::boxed(self.first_page(preamble, &[]), move |page: &mut Page| {
             let has_more = view.context().walk(&mut walk, page);
+            page.load_value(&view.context())?;
             page.copy_value();
             Ok(has_more)
         })
+    }
+
+    fn first_page(&self, preamble: &Preamble, leases: &[(i64, Lease)]) -> Page {
+        Page::new(preamble, leases, self.view.context().shared.inline_bytes_max)
     }
 
     fn preamble(&self, after: i64) -> Preamble {
         assert!(after == 0 || self.can_continue(after), "the tombstones were retained");
         let status = self.view.status();
         let revisions = Revisions { after, through: status.revision, compacted: status.compacted };
-        Preamble { revisions, hash: self.hash, checksum: Some(status.checksum) }
+        let Self { hash, omits_values, .. } = *self;
+        Preamble { revisions, hash, checksum: Some(status.checksum), omits_values }
     }
 }
 
@@ -182,12 +237,8 @@ pub(super) struct Pages<F> {
 }
 
 impl<F: FnMut(&mut Page) -> io::Result<bool> + Send + 'static> Pages<F> {
-    pub(super) fn boxed(
-        preamble: &Preamble,
-        leases: &[(i64, Lease)],
-        fill: F,
-    ) -> Box<dyn Read + Send> {
-        Box::new(Self { page: Page::new(preamble, leases), read: 0, fill: Some(fill) })
+    pub(super) fn boxed(page: Page, fill: F) -> Box<dyn Read + Send> {
+        Box::new(Self { page, read: 0, fill: Some(fill) })
     }
 }
 
@@ -216,6 +267,11 @@ pub(super) struct Page {
     bytes: Vec<u8>,
     /// A large value that follows `bytes`. It is shared with the store until it has been written.
     value: Bytes,
+    /// The version whose value follows `bytes`, until that value is loaded without the lock.
+    stub: Option<Version>,
+    loader: Loader,
+    /// The length above which values are omitted, if the format omits any.
+    inline_bytes_max: Option<usize>,
     /// The previous version of the current key.
     last: Option<Last>,
     /// The totals for the end marker.
@@ -233,10 +289,16 @@ struct Last {
 }
 
 impl Page {
-    fn new(preamble: &Preamble, leases: &[(i64, Lease)]) -> Self {
+    pub(super) fn new(
+        preamble: &Preamble,
+        leases: &[(i64, Lease)],
+        inline_bytes_max: usize,
+    ) -> Self {
         let Revisions { after, through, compacted } = preamble.revisions;
+        let version = if preamble.omits_values { VERSION_WITH_STUBS } else { VERSION_WITH_VALUES };
+
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(VERSION.to_le_bytes());
+        bytes.extend(version.to_le_bytes());
         bytes.extend(through.to_le_bytes());
         bytes.extend(compacted.to_le_bytes());
         bytes.extend(preamble.hash.value().to_le_bytes());
@@ -259,7 +321,8 @@ impl Page {
             }
         }
 
-        Self { bytes, ..Self::default() }
+        let inline_bytes_max = preamble.omits_values.then_some(inline_bytes_max);
+        Self { bytes, inline_bytes_max, ..Self::default() }
     }
 
     /// Encodes a key with all its versions.
@@ -282,6 +345,42 @@ impl Page {
         for number in [0, self.keys, self.versions, self.live] {
             put_number(&mut self.bytes, number);
         }
+    }
+
+    /// Loads the value of the stub at which the encoder has paused, if there is one.
+    fn load_value(&mut self, context: &ReadContext<'_>) -> io::Result<()> {
+        if let Some(stub) = self.stub.take() {
+            let version = self.loader.load_in(context, &stub)?;
+            self.value = version.value_shared(&version.metadata());
+        }
+        Ok(())
+    }
+
+    /// Encodes the length of a put's value, and the value or its checksum. `Break` means that the
+    /// value must follow the buffer.
+    fn value(&mut self, version: &Version, metadata: &Metadata) -> ControlFlow<()> {
+        if self.inline_bytes_max.is_some_and(|bytes_max| version.is_large(bytes_max)) {
+            let Omitted { value_len, checksum } = version.omitted();
+            put_number(&mut self.bytes, u64::from(value_len) << 1 | 1);
+            self.bytes.extend(checksum.to_le_bytes());
+            return ControlFlow::Continue(());
+        }
+
+        let length = version.value_len_in(metadata);
+        let flag_bits = u8::from(self.inline_bytes_max.is_some());
+        put_number(&mut self.bytes, count(length) << flag_bits);
+
+        if version.is_stub() {
+            self.stub = Some(version.clone());
+            return ControlFlow::Break(());
+        }
+        if SHARED_BYTES_MIN <= length {
+            self.value = version.value_shared(metadata);
+            return ControlFlow::Break(());
+        }
+
+        self.bytes.extend_from_slice(version.value(metadata));
+        ControlFlow::Continue(())
     }
 
     /// Moves the large value into the buffer.
@@ -343,13 +442,7 @@ impl HistoryVisitor for Page {
         self.header(version, &metadata);
 
         if !version.is_tombstone() {
-            let value = version.value(&metadata);
-            put_number(&mut self.bytes, count(value.len()));
-            if SHARED_BYTES_MIN <= value.len() {
-                self.value = version.value_shared(&metadata);
-                return ControlFlow::Break(());
-            }
-            self.bytes.extend_from_slice(value);
+            self.value(version, &metadata)?;
         }
 
         if self.bytes.len() < PAGE_BYTES {

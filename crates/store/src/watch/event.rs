@@ -1,4 +1,6 @@
 //! Events, which share the memory of the store's versions.
+//!
+//! An event may have stubs. Its sizes are then known, but its pairs need [`Reader::load_events`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +12,9 @@ use quorate_proto::mvccpb::{self, KeyValue};
 
 use super::stream::Filter;
 use crate::mvcc::history::{Chunk, Found, Position, Update};
-use crate::mvcc::version::Version;
+use crate::mvcc::version::{Metadata, Version};
+use crate::values::load::Loader;
+use crate::{Error, Reader};
 
 /// The size of the largest event whose encoding is cached. Above it, the copy dominates the cost.
 const CACHED_BYTES_MAX: usize = 1024;
@@ -57,6 +61,10 @@ impl Event {
     }
 
     /// Returns the pair after the change. A deletion has only its key and revision.
+    ///
+    /// # Panics
+    /// This method and those that encode the event panic unless its values are
+    /// [loaded](Reader::load_events).
     pub fn pair(&self) -> KeyValue {
         let pair = self.version.key_value(&self.version.metadata());
         if self.is_delete() { KeyValue { create_revision: 0, ..pair } } else { pair }
@@ -111,7 +119,13 @@ impl Event {
         (pair, previous, length)
     }
 
-    /// Returns the size of the versions that the event keeps alive.
+    /// Returns the memory that the values of the event's stubs would need.
+    fn unloaded_bytes(&self) -> usize {
+        let versions = [&self.version].into_iter().chain(&self.previous);
+        versions.filter(|version| version.is_stub()).map(Version::record_bytes).sum()
+    }
+
+    /// Returns the size of the event's versions, with their values.
     fn bytes(&self) -> usize {
         let bytes = self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes);
         usize::try_from(bytes).expect("a size fits")
@@ -148,6 +162,10 @@ pub struct Events {
     len: usize,
     encoded_len: usize,
     retained_bytes: usize,
+    /// The memory that the stubs need for their values.
+    unloaded_bytes: usize,
+    /// The memory of the values that were loaded for these events.
+    loaded_bytes: usize,
 }
 
 /// The remainder of a large revision.
@@ -170,12 +188,23 @@ impl Events {
         self.encoded_len
     }
 
-    /// Returns the memory of the list, without the keys and values.
+    /// Returns the memory that [`Reader::load_events`] would add, or 0 if no value is in a file.
+    pub fn unloaded_bytes(&self) -> usize {
+        if self.unloaded_bytes == 0 {
+            return 0;
+        }
+
+        // The events of a large revision then need a list of their own.
+        self.unloaded_bytes + self.len * size_of::<Event>()
+    }
+
+    /// Returns the memory of the list and of the loaded values. The store has the other values.
     pub fn bytes(&self) -> usize {
         let of_rest = |rest: &Rest| {
             rest.chunks.capacity() * size_of::<usize>() + rest.last.capacity() * size_of::<Event>()
         };
-        self.first.capacity() * size_of::<Event>() + self.rest.as_deref().map_or(0, of_rest)
+        let of_first = self.first.capacity() * size_of::<Event>();
+        of_first + self.rest.as_deref().map_or(0, of_rest) + self.loaded_bytes
     }
 
     /// Returns the size of the versions that the list keeps alive. They need no additional memory
@@ -204,8 +233,11 @@ impl Events {
         let shares = COPIED_EVENTS <= self.len
             && found.chunk.is_one_revision()
             && !self.has_before(position.revision);
-        event.encodings = cache.filter(|_| !shares).and_then(|cache| cache.get(found, position));
+        let unloaded_bytes = event.unloaded_bytes();
+        let cache = cache.filter(|_| !shares && unloaded_bytes == 0);
+        event.encodings = cache.and_then(|cache| cache.get(found, position));
 
+        self.unloaded_bytes += unloaded_bytes;
         self.len += 1;
         self.encoded_len += event.encoded_len();
 
@@ -240,7 +272,50 @@ impl Events {
             self.len -= 1;
             self.encoded_len -= event.encoded_len();
             self.retained_bytes -= event.bytes();
+            self.unloaded_bytes -= event.unloaded_bytes();
         }
+    }
+
+    /// Returns these events with the versions that `load` returns for their stubs.
+    fn with_values<E>(
+        &self,
+        mut load: impl FnMut(&Version) -> Result<Version, E>,
+    ) -> Result<Self, E> {
+        let mut first: VecDeque<Event> = self.clone().collect();
+
+        // The new versions follow each other in the files, so they are loaded in their own pass.
+        for event in first.iter_mut().filter(|event| event.version.is_stub()) {
+            event.version = load(&event.version)?;
+        }
+        let previous = first.iter_mut().filter_map(|event| event.previous.as_mut());
+        for previous in previous.filter(|previous| previous.is_stub()) {
+            *previous = load(previous)?;
+        }
+
+        let loaded_bytes = self.loaded_bytes + self.unloaded_bytes;
+        Ok(Self { first, rest: None, unloaded_bytes: 0, loaded_bytes, ..*self })
+    }
+}
+
+impl Reader {
+    /// Returns the events of a notification with all their values. This may block on the disk.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Compacted`] if a value was compacted and has left the files since the
+    /// notification. The watcher must then end as compacted. Also fails if a file is damaged.
+    pub fn load_events(&self, events: Events) -> Result<Events, Error> {
+        if events.unloaded_bytes == 0 {
+            return Ok(events);
+        }
+
+        let files = Arc::clone(&self.shared.read().files);
+        let mut loader = Loader::for_request();
+        events.with_values(|stub| loader.load(&self.shared, &files, stub))
+    }
+
+    /// Works like [`Self::load_events`] if the cache has all values, and otherwise returns `None`.
+    pub fn load_cached_events(&self, events: &Events) -> Option<Events> {
+        events.with_values(|stub| self.shared.cache.get(stub).ok_or(())).ok()
     }
 }
 
@@ -280,7 +355,8 @@ impl Rest {
 
 /// A borrowed `KeyValue`: its fields with their protobuf numbers.
 struct Pair<'a> {
-    bytes: [(u32, &'a [u8]); 2],
+    version: &'a Version,
+    metadata: Metadata,
     numbers: [(u32, i64); 4],
     /// The encoded length.
     length: usize,
@@ -290,17 +366,19 @@ impl<'a> Pair<'a> {
     fn of(version: &'a Version) -> Self {
         let metadata = version.metadata();
         let created = if version.is_tombstone() { 0 } else { metadata.create_revision };
-        let bytes = [(1, version.key_in(&metadata)), (5, version.value(&metadata))];
+        let lengths = [version.key_in(&metadata).len(), version.value_len_in(&metadata)];
         let numbers =
             [(2, created), (3, version.revision()), (4, metadata.version), (6, metadata.lease)];
-        let length = bytes.iter().map(|(_, bytes)| field_len(bytes.len())).sum::<usize>()
+        let length = lengths.into_iter().map(field_len).sum::<usize>()
             + numbers.iter().map(|(_, number)| number_len(*number)).sum::<usize>();
-        Self { bytes, numbers, length }
+        Self { version, metadata, numbers, length }
     }
 
     fn encode(&self, field: u32, out: &mut impl BufMut) {
         begin_field(field, self.length, out);
-        for (field, bytes) in self.bytes {
+
+        let Self { version, metadata, .. } = self;
+        for (field, bytes) in [(1, version.key_in(metadata)), (5, version.value(metadata))] {
             begin_field(field, bytes.len(), out);
             out.put_slice(bytes);
         }

@@ -129,8 +129,9 @@ pub(crate) fn read_events(reader: &Reader, stream: &mut WatchStream) -> Vec<mvcc
         let Notification::Events { revision, events, .. } = notification else {
             panic!("expected events, but received {notification:?}");
         };
-        let count = events.len();
         let encoded_len = events.encoded_len();
+        let events = reader.load_events(events).unwrap();
+        let count = events.len();
         let events = Vec::from_iter(events);
         assert!(events.iter().all(|event| (through + 1..=revision).contains(&event.revision())));
         through = revision;

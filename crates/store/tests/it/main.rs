@@ -11,3 +11,4 @@ mod model;
 mod requests;
 mod semantics;
 mod snapshot;
+mod values;

@@ -79,7 +79,7 @@ async fn backups_are_verified_and_not_overwritten() {
     is_rejected_as(&valid[..valid.len() - 512], "is truncated");
     is_rejected_as(b"something else", "is not a backup");
     let mut damaged = valid.clone();
-    damaged[70_000] ^= 1;
+    damaged[valid.len() / 2] ^= 1;
     is_rejected_as(&damaged, "is damaged at offset ");
     is_rejected(&["snapshot", "status", "/nowhere"], &["/nowhere cannot be read"]);
 }

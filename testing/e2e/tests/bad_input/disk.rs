@@ -104,14 +104,19 @@ fn is_space_exceeded(error: &Error) -> bool {
         && error.message() == Some("etcdserver: mvcc: database space exceeded")
 }
 
-/// Writes until the disk is full, and returns the number of keys written.
+/// Writes until the disk is full, and returns the number of keys that begin with `fill`.
 async fn fill(client: &Client) -> usize {
-    let value = vec![b'v'; 512 * 1024];
-    for key in 0..200 {
-        if let Err(error) = client.put(format!("fill{key}"), value.clone(), PutOptions::new()).await
-        {
+    const KEYS: usize = 10;
+    for key in 0..KEYS {
+        client.put(format!("fill{key}"), vec![b'v'; 1000], PutOptions::new()).await.unwrap();
+    }
+
+    // New keys would reach the quota first. Overwrites fill only the log.
+    let value = vec![b'v'; 128 * 1024];
+    for _ in 0..800 {
+        if let Err(error) = client.put("hot", value.clone(), PutOptions::new()).await {
             assert!(is_space_exceeded(&error), "{error}");
-            return key;
+            return KEYS;
         }
     }
     panic!("the disk does not fill up");

@@ -2,6 +2,7 @@
 
 use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
 use quorate_cluster::quota::{
     NO_SPACE, RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm,
@@ -119,18 +120,20 @@ async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
 }
 
 #[tokio::test]
-async fn the_quota_follows_the_memory_limit() {
+async fn the_quota_of_memory_follows_the_memory_limit() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     let refused = run_command(member.command().env("QUORATE_MEMORY_LIMIT", "512"));
     assert!(refused.stderr.contains("use a number of bytes"), "{refused:?}");
-    for (quota, expected, warns) in [(0, 160 << 20, false), (1 << 30, 1 << 30, true)] {
+
+    // A quota of stored data raises that of memory only as far as it fits.
+    for (quota, expected) in [(0, 160 << 20), (1 << 30, 200 << 20)] {
         set_quota(member, quota);
         let process = Process::spawn(member.command().env("QUORATE_MEMORY_LIMIT", "536870912"));
         member.process = Some(process);
         member.wait_until_ready();
-        assert_eq!(member.status().await.unwrap().db_size_quota, expected);
-        assert_eq!(member.process().stderr.text().contains("does not fit"), warns);
+        assert_eq!(Page::of(member).value("quorate_memory_quota_bytes"), f64::from(expected));
+        assert!(quota == 0 || member.status().await.unwrap().db_size_quota == quota);
         member.kill();
     }
 }

@@ -13,3 +13,4 @@ mod requests;
 mod resident;
 mod responses;
 mod unread_json;
+mod values;

@@ -89,6 +89,9 @@ impl Load {
 fn spawn(member: &mut Member) {
     member.timing = Some(Timing::SLOW);
     let mut command = member.command();
+
+    // Large values leave the memory, so only this quota ends their flood.
+    command.arg("--quota-backend-bytes=160000000");
     command.arg(RETAIN).env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
     member.process = Some(Process::spawn(&mut command));
 }

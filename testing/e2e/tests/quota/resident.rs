@@ -12,9 +12,13 @@ use rustix::process::Signal;
 
 const MIB: usize = 1 << 20;
 
+/// The number of puts in one transaction.
+const PUTS: usize = 720;
+
 fn start(member: &mut Member, limit: usize) {
     member.timing = Some(Timing::SLOW);
     let mut command = member.command();
+    command.arg(format!("--max-txn-ops={PUTS}"));
     command.env("QUORATE_MEMORY_LIMIT", limit.to_string());
     member.process = Some(Process::spawn(&mut command));
 }
@@ -27,11 +31,11 @@ fn memory(member: &Member, field: &str) -> usize {
     rest.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() / 1024
 }
 
-/// Writes half a MiB of values. One in 16 is outside the prefix `k`.
+/// Fills half a MiB with values that stay in memory. One in 16 is outside the prefix `k`.
 async fn write(client: &Client, number: usize) -> Result<(), Error> {
-    static VALUE: [u8; 4000] = [7; _];
+    static VALUE: [u8; 500] = [7; _];
     let key = |at| format!("{}{number}/{at}", if at % 16 == 0 { 's' } else { 'k' });
-    let puts = (0..128).map(|at| Operation::put(key(at), &VALUE[..], PutOptions::new()));
+    let puts = (0..PUTS).map(|at| Operation::put(key(at), &VALUE[..], PutOptions::new()));
     client.txn(Txn::new().and_then(puts)).await.map(drop)
 }
 
@@ -85,7 +89,7 @@ async fn without_a_quota_the_alarm_precedes_the_limit_and_sparse_deletes_free_me
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     member.flags.extend(["--quota-backend-bytes=-1", RETAIN].map(Into::into));
-    start(member, 128 * MIB);
+    start(member, 320 * MIB);
     member.wait_until_ready();
     let client = member.client(WAIT_MAX);
     for number in 0.. {
@@ -94,7 +98,7 @@ async fn without_a_quota_the_alarm_precedes_the_limit_and_sparse_deletes_free_me
         }
         assert!(number < 256, "the data alone exceeds the limit");
     }
-    member.process().stderr.wait_for("memory is short");
+    member.process().stderr.wait_for("exceeds its quota of memory");
     delete_and_compact(&client).await;
     wait_for_alarm(&member.client_url(), false).await;
     wait_for("free memory", async || (memory(member, "RssAnon") < 56).then_some(())).await;

@@ -68,8 +68,17 @@ async fn users_survive_a_snapshot_transfer_and_a_crash_of_all_members() {
     enable(&cluster.members[leader]);
     let options = Options::new().user("ann", "ann").request_timeout(WAIT_MAX);
     let client = Client::connect([cluster.members[leader].client_url()], options).unwrap();
+    let put = async || client.put("own", vec![7; 1_000_000], Default::default()).await.unwrap();
     for _ in 0..40 {
-        client.put("own", vec![7; 1_000_000], Default::default()).await.unwrap();
+        put().await;
+    }
+
+    // The log stays back to the older checkpoint, so the first segment needs further ones to go.
+    let log = cluster.members[leader].process().stderr.clone();
+    let snapshots = || log.text().matches("took a snapshot").count();
+    let enough = snapshots() + 3;
+    while snapshots() < enough {
+        put().await;
     }
     cluster.members[late].start();
     cluster.members[late].process().stderr.wait_for("installed a peer's snapshot");

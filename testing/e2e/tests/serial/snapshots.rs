@@ -161,7 +161,7 @@ fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
         let mut command = Command::new(program());
         command.args(["snapshot", "save", "--endpoints", &url]).arg(&file);
         assert!(command.output().unwrap().status.success());
-        let is_copy = fs::read(&file).unwrap()[..1024].windows(5).any(|name| name == b"delta");
+        let is_copy = fs::read(&file).unwrap().windows(5).any(|name| name == b"delta");
         (
             is_copy,
             Backup::load(&file, HashCheck::Verify)
@@ -176,7 +176,7 @@ fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
     let (is_copy, hash) = save("intact");
     assert!(is_copy);
     let file = fs::File::options().write(true).open(&deltas(member)[0]).unwrap();
-    file.write_all_at(b"damage", 200).unwrap();
+    file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
     assert_eq!(save("damaged"), (false, hash));
     runtime.block_on(grow(&client, 10..18));
     member.process().stderr.wait_for("has replaced an unusable delta");

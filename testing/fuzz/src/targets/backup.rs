@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_raft::EntryId;
 use quorate_replica::{RawStateMachine, ReplyMode};
-use quorate_server::backup::{self, Backup, BackupError, BackupInfo, Content, HashCheck};
+use quorate_server::backup::{self, Backup, BackupError, BackupInfo, Content, HashCheck, Scratch};
 use quorate_state::ServerState;
 use sha2::{Digest, Sha256};
 
@@ -25,7 +25,7 @@ pub(super) fn run(input: &[u8]) -> bool {
 }
 
 pub(super) fn read(file: &[u8], check: HashCheck) -> Result<Backup, BackupError> {
-    Backup::read(Path::new("backup"), Cursor::new(file), check)
+    Backup::read(Path::new("backup"), Cursor::new(file), check, &Scratch::default())
 }
 
 /// Checks that an accepted backup can be saved and read again, and that its store accepts commands.

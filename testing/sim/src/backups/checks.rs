@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use quorate_backup::{Error, Moment, Reader, Restored, Source};
 use quorate_replica::RawStateMachine;
-use quorate_state::ServerState;
 use quorate_state::time::{CLOCK_TOLERANCE, Selection};
 
-use super::cluster::{Cluster, Committed};
+use super::cluster::{Cluster, Committed, empty_state};
 use super::leader::{CHECK_INTERVAL, Runner};
 use super::target::{Checksum, Immediate, Remote};
 use super::{START, Site};
@@ -131,7 +130,7 @@ impl Site<'_> {
 
     fn read<T>(&self, work: impl FnOnce(&Reader<'_, Remote, Immediate>) -> T) -> T {
         let target = Remote { world: self.world.clone(), is_leader: false };
-        work(&Reader::new(&target, &Immediate, &Checksum, ServerState::default))
+        work(&Reader::new(&target, &Immediate, &Checksum, &empty_state))
     }
 
     /// Restores a point, and checks the result if there is one.
@@ -193,8 +192,8 @@ impl Site<'_> {
         }
 
         let time = self.random_time();
-        let current = cluster.state.store().status().revision;
-        let (lowest, highest) = match cluster.state.times().revision_at(time, current) {
+        let (store, times) = (cluster.state.store().status(), cluster.state.times());
+        let (lowest, highest) = match times.revision_at(time, store.revision) {
             Selection::Unknown => return,
             Selection::Exact(revision) => {
                 self.marks.hit(Mark::TimeSelected);
@@ -202,7 +201,10 @@ impl Site<'_> {
             }
             Selection::Ambiguous { lowest, highest } => {
                 self.marks.hit(Mark::TimeAmbiguous);
-                (lowest, highest)
+
+                // The last revision whose time a compaction has dropped stands for all before it.
+                let is_forgotten = lowest < store.compacted && times.time_of(lowest).is_none();
+                (if is_forgotten { 1 } else { lowest }, highest)
             }
         };
 
@@ -338,6 +340,9 @@ fn check_restored(cluster: &Cluster, restored: &Restored, at: Option<Moment>) {
         Restore,
         "{point:?} has a state that the log never had"
     );
+
+    let lost = state.store().reader().view().find_lost_values();
+    ensure!(lost.is_empty(), Restore, "{point:?} lacks the values {lost:?}");
 
     match at {
         None => {}

@@ -1,16 +1,20 @@
 //! A cluster as one committed log, with the clocks of its members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_auth::Auth;
 use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_proto::entry::BackupSettings;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
+use quorate_queue::Topics;
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, Version};
 use quorate_state::time::{BootTime, Clock, Reading};
-use quorate_state::{Entry, Operation, RELEASE, Request, ServerState};
+use quorate_state::{Attributes, Entry, Operation, RELEASE, Request, ServerState};
+use quorate_store::{MemorySpool, Store, ValueLimits};
 
 use super::World;
 use crate::world::{SECOND, Time};
@@ -195,6 +199,10 @@ impl Cluster {
             0 => DeleteRangeRequest { key, ..Default::default() }.into_operation(),
             1 => CreateTopicRequest { topic, settings: None }.into_operation(),
             2 => AppendRequest { topic, messages: vec![value], delay_ms: 0 }.into_operation(),
+            3 if world.one_in(4) => {
+                let revision = self.state.store().status().revision - world.below(20).cast_signed();
+                CompactionRequest { revision, physical: false }.into_operation()
+            }
             _ => PutRequest { key, value, ..Default::default() }.into_operation(),
         };
 
@@ -284,9 +292,23 @@ impl Host {
     }
 }
 
+/// Returns a state in which all values are large, and a few of them fill a file.
+pub(super) fn empty_state() -> ServerState {
+    let limits = ValueLimits {
+        inline_bytes_max: 8,
+        block_bytes: 50,
+        file_bytes: 150,
+        unflushed_bytes_max: 300,
+        cache_bytes: 1000,
+    };
+
+    let store = Store::with_value_limits(limits).with_spool(Arc::new(MemorySpool));
+    ServerState::new(store, Topics::new(), Auth::new(), Attributes::default())
+}
+
 /// Returns the state after a log.
 pub(super) fn replay(log: &[Committed]) -> ServerState {
-    let mut state = ServerState::default();
+    let mut state = empty_state();
     state.set_version(Version { release: RELEASE, machine: 0 });
     (1..).zip(log).for_each(|(index, entry)| apply(&mut state, index, entry));
     state

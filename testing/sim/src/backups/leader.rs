@@ -9,11 +9,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quorate_backup::{Error, Limits, Member, Notice, Progress, Settings, View, lead};
+use quorate_backup::{Error, Gap, Limits, Member, Notice, Progress, Settings, Values, View, lead};
 use quorate_log::Block;
 use quorate_proto::entry::{ArchiveRecord, BackupProgress};
 use quorate_raft::Index;
-use quorate_replica::RawStateMachine;
 use quorate_state::{Request, ServerState};
 
 use super::cluster::{Cluster, Leader, TARGET, replay};
@@ -131,13 +130,25 @@ impl Member for Runner {
         Ok(self.read(View::of))
     }
 
-    async fn capture(&self) -> Result<(View, impl Read), Error> {
-        let (view, snapshot) = self.read(|state| (View::of(state), state.snapshot()));
+    async fn capture(&self, covered: i64) -> Result<(View, impl Read), Error> {
+        let (view, snapshot) = self.read(|state| (View::of(state), state.snapshot_after(covered)));
         let mut bytes = Vec::new();
         snapshot(&mut bytes).map_err(Error::new)?;
 
         self.world.sleep(TICK * self.world.below(3)).await;
         Ok((view, Cursor::new(bytes)))
+    }
+
+    async fn capture_values(&self, gap: Gap) -> Result<Option<(View, Values<impl Read>)>, Error> {
+        let (view, store) = self.read(|state| (View::of(state), state.store_snapshot()));
+        let values = gap.first_values(&store);
+
+        self.world.sleep(TICK * u64::from(self.world.one_in(8))).await;
+        Ok(values.map(|values| (view, values)))
+    }
+
+    async fn large_bytes(&self, ends: Vec<i64>) -> Result<Vec<u64>, Error> {
+        Ok(self.read(|state| state.store().reader().view().large_bytes_by_range(&ends)))
     }
 
     async fn read_log(&self, range: Range<Index>) -> Result<Option<Vec<Block>>, Error> {

@@ -13,6 +13,7 @@
 //! - They answer every read, even if no later read follows it.
 //! - If most of their disks stay slow, they get extra time for each write.
 //! - A member that lost its disk is in the membership again, with its new data directory.
+//! - A member whose value files were damaged has repaired them.
 //! - If all members are healed and support a higher version, the cluster version rises.
 //! - Once renewals stop, all leases end. All watchers reach the last revision.
 
@@ -444,6 +445,7 @@ impl<W: Workload> World<W> {
             self.requests_left(here) == 0
                 && self.agree(*leader, here)
                 && self.have_current_directories(*leader, members)
+                && here.iter().all(|member| self.has_all_values(*member))
         })
     }
 

@@ -300,7 +300,12 @@ impl<W: Workload> World<W> {
             return;
         };
 
-        let answer = self.clients.workload().query(machine.inner(), query);
+        let workload = self.clients.workload();
+        if self.members[member].was_damaged && !workload.can_answer(machine.inner(), query) {
+            return self.reject(attempt);
+        }
+
+        let answer = workload.query(machine.inner(), query);
         self.answer(member, attempt, Answer::Response(Response::Answer(answer)));
     }
 

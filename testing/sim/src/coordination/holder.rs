@@ -10,9 +10,12 @@ use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use quorate_state::locks::{self, Claim, Position, change_if, deletion, is_claimed};
 use quorate_state::{Operation, Reply, Response};
 
+use quorate_store::Reader;
+
 use super::requests::{GUARDED, LOCK, grant, revoke};
 use super::{Cluster, WatchClient};
 use crate::runner::{Mark, Trace};
+use crate::workloads::is_unavailable;
 use crate::world::{SECOND, Time};
 
 /// A contender for the lock.
@@ -179,7 +182,14 @@ fn read_with(cluster: &mut Cluster, claim: &Claim, request: &RangeRequest) -> Op
     let server = &cluster.servers[member];
     let incarnation = server.process.filter(|process| !process.is_paused)?.incarnation;
     let reader = Some(server.reader()).filter(|reader| claim.revision <= reader.revision())?;
-    Some(Check { member, incarnation, first: reader.range(request).expect("the read is valid") })
+    Some(Check { member, incarnation, first: read(reader, request)? })
+}
+
+/// Reads a range, unless the member's disk is damaged.
+fn read(reader: &Reader, request: &RangeRequest) -> Option<RangeResponse> {
+    let response = reader.range(request);
+    let is_available = !response.as_ref().is_err_and(is_unavailable);
+    is_available.then(|| response.expect("the read is valid"))
 }
 
 fn finish_check(cluster: &mut Cluster, claim: Claim, check: Check) -> State {
@@ -189,7 +199,7 @@ fn finish_check(cluster: &mut Cluster, claim: Claim, check: Check) -> State {
         return State::Claiming;
     }
 
-    let second = server.reader().range(&request).expect("the read is valid");
+    let Some(second) = read(server.reader(), &request) else { return State::Claiming };
     let position = claim.position([check.first, second]);
     cluster.model.lock.on_position(&claim, &position);
 

@@ -18,8 +18,9 @@ mod server;
 mod watch_checker;
 mod watcher;
 
+use quorate_state::tasks::Resource;
 use quorate_state::{Operation, Reply, ServerState};
-use quorate_store::{Store, WatchLimits};
+use quorate_store::WatchLimits;
 
 use self::holder::Holder;
 use self::lifetimes::Moment;
@@ -51,6 +52,8 @@ pub(crate) struct Cluster {
     random: Random,
     /// The smallest quota of a member, in a run with quotas.
     quota: Option<u64>,
+    /// The resource to which the quotas apply.
+    resource: Resource,
     /// The retention of the history, in a run with automatic compaction.
     retention: Option<Time>,
     /// True if the history gives way to new data.
@@ -97,10 +100,13 @@ impl Coordination {
         let quota = (random.below(4) == 0).then_some(quota);
         let retention = (random.below(3) == 0).then(|| random.magnitude(SECOND / 4, 8 * SECOND));
 
+        let has_disk_quota = settings.inline_bytes.is_some() && Random::new(seed, 75).below(4) > 0;
+
         let cluster = Cluster {
             settings: settings.clone(),
             random,
             quota,
+            resource: if has_disk_quota { Resource::Disk } else { Resource::Memory },
             retention,
             compacts_early: Random::new(seed, 54).below(2) == 0,
             now: Moment { at: 0, clocks: vec![0; settings.all()], fastest: 0 },
@@ -117,15 +123,15 @@ impl Coordination {
         Self { cluster, watchers, holders, write_at: 0 }
     }
 
-    /// Returns the store for a starting member. Its watches have small limits.
-    pub(crate) fn new_store(&mut self) -> Store {
+    /// Returns small limits for the watches of a starting member.
+    pub(crate) fn watch_limits(&mut self) -> WatchLimits {
         let random = &mut self.cluster.random;
         let mut limit = |min, max| usize::try_from(random.magnitude(min, max)).expect("small");
-        Store::new().with_watch_limits(WatchLimits {
+        WatchLimits {
             recent_bytes_max: limit(200, 200_000),
             batch_bytes_max: limit(50, 10_000),
             turn_events_max: limit(1, 100),
-        })
+        }
     }
 
     /// Starts the tasks of a member.

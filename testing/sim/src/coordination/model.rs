@@ -23,6 +23,7 @@ use super::requests::{GUARDED, LOCK, range};
 use super::{Call, Moment};
 use crate::checkers::ensure;
 use crate::runner::{Mark, Marks};
+use crate::workloads::is_unavailable;
 use crate::world::Time;
 
 /// The state after the last command that any member has applied.
@@ -159,6 +160,11 @@ impl Model {
 
     /// Checks the state of a member that has applied the same commands.
     pub(super) fn check_state(&self, member: usize, reader: &Reader) {
+        let pairs = reader.range(&range(b"\0", b"\0")).map(|range| range.kvs);
+        if pairs.as_ref().is_err_and(is_unavailable) {
+            return;
+        }
+
         let member = member + 1;
         let index = self.index;
         let keys = |id| (id, reader.lease_keys(id).unwrap_or_default());
@@ -170,7 +176,6 @@ impl Model {
             "at index {index} member {member} has the leases {leases:?}; the model has {expected:?}"
         );
 
-        let pairs = reader.range(&range(b"\0", b"\0")).map(|range| range.kvs);
         let state = (reader.revision(), pairs);
         let expected = (self.revision(), Ok(self.range(b"\0", b"\0")));
         ensure!(
@@ -266,6 +271,7 @@ impl Model {
                 self.compact(*revision)?;
                 marks.hit(Mark::TimerCompacted);
             }
+            Operation::TrimSessions(_) => marks.hit(Mark::ValuesReclaimed),
             Operation::RaiseAlarm(alarm) => self.alarms.extend([alarm.member]),
             Operation::ClearAlarm(alarm) => {
                 if self.alarms.remove(&alarm.member) {

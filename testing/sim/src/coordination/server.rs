@@ -9,7 +9,7 @@ use quorate_queue::Schedule;
 use quorate_raft::ReadTicket;
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
-    Step, Task, TimerRound, Usage,
+    Resource, Step, Task, TimerRound, Usage,
 };
 use quorate_state::{Alarms, Operation, ServerState, Ticker};
 use quorate_store::{Lessor, Reader};
@@ -149,7 +149,7 @@ impl Server {
             // A grace period would hide early expiries.
             lessor: state.store().lessor(Duration::ZERO),
             alarms: Alarms::default(),
-            usage: Usage::of(state, limit),
+            usage: measure(state, cluster.resource, limit),
         };
 
         let runners = tasks.into_iter().map(runner).collect();
@@ -160,7 +160,7 @@ impl Server {
     pub(crate) fn measure(&mut self, machine: &ServerState) {
         let Some(State { alarms, usage, .. }) = &mut self.state else { return };
         alarms.clone_from(machine.alarms());
-        *usage = Usage::of(machine, usage.limit);
+        *usage = measure(machine, usage.resource, usage.limit);
     }
 
     pub(super) fn reader(&self) -> &Reader {
@@ -188,6 +188,13 @@ impl Server {
 
     fn state(&self) -> &State {
         self.state.as_ref().expect("the member has started")
+    }
+}
+
+fn measure(state: &ServerState, resource: Resource, limit: u64) -> Usage {
+    match resource {
+        Resource::Memory => Usage::of(state, limit),
+        Resource::Disk => Usage::of_disk(state, limit),
     }
 }
 

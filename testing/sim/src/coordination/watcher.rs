@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Wake, Waker};
 
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use quorate_store::{Notification, WatchStep, WatchStream};
+use quorate_store::{Error, Notification, WatchStep, WatchStream};
 
 use super::watch_checker::Watcher;
 use super::{Cluster, Model, requests};
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::{Mark, Trace};
+use crate::workloads::is_unavailable;
 use crate::world::{SECOND, Time};
 
 /// The number of watch ids of a client. They are few, so that they are often reused.
@@ -42,6 +43,8 @@ struct Connection {
     pace: Time,
     /// The member's revision at a progress request that it must answer.
     progress: Option<i64>,
+    /// True if a value was unreadable, which ends the stream.
+    has_failed: bool,
 }
 
 #[derive(Default)]
@@ -88,6 +91,10 @@ impl WatchClient {
         }
 
         for notification in connection.read(cluster) {
+            let Some(notification) = connection.load(cluster, notification) else {
+                connection.has_failed = true;
+                return;
+            };
             self.has_fired |= !matches!(notification, Notification::Progress { .. });
             connection.check(cluster, notification, trace);
         }
@@ -120,12 +127,17 @@ impl Connection {
             read_at: 0,
             pace: cluster.random.magnitude(1000, SECOND / 20),
             progress: None,
+            has_failed: false,
         })
     }
 
     /// Returns whether the connection breaks now. At the end of a run, a client leaves only a
     /// lagging member, because a new stream could hide a stuck one.
     fn ends(&self, cluster: &mut Cluster) -> bool {
+        if self.has_failed {
+            return true;
+        }
+
         let process = cluster.servers[self.member].process;
         process.filter(|process| process.incarnation == self.incarnation).is_none_or(|process| {
             if cluster.is_closing {
@@ -210,6 +222,25 @@ impl Connection {
         }
 
         notifications
+    }
+
+    /// Returns a notification with its values, unless one is unreadable.
+    fn load(&self, cluster: &mut Cluster, notification: Notification) -> Option<Notification> {
+        let Notification::Events { id, revision, events, allows_fragments } = notification else {
+            return Some(notification);
+        };
+        if 0 < events.unloaded_bytes() {
+            cluster.marks.hit(Mark::WatchLoaded);
+        }
+
+        let events = match cluster.servers[self.member].reader().load_events(events) {
+            Ok(events) => events,
+            // A recent event outlives a compaction, and its value may have left the files.
+            Err(Error::Compacted) => return None,
+            Err(error) if is_unavailable(&error) => return None,
+            Err(error) => violated(Checker::Watch, format!("events cannot be loaded: {error}")),
+        };
+        Some(Notification::Events { id, revision, events, allows_fragments })
     }
 
     fn check(&mut self, cluster: &mut Cluster, notification: Notification, trace: &mut Trace) {

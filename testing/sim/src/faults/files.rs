@@ -15,6 +15,10 @@ use crate::world::{Health, World, intact_checkpoints, setup};
 /// The beginnings of the names of each kind of file. Each kind is lost equally often.
 const KINDS: [&str; 5] = ["identity", "sealed", "log-", "snapshot-", "delta-"];
 
+/// The beginning of the name of a value file. No memory has a copy of it, so only
+/// [`World::rot_values`] and the faults that damage a whole disk touch it.
+const VALUES: &str = "values-";
+
 /// Returns the name and the length of a random file.
 pub(crate) fn choose_file(disk: &MemDisk, random: &mut Random) -> Option<(String, u64)> {
     let files = disk.files();
@@ -72,7 +76,7 @@ impl<W: Workload> World<W> {
         let here = &self.members[member];
         let is_due = |it: &Replica<_, _>| it.last_included().index < it.applied().index;
         let mut files = here.disk.files();
-        files.retain(|(name, _)| name.ends_with(".snap"));
+        files.retain(|(name, _)| name.ends_with(".snap") && !name.starts_with(VALUES));
         let Some((name, _)) = files.get(random.index(files.len())) else { return };
 
         if here.health != Health::Healthy
@@ -100,7 +104,8 @@ impl<W: Workload> World<W> {
 
         let mut random = Random::new(u64::from(salt), 12);
         let is_shared = |name: &str| older.files().any(|file| file.name() == name);
-        let own: Vec<_> = newest.files().filter(|file| !is_shared(file.name())).collect();
+        let is_own = |name: &str| !is_shared(name) && !name.starts_with(VALUES);
+        let own: Vec<_> = newest.files().filter(|file| is_own(file.name())).collect();
         let file = own[random.index(own.len())];
         disk.rot(file.name(), random.below(file.file_bytes()), 1 << random.below(8));
 
@@ -109,6 +114,31 @@ impl<W: Workload> World<W> {
             here.disk = disk.clone();
             here.needs_older_snapshot = true;
         }
+    }
+
+    /// Damages one value file, if the cluster can survive the loss of the member's disk.
+    pub(crate) fn rot_values(&mut self, member: usize, salt: u32) {
+        let mut random = Random::new(u64::from(salt), 73);
+        let mut files = self.members[member].disk.files();
+        files.retain(|(name, _)| name.starts_with(VALUES) && name.ends_with(".snap"));
+
+        let Some((name, bytes)) = files.get(random.index(files.len())) else { return };
+        if !self.may_damage(member) || self.members[member].health == Health::Removed {
+            return;
+        }
+
+        let here = &mut self.members[member];
+        here.lacks_only_a_file |= here.health == Health::Healthy;
+        here.health = Health::Damaged;
+        here.was_damaged = true;
+
+        // A removal can only fail on a disk that has another fault.
+        match random.below(6) {
+            0 => drop(here.disk.remove(name)),
+            1 => here.disk.break_sector(name, random.below(bytes.div_ceil(512))),
+            _ => _ = here.disk.rot(name, random.below(*bytes), 1 << random.below(8)),
+        }
+        self.trace.append(format_args!(" {name}"));
     }
 
     /// Returns a copy of the disk of a member that is stopped and healthy.

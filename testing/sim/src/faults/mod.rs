@@ -75,6 +75,7 @@ impl<W: Workload> World<W> {
                 self.crash(member - 1, Crash { steps: 0, down, salt });
                 self.rot_newest_snapshot(member - 1, salt);
             }
+            Action::RotValues { member, salt } => self.rot_values(member - 1, salt),
             Action::Snapshot { member } => {
                 self.request_snapshot(member - 1);
                 if self.members[member - 1].paused_until <= now {
@@ -258,6 +259,7 @@ impl<W: Workload> World<W> {
             Action::CutTransfer { .. } => self.end_cut_transfer(number),
             Action::Crash { .. }
             | Action::RotSnapshot { .. }
+            | Action::RotValues { .. }
             | Action::Snapshot { .. }
             | Action::CrashInstalling { .. }
             | Action::CrashStarting { .. }
@@ -357,6 +359,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         if may_damage && here.health != Health::Removed {
             here.health = Health::Damaged;
+            here.was_damaged = true;
             here.lacks_only_a_file = false;
             here.damages += count;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));

@@ -197,6 +197,14 @@ pub enum Action {
         /// The seed that selects the byte and the surviving writes.
         salt: u32,
     },
+    /// A value file changes, becomes unreadable or disappears. The member must repair it without
+    /// help from an operator. The fault is skipped if too few intact disks would remain.
+    RotValues {
+        /// The affected member.
+        member: usize,
+        /// The seed that selects the file and its damage.
+        salt: u32,
+    },
     /// An operator requests a snapshot.
     Snapshot {
         /// The affected member.
@@ -384,6 +392,7 @@ impl Action {
             | Self::OldCopy { member, .. }
             | Self::Late { member, .. }
             | Self::Rot { member, .. }
+            | Self::RotValues { member, .. }
             | Self::RotSnapshot { member, .. }
             | Self::Snapshot { member }
             | Self::CrashStarting { member, .. }
@@ -446,6 +455,7 @@ impl Action {
             Self::Reset { .. }
             | Self::Snapshot { .. }
             | Self::Rot { .. }
+            | Self::RotValues { .. }
             | Self::Unreadable { .. }
             | Self::Misdirect { .. }
             | Self::LostWrite { .. }
@@ -484,6 +494,7 @@ impl Action {
             | Self::Late { .. }
             | Self::Reset { .. }
             | Self::Rot { .. }
+            | Self::RotValues { .. }
             | Self::RotSnapshot { .. }
             | Self::Snapshot { .. }
             | Self::CrashStarting { .. }

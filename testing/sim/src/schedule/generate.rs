@@ -10,6 +10,7 @@
 use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
 use crate::faults::ChangeKind;
 use crate::schedule::upgrades::draw_upgrades;
+use crate::schedule::values::draw_values;
 use crate::schedule::{
     Action, Clocks, Fault, Kind, Limits, MEMBERS_MAX, MILLION, Profile, Random, Rates, Schedule,
     Settings, VERSION, draw_lease, wide,
@@ -69,7 +70,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
         first_victim: Random::new(seed, 26).index(MEMBERS_MAX),
     };
     generator.settings.duration = duration.unwrap_or(profile.duration());
-    draw_snapshots(&mut generator.settings, &mut Random::new(seed, 7));
+    draw_snapshots(profile, &mut generator.settings, &mut Random::new(seed, 7));
 
     if generator.intensity(Kind::Membership) > 0 {
         let most = of_members.between(2, 6);
@@ -92,7 +93,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     draw_limits(&mut generator.settings, &mut Random::new(seed, 28));
     draw_requests(&mut generator.settings, &mut Random::new(seed, 29));
     generator.draw_slow_work(&mut Random::new(seed, 30));
-    if matches!(profile, Profile::Standard | Profile::Mixed) {
+    if matches!(profile, Profile::Standard | Profile::Mixed | Profile::Values) {
         draw_clients(&mut generator.settings, &mut Random::new(seed, 52));
     }
 
@@ -107,7 +108,8 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
         generator.start_late(&mut Random::new(seed, 25));
     }
 
-    let Generator { settings, mut faults, .. } = generator;
+    let Generator { mut settings, mut faults, .. } = generator;
+    faults.extend(draw_values(profile, &mut settings, &mut Random::new(seed, 72)));
     faults.sort_by_key(|fault| fault.at);
     Schedule {
         version: VERSION,
@@ -177,6 +179,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         cut_is_noticed: false,
         coordination,
         jobs: *profile == Profile::Jobs,
+        inline_bytes: None,
         all_requests: false,
         users: false,
         key_bytes: 0,
@@ -263,12 +266,14 @@ fn narrow(number: u64) -> usize {
 
 /// Enables snapshots in most runs. Segments are then small, because compaction removes only whole
 /// segments.
-fn draw_snapshots(settings: &mut Settings, random: &mut Random) {
-    if random.below(4) == 0 {
+fn draw_snapshots(profile: &Profile, settings: &mut Settings, random: &mut Random) {
+    if random.below(4) == 0 && *profile != Profile::Values {
         return;
     }
 
-    settings.snapshot_bytes = random.magnitude(4 << 10, 512 << 10);
+    // Files are rewritten and removed only after several checkpoints.
+    let bytes_max = if *profile == Profile::Values { 32 << 10 } else { 512 << 10 };
+    settings.snapshot_bytes = random.magnitude(4 << 10, bytes_max);
     settings.trailing_bytes = match random.below(3) {
         0 => 0,
         _ => random.magnitude(1, settings.snapshot_bytes),

@@ -111,6 +111,7 @@ pub(crate) fn draw_lease(
         | Profile::Coordination
         | Profile::Jobs
         | Profile::Backup
+        | Profile::Values
         | Profile::Only(_) => {
             return Clocks::Any;
         }

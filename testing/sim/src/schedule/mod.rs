@@ -11,6 +11,7 @@ pub(crate) mod profile;
 pub(crate) mod random;
 mod script;
 mod upgrades;
+mod values;
 
 use serde::{Deserialize, Serialize};
 
@@ -167,6 +168,10 @@ pub struct Settings {
     /// With 0, only the operator raises it.
     #[serde(default)]
     pub upgrade_delay: Time,
+    /// The size of the largest value that stays in memory. If it is set, the members also have tiny
+    /// value files, and caches that differ. Otherwise they have the limits of a real cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inline_bytes: Option<usize>,
     /// The limits that real clusters seldom reach.
     pub limits: Limits,
 }

@@ -31,6 +31,8 @@ pub enum Profile {
     /// The simulation of a continuous backup, with which each run of `Standard` also begins. The
     /// main simulation is calm and short.
     Backup,
+    /// Like `Standard`, but nearly all values lie in tiny files, which are often damaged.
+    Values,
     /// One kind of fault at its maximum frequency.
     Only(Kind),
 }
@@ -53,7 +55,7 @@ impl Profile {
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
         let general = ["standard", "mixed", "calm", "storm"];
-        let focused = ["leases", "lease-drift", "coordination", "jobs", "backup"];
+        let focused = ["leases", "lease-drift", "coordination", "jobs", "backup", "values"];
         general.into_iter().chain(focused).chain(kinds).collect()
     }
 
@@ -70,6 +72,7 @@ impl Profile {
             Self::Coordination => "coordination".to_owned(),
             Self::Jobs => "jobs".to_owned(),
             Self::Backup => "backup".to_owned(),
+            Self::Values => "values".to_owned(),
             Self::Only(kind) => kind.name().to_owned(),
         }
     }
@@ -104,7 +107,7 @@ impl Profile {
             Self::Coordination if matches!(kind, Kind::CutLeader | Kind::Transfer) => {
                 random.between(20, 100)
             }
-            Self::Coordination => Self::Standard.intensity(kind, random),
+            Self::Coordination | Self::Values => Self::Standard.intensity(kind, random),
             Self::Jobs => Self::Coordination.intensity(kind, random),
             Self::Calm | Self::Backup => 0,
             Self::Storm => 100,
@@ -117,7 +120,9 @@ impl Profile {
     /// Focuses a third of the standard runs on a theme, and disables half of their other faults.
     pub(crate) fn maybe_focus(&self, intensities: &mut [u64], random: &mut Random) {
         let theme = THEMES.get(random.index(3 * THEMES.len()));
-        let Some(theme) = theme.filter(|_| matches!(self, Self::Standard | Self::Mixed)) else {
+        let Some(theme) =
+            theme.filter(|_| matches!(self, Self::Standard | Self::Mixed | Self::Values))
+        else {
             return;
         };
 
@@ -135,6 +140,7 @@ impl Profile {
             | Self::LeaseDrift
             | Self::Coordination
             | Self::Jobs
+            | Self::Values
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
             Self::Backup => 3,
@@ -152,6 +158,7 @@ impl Profile {
             | Self::LeaseDrift
             | Self::Coordination
             | Self::Jobs
+            | Self::Values
             | Self::Only(_) => 60 * SECOND,
             Self::Backup => SECOND,
         }
@@ -172,6 +179,7 @@ impl FromStr for Profile {
             "backup" => Ok(Self::Backup),
             "coordination" => Ok(Self::Coordination),
             "jobs" => Ok(Self::Jobs),
+            "values" => Ok(Self::Values),
             _ => match name.parse() {
                 Ok(kind) => Ok(Self::Only(kind)),
                 Err(()) => Err(UnknownProfile(name.to_owned())),

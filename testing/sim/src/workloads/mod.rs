@@ -5,3 +5,8 @@ pub(crate) mod server;
 mod store;
 pub(crate) mod topics;
 mod users;
+
+/// Returns whether an error means only that this member cannot read. Its client then tries another.
+pub(crate) fn is_unavailable(error: &quorate_store::Error) -> bool {
+    matches!(error, quorate_store::Error::Unreadable | quorate_store::Error::Discarded)
+}

@@ -42,7 +42,9 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) health: Health,
     /// The number of faults that have damaged the disk.
     pub(crate) damages: u32,
-    /// True if the only damage is a lost file.
+    /// True if any disk of this member was ever damaged. A quarantine keeps the value files.
+    pub(crate) was_damaged: bool,
+    /// True if the only damage is a lost file, or concerns value files.
     pub(crate) lacks_only_a_file: bool,
     /// The checkpoints of which a fault has removed a delta.
     pub(crate) broken_checkpoints: Vec<EntryId>,
@@ -176,6 +178,7 @@ impl<M: Tested> Member<M> {
             disk: MemDisk::unrecorded(),
             health: Health::Healthy,
             damages: 0,
+            was_damaged: false,
             lacks_only_a_file: false,
             broken_checkpoints: Vec::new(),
             snapshots: SnapshotRecord::default(),

@@ -5,6 +5,7 @@
 use quorate_log::{Choices, OpenError, identity};
 use quorate_raft::{Index, NodeId, Raft, RoleName};
 use quorate_replica::{Members, Notice, Replica, Setup};
+use quorate_store::Store;
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
 use crate::faults::fail;
@@ -42,14 +43,7 @@ impl<W: Workload> World<W> {
         let program = self.members[member].program;
         let setup = self.setup_of(member, self.members[member].id, program);
 
-        let machine = match (&mut self.coordination, W::SERVER) {
-            (Some(coordination), Some(access)) => {
-                let machine = (access.machine)(coordination.new_store());
-                coordination.on_start(member, (access.state)(&machine));
-                machine
-            }
-            _ => self.clients.workload().machine(),
-        };
+        let machine = self.empty_machine(member, setup.incarnation);
         let machine = self.machine_of(member, program, machine);
 
         let here = &mut self.members[member];
@@ -94,6 +88,18 @@ impl<W: Workload> World<W> {
             ) if self.members[member].health == Health::Healthy => self.on_open_failed(member),
             Err(error) => self.on_unusable(member, &error.to_string()),
         }
+    }
+
+    /// Returns the state machine of a starting member. `seed` selects the limits of its store.
+    fn empty_machine(&mut self, member: usize, seed: u64) -> W::Machine {
+        let Some(access) = W::SERVER else { return self.clients.workload().machine() };
+        let limits = self.schedule.settings.value_limits(&mut Random::new(seed, 74));
+        let store = Store::with_value_limits(limits);
+
+        let Some(coordination) = &mut self.coordination else { return (access.machine)(store) };
+        let machine = (access.machine)(store.with_watch_limits(coordination.watch_limits()));
+        coordination.on_start(member, (access.state)(&machine));
+        machine
     }
 
     /// Returns the configuration of a member's current incarnation, for the data directory in `id`.

@@ -180,13 +180,13 @@ impl<W: Workload> World<W> {
                     || before.is_some_and(was_incomplete)
                     || self.members[member].broken_checkpoints.contains(&last_included),
                 Durability,
-                "member {} has removed a delta of its checkpoint at {last_included}",
+                "member {} has removed a file of its checkpoint at {last_included}",
                 member + 1
             );
         }
     }
 
-    /// Returns the checkpoints that list a missing delta.
+    /// Returns the checkpoints that list a missing delta or value file.
     pub(crate) fn incomplete_checkpoints(&self, member: usize, disk: &MemDisk) -> Vec<EntryId> {
         let here = &self.members[member];
         let identity = setup(&self.schedule.settings, 0, here.id, 0).identity;
@@ -195,9 +195,12 @@ impl<W: Workload> World<W> {
         let incomplete = names.filter_map(|(name, _)| {
             let file = SnapshotFile::open(disk, identity, &name).ok()?;
             let last_included = file.last_included();
-            let error = StoredCheckpoint::open(disk, identity, file).err()?;
-            matches!(error, SnapshotError::Io { error, .. } if error.kind() == ErrorKind::NotFound)
-                .then_some(last_included)
+            let is_incomplete = match StoredCheckpoint::open(disk, identity, file) {
+                Ok(checkpoint) => !here.was_damaged && checkpoint.lacks_value_files(),
+                Err(SnapshotError::Io { error, .. }) => error.kind() == ErrorKind::NotFound,
+                Err(_) => false,
+            };
+            is_incomplete.then_some(last_included)
         });
         incomplete.collect()
     }
@@ -214,6 +217,7 @@ impl<W: Workload> World<W> {
             Notice::Taken { last_included, bytes, written } => {
                 self.on_snapshot_taken(member, *last_included);
                 self.on_log_shortened(member, false);
+                self.check_values(member);
                 if written < bytes {
                     self.marks.hit(Mark::CheckpointIncremental);
                 }
@@ -245,6 +249,11 @@ impl<W: Workload> World<W> {
                 }
                 Mark::SnapshotInstalled
             }
+            Notice::ValuesDamaged { .. } | Notice::StateFailed(_) => {
+                self.on_lost_values(member, note)
+            }
+            Notice::ValuesRepaired { .. } => Mark::ValuesRepaired,
+            Notice::NotRewritten { .. } => return self.members[member].snapshots.on_disturbed(),
             Notice::Upgraded { .. } => return,
             Notice::StartedOver { .. } => Mark::TransferStartedOver,
             Notice::NotTaken { .. } => {
@@ -298,6 +307,51 @@ impl<W: Workload> World<W> {
         };
 
         self.marks.hit(mark);
+    }
+
+    /// Checks that a fault explains why a member lacks a value, and returns the mark for that.
+    fn on_lost_values(&mut self, member: usize, note: &Notice) -> Mark {
+        let here = &mut self.members[member];
+        ensure!(
+            here.was_damaged,
+            Durability,
+            "member {} lacks a value, though its disk is undamaged: {note}",
+            member + 1
+        );
+
+        here.snapshots.on_disturbed();
+        here.snapshots.was_requested = true;
+        if matches!(note, Notice::StateFailed(_)) { Mark::StateFailed } else { Mark::ValuesDamaged }
+    }
+
+    /// Returns whether a member has every readable value. A search for them reveals any damage to
+    /// the member, which then repairs it.
+    pub(crate) fn has_all_values(&self, member: usize) -> bool {
+        let here = &self.members[member];
+        let (Some(access), Some(machine)) = (W::SERVER, here.machine()) else { return true };
+        if !here.was_damaged {
+            return true;
+        }
+
+        let store = (access.state)(machine.inner()).store().reader();
+        store.view().find_lost_values().is_empty() && store.files_status().damaged_files == 0
+    }
+
+    /// Checks that a member whose disk was never damaged can read all its values.
+    fn check_values(&mut self, member: usize) {
+        let here = &self.members[member];
+        let (Some(access), Some(machine)) = (W::SERVER, here.machine()) else { return };
+        let store = (access.state)(machine.inner()).store().reader();
+        if 0 < store.activity().file_reads.value() {
+            self.marks.hit(Mark::ValuesRead);
+        }
+
+        // A search at each checkpoint would double the time of a run.
+        if here.was_damaged || !store.has_files() || self.job_random.below(8) > 0 {
+            return;
+        }
+        let lost = store.view().find_lost_values();
+        ensure!(lost.is_empty(), Durability, "member {} has lost the values {lost:?}", member + 1);
     }
 
     /// Records that a snapshot replaced a member's log. The snapshot is durable and supersedes any

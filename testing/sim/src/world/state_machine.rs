@@ -16,7 +16,8 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, RawStateMachine, Release, ReplyMode, Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, Release, ReplyMode, ValueFile,
+    Version, WriteSnapshot,
 };
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
@@ -160,6 +161,9 @@ impl<M: Tested> RawStateMachine for Machine<M> {
             let (_, operation) = split_command(&command.body);
             let effects = self.sessions.machine().effects;
             self.sessions.apply(std::slice::from_ref(command), &mut self.responses);
+            if self.failure().is_some() {
+                return self.responses.clear();
+            }
             let took_effect = effects < self.sessions.machine().effects;
 
             let is_wanted = command.reply_mode == ReplyMode::Reply;
@@ -218,17 +222,18 @@ impl<M: Tested> RawStateMachine for Machine<M> {
     }
 
     fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
-        let Checkpoint { head, chains } = self.sessions.checkpoint(stored);
-        Checkpoint { head: self.stamped(head), chains }
+        let Checkpoint { head, chains, values } = self.sessions.checkpoint(stored);
+        Checkpoint { head: self.stamped(head), chains, values }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.restore_checkpoint(Vec::new(), from)
+        self.restore_checkpoint(Vec::new(), Vec::new(), from)
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
         let mut stamp = Version::FIRST.to_number().to_le_bytes();
@@ -236,12 +241,28 @@ impl<M: Tested> RawStateMachine for Machine<M> {
             from.read_exact(&mut stamp)?;
         }
 
-        self.sessions.restore_checkpoint(chains, from)?;
+        self.sessions.restore_checkpoint(chains, values, from)?;
         let version = Version::from_number(u64::from_le_bytes(stamp));
         self.sessions.machine().check_supported(version, "a snapshot");
 
         self.first = None;
         Ok(())
+    }
+
+    fn retains_too_much(&self) -> bool {
+        self.sessions.retains_too_much()
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.sessions.wants_checkpoint()
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        self.sessions.adopt(files, spares);
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.sessions.failure()
     }
 
     fn discard(&mut self) -> bool {
@@ -292,6 +313,9 @@ impl<M: Tested> RawStateMachine for Inner<M> {
             let index = command.index;
             let reply_mode = command.reply_mode;
             self.machine.apply(&[Command { body, ..*command }], &mut self.replies);
+            if self.failure().is_some() {
+                return;
+            }
             self.effects += 1;
 
             let wanted = usize::from(reply_mode == ReplyMode::Reply);
@@ -341,17 +365,34 @@ impl<M: Tested> RawStateMachine for Inner<M> {
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.restore_checkpoint(Vec::new(), from)
+        self.restore_checkpoint(Vec::new(), Vec::new(), from)
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        self.machine.restore_checkpoint(chains, from)?;
+        self.machine.restore_checkpoint(chains, values, from)?;
         self.version = Version::FIRST;
         Ok(())
+    }
+
+    fn retains_too_much(&self) -> bool {
+        self.machine.retains_too_much()
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.machine.wants_checkpoint()
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        self.machine.adopt(files, spares);
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.machine.failure()
     }
 
     fn discard(&mut self) -> bool {

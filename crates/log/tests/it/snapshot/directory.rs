@@ -141,7 +141,7 @@ fn snapshots_share_a_directory_with_the_log() {
 fn deltas_and_partial_downloads_are_listed_separately() {
     let disk = MemDisk::new();
     Sample::new(4, 100).write(&disk).unwrap();
-    let delta = FileId { last_included: at(5, 2), after: Some(7), chain: 0 };
+    let delta = FileId { last_included: at(5, 2), after: Some(7), chain: 0, through: 0 };
     SnapshotWriter::create(&disk, IDENTITY, delta, &[]).unwrap().finish().unwrap();
     disk.set_content(&format!("delta-{:016x}-{:016x}-{:016x}.part", 9, 2, 7), vec![1; 600]);
     assert_eq!(deltas(&disk).unwrap(), [delta]);
@@ -161,7 +161,7 @@ fn deltas_and_partial_downloads_are_listed_separately() {
 #[test]
 fn pruning_skips_a_file_that_was_removed_after_the_listing() {
     let disk = MemDisk::new();
-    let delta = FileId { last_included: at(5, 2), after: Some(7), chain: 0 };
+    let delta = FileId { last_included: at(5, 2), after: Some(7), chain: 0, through: 0 };
     let file = SnapshotWriter::create(&disk, IDENTITY, delta, &[]).unwrap().finish().unwrap();
     prune_deltas(&disk, |_| disk.remove(file.name()).is_ok()).unwrap();
     assert_eq!(disk.files(), []);

@@ -519,7 +519,7 @@ fn check_quota(
     let text = if topics.is_some_and(|health| health.topics_fill_quota) {
         format!("{name} uses {used} of its quota of {quota}; {TOPICS_HINT}.")
     } else {
-        format!("{name} uses {used} of its quota of {quota}. Delete data, or add memory.")
+        format!("{name} uses {used} of its quota of {quota}. Delete data, or raise it.")
     };
     Some(Finding::warning(Check::Quota, text))
 }

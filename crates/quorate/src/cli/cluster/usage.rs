@@ -84,11 +84,12 @@ impl Du {
 }
 
 fn describe_quota(quota: QuotaUsage) -> String {
-    let QuotaUsage { limit, live, history, topics, other } = quota;
+    let QuotaUsage { limit, live, history, topics, other, is_disk } = quota;
+    let name = if is_disk { "Quota" } else { "Quota of memory" };
     let used = live.saturating_add(history).saturating_add(topics).saturating_add(other);
 
     format!(
-        "Quota: {} of {} are used: {} by keys, leases and users, {} by the history, {} by topics, \
+        "{name}: {} of {} are used: {} by keys, leases and users, {} by the history, {} by topics, \
          and {} by sessions and overhead.",
         size(used),
         size(limit),
@@ -131,6 +132,7 @@ fn topic_json(topic: &TopicUsage) -> Object {
 
 fn quota_json(quota: QuotaUsage) -> Object {
     Object::new()
+        .field("resource", if quota.is_disk { "disk" } else { "memory" })
         .field("limitBytes", quota.limit)
         .field("liveBytes", quota.live)
         .field("historyBytes", quota.history)

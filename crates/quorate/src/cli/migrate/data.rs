@@ -9,8 +9,8 @@ use quorate_client::message::{self, AlarmMember, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions, SnapshotFormat};
 use quorate_config::Problem;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_server::Memory;
 use quorate_server::backup::{Backup, Estimate};
+use quorate_server::{Memory, Volume};
 
 use super::Level::{Differs, Refused};
 use super::member::Member;
@@ -22,9 +22,6 @@ use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::snapshot::progress_bar;
 use crate::output::note;
-
-/// The quota of an etcd without `--quota-backend-bytes`.
-const ETCD_QUOTA_DEFAULT: u64 = 2 << 30;
 
 /// The disk space that a download leaves free, because etcd may write to the same disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -237,68 +234,53 @@ async fn open_snapshot(check: &Check, running: Option<&Running>) -> Result<File,
 #[derive(Clone, Copy)]
 struct Capacity {
     memory: Memory,
-    /// The value of `--quota-backend-bytes`. Without it, the quota follows from the memory.
+    /// The value of `--quota-backend-bytes`. Without it, the quota follows from the volume.
     configured_quota: Option<u64>,
 }
 
-impl Capacity {
-    /// Returns the quota that would apply, in bytes.
-    fn quota(self) -> u64 {
-        self.configured_quota.unwrap_or(self.memory.default_quota())
-    }
-}
-
-/// Reports the size of the data, and the memory that it needs.
+/// Reports the size of the data, and the memory and the volume that it needs.
 fn describe_usage(estimate: &Estimate, capacity: Capacity, report: &mut Report) {
-    let Estimate { usage, usage_live, keys, .. } = *estimate;
+    let Estimate { usage, usage_live, large_bytes, large_live_bytes, keys, .. } = *estimate;
+    let stored = usage + large_bytes;
+    let stored_live = usage_live + large_live_bytes;
     let needed = Memory::for_usage(usage).limit();
+    let volume = Volume::bytes_for(stored, usage);
     let limit = capacity.memory.limit();
 
     report.field("keys", keys);
-    report.field("usage", usage);
-    report.field("usageCompacted", usage_live);
+    report.field("usage", stored);
+    report.field("usageCompacted", stored_live);
     report.field("memoryNeeded", needed);
     report.field("memoryLimit", limit);
-    report.field("quota", capacity.quota());
+    report.field("volumeNeeded", volume);
 
     let data =
-        format!("{}, or {} without the history, keys: {keys}", size(usage), size(usage_live));
+        format!("{}, or {} without the history, keys: {keys}", size(stored), size(stored_live));
     report.fact("data", data);
     report.fact("memory", format!("a member needs {}, and has {}", size(needed), size(limit)));
+    report.fact("disk", format!("a member needs a volume of {}", size(volume)));
 }
 
-/// Compares the usage with the memory and with the quota, and reports the most severe problem.
+/// Compares the data with the memory and with the quota, and reports the more severe problem.
 fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) {
-    let Estimate { usage, usage_live, .. } = *estimate;
-    let memory = capacity.memory;
-    let quota = capacity.quota();
+    let Estimate { usage, usage_live, large_bytes, large_live_bytes, .. } = *estimate;
+    let Capacity { memory, configured_quota } = capacity;
+    let memory_quota = memory.quota(configured_quota, true);
+    let quota = configured_quota.unwrap_or(u64::MAX);
 
-    // The default quota follows from the memory, so more memory is also the remedy for it.
-    let has_default_quota = capacity.configured_quota.is_none();
-    let needs_more_memory = !memory.can_hold(usage) || (has_default_quota && usage > quota);
-
-    let fits_if_compacted = usage_live <= quota && memory.can_hold(usage_live);
+    let fits_if_compacted = usage_live <= memory_quota && usage_live + large_live_bytes <= quota;
     let or_compact = if fits_if_compacted { ", or compact etcd's history" } else { "" };
 
-    let used = size(usage);
-    let limit = size(memory.limit());
-    let default_quota = size(memory.default_quota());
-
-    if needs_more_memory {
+    if memory_quota < usage {
         let needed = size(Memory::for_usage(usage).limit());
-        let text = format!("the data of {used} does not fit a member with {limit}");
+        let limit = size(memory.limit());
+        let text = format!("the data of {} does not fit a member with {limit}", size(usage));
         report.add(Refused, "memory", text, format!("give it at least {needed}{or_compact}"));
-    } else if usage > quota {
-        let quota = size(quota);
-        let text = format!("the data of {used} exceeds the quota of {quota}, so writes fail");
-        report.add(Refused, "memory", text, format!("raise --quota-backend-bytes{or_compact}"));
-    } else if !memory.can_hold(quota) {
-        let text = format!("--quota-backend-bytes allows more data than fits into {limit}");
-        let remedy = format!("add memory, or remove it to use {default_quota}");
-        report.add(Differs, "memory", text, remedy);
-    } else if has_default_quota && quota < ETCD_QUOTA_DEFAULT {
-        let text = format!("the default quota is {default_quota}, which is below etcd's 2 GiB");
-        report.add(Differs, "memory", text, "if the data will outgrow it, add memory");
+    } else if quota < usage + large_bytes {
+        let stored = size(usage + large_bytes);
+        let text =
+            format!("the data of {stored} exceeds the quota of {}, so writes fail", size(quota));
+        report.add(Refused, "disk", text, format!("raise --quota-backend-bytes{or_compact}"));
     }
 }
 
@@ -332,7 +314,7 @@ fn check_settings(backup: &Backup, estimate: &Estimate, member: &Member, report:
     }
 
     if config.auto_compaction.is_none() && !estimate.is_compacted {
-        let cause = "the history was never compacted, and would grow in memory up to the quota";
+        let cause = "the history was never compacted, and would grow up to the quota";
         let remedy = "set --auto-compaction-retention, unless a client compacts it";
         report.add(Differs, "history", cause, remedy);
     }

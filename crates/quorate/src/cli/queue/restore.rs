@@ -9,7 +9,7 @@ use quorate_client::message::{Message, Topic};
 use quorate_client::{Client, Error, ErrorKind, QueueTxn, TopicOptions, Txn};
 use quorate_proto::v1::TopicSettings;
 use quorate_server::backup::archive::Restored;
-use quorate_server::backup::{Backup, HashCheck};
+use quorate_server::backup::{Backup, HashCheck, Scratch};
 
 use super::{MESSAGES_MAX, in_words, progress, settings};
 use crate::cli::Session;
@@ -17,6 +17,7 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::Outcome;
 use crate::cli::snapshot::archive::{KeyFile, is_archive};
+use crate::cli::snapshot::load_file;
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -104,7 +105,8 @@ impl Restore {
 
     async fn load(&self) -> Result<Backup, Failure> {
         if is_archive(&self.from) {
-            let Restored { backup, point } = self.key_file.restore(&self.from, self.at).await?;
+            let Restored { backup, point } =
+                self.key_file.restore(&self.from, self.at, Scratch::default()).await?;
             note(&format!("Reading {point} in the archive."));
             return Ok(backup);
         }
@@ -112,7 +114,8 @@ impl Restore {
         if self.at.is_some() {
             return Err(Failure::usage("a backup file has no history of its topics; omit --at"));
         }
-        Backup::load(Path::new(&self.from), HashCheck::Verify).map_err(Failure::new)
+        let path = Path::new(&self.from);
+        load_file(path, HashCheck::Verify, &Scratch::near(path))
     }
 
     /// Returns the failure for a backup without the topic.

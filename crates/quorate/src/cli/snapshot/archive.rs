@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use quorate_config::duration;
+use quorate_server::backup::Scratch;
 use quorate_server::backup::archive::{
     self, ArchiveError, Key, Point, Progress, Restored, Verified,
 };
@@ -57,9 +58,11 @@ impl KeyFile {
         &self,
         url: &str,
         at: Option<Moment>,
+        scratch: Scratch,
     ) -> Result<Restored, Failure> {
         let at = at.map(Moment::in_archive);
-        self.read(url, move |url, key, progress| archive::restore(url, key, at, progress)).await
+        self.read(url, move |url, key, progress| archive::restore(url, key, at, &scratch, progress))
+            .await
     }
 
     /// Runs a function that reads an archive, and shows its progress.

@@ -7,10 +7,12 @@ mod salvage;
 pub(super) mod save;
 mod status;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_server::backup::{Backup, HashCheck};
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_server::backup::{Backup, HashCheck, Scratch};
 
 use super::failure::Failure;
 use super::options::{ClientOptions, WithOptions};
@@ -45,8 +47,8 @@ pub(crate) struct BackupFile {
 }
 
 impl BackupFile {
-    /// Reads and verifies the whole file.
-    fn load(&self) -> Result<Backup, Failure> {
+    /// Reads and verifies the whole file. By default, its large values wait beside it.
+    fn load(&self, scratch: Option<Scratch>) -> Result<Backup, Failure> {
         // The file is absent only for `restore --from`, which does not load one.
         let file = self.file.clone().unwrap_or_default();
 
@@ -60,8 +62,35 @@ impl BackupFile {
 
         let is_skipped = self.skip_hash_check == Some(true);
         let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
-        Backup::load(&file, check).map_err(Failure::new)
+        load_file(&file, check, &scratch.unwrap_or_else(|| Scratch::near(&file)))
     }
+}
+
+/// Reads and verifies a backup, and shows the progress.
+pub(super) fn load_file(
+    path: &Path,
+    check: HashCheck,
+    scratch: &Scratch,
+) -> Result<Backup, Failure> {
+    let bar = progress_bar();
+    let loaded = Backup::load_with(path, check, scratch, |file, bytes| {
+        bar.set_length(bytes);
+        bar.wrap_read(file)
+    });
+
+    bar.finish_and_clear();
+    loaded.map_err(Failure::new)
+}
+
+/// Runs work of unknown length, and shows its time if stderr is a terminal.
+fn with_spinner<T>(activity: &'static str, work: impl FnOnce() -> T) -> T {
+    let style = ProgressStyle::with_template("{msg}, {elapsed}").expect("the template is valid");
+    let spinner = ProgressBar::new_spinner().with_style(style).with_message(activity);
+    spinner.enable_steady_tick(Duration::from_secs(1));
+
+    let result = work();
+    spinner.finish_and_clear();
+    result
 }
 
 impl Snapshot {

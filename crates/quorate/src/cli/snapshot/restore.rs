@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_server::Cluster;
 use quorate_server::backup::archive::Point;
-use quorate_server::backup::{self, Backup, RestoreOptions};
+use quorate_server::backup::{self, Backup, RestoreOptions, Scratch};
 
-use super::BackupFile;
 use super::archive::{self, KeyFile};
+use super::{BackupFile, with_spinner};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::Outcome;
@@ -110,11 +110,11 @@ impl Restore {
             .map_err(Failure::new)?;
         self.check_peer_urls(&cluster)?;
 
-        let Loaded { backup, point } = self.load().await?;
+        let default_dir = || PathBuf::from(format!("{}.quorate", self.name));
+        let data_dir = self.data_dir.clone().unwrap_or_else(default_dir);
+        let Loaded { backup, point } = self.load(Scratch::near(&data_dir)).await?;
         let warnings = self.warnings(&backup);
 
-        let data_dir =
-            self.data_dir.unwrap_or_else(|| PathBuf::from(format!("{}.quorate", self.name)));
         let options = RestoreOptions {
             name: self.name,
             cluster,
@@ -122,7 +122,9 @@ impl Restore {
             revision_bump: self.bump_revision,
         };
         let defers_bump = options.defers_bump(&backup);
-        let status = backup::restore_member(backup, &options).map_err(Failure::new)?;
+        let status =
+            with_spinner("writing the data directory", || backup::restore_member(backup, &options));
+        let status = status.map_err(Failure::new)?;
 
         let summary = Summary {
             data_dir: options.data_dir,
@@ -157,12 +159,12 @@ impl Restore {
     }
 
     /// Replays the archive that `--from` names, or else reads the file.
-    async fn load(&self) -> Result<Loaded, Failure> {
+    async fn load(&self, scratch: Scratch) -> Result<Loaded, Failure> {
         let Some(url) = &self.from else {
-            return Ok(Loaded { backup: self.file.load()?, point: None });
+            return Ok(Loaded { backup: self.file.load(Some(scratch))?, point: None });
         };
 
-        let restored = self.key.restore(url, self.at).await?;
+        let restored = self.key.restore(url, self.at, scratch).await?;
         Ok(Loaded { backup: restored.backup, point: Some(restored.point) })
     }
 

@@ -12,8 +12,9 @@ Examples:
   quorate snapshot status backup.snap
   quorate snapshot status backup.snap -w table
 
-Reads and verifies the whole file, which needs as much memory as a member with the same data. The
-output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
+Reads and verifies the whole file, which needs as much memory as a member with the same data.
+Large values wait in a temporary file, in TMPDIR or beside the backup.
+The output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
 `etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision. A file
 that etcd wrote has no cluster id.
 
@@ -21,7 +22,7 @@ Exit status: 0 if the file is valid, 1 if it is not.";
 
 /// Loads the backup, which verifies it, and summarizes its contents.
 pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
-    let backup = file.load()?;
+    let backup = file.load(None)?;
 
     // The revision 0 stands for the current one.
     let view = backup.store.reader().view();

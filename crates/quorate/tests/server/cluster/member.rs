@@ -14,7 +14,7 @@ use quorate_config::{Configuration, Environment, Invocation};
 use quorate_net::{Address, Connector};
 use quorate_node::Halted;
 use quorate_node::testing::Network;
-use quorate_server::{Host, InitialMember, Memory, Server, ServerConfig};
+use quorate_server::{Host, InitialMember, Memory, Server, ServerConfig, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -29,6 +29,8 @@ pub(crate) struct Member {
     pub(crate) flags: Vec<String>,
     /// The memory limit in bytes.
     pub(crate) memory_limit: u64,
+    /// The volume of the data directory. The disk in memory does not enforce it.
+    pub(crate) volume: Volume,
     /// The limit on file descriptors, from which the limit on connections follows.
     pub(crate) descriptors: usize,
     /// True if the member supports only the first cluster version.
@@ -36,6 +38,7 @@ pub(crate) struct Member {
     /// The path of the socket for clients.
     pub(crate) socket: PathBuf,
     network: Network,
+    host: Option<Host>,
     server: Option<Server>,
 }
 
@@ -63,10 +66,12 @@ impl Member {
             id: founder.id,
             flags,
             memory_limit: 8 << 30,
+            volume: Volume::UNLIMITED,
             descriptors: 20_000,
             is_first_release: false,
             socket,
             network: network.clone(),
+            host: None,
             server: None,
         }
     }
@@ -84,7 +89,31 @@ impl Member {
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
         let host = Host::in_memory(self.network.clone(), memory, self.descriptors);
         let host = if self.is_first_release { host.at_first_release() } else { host };
+
+        self.host = Some(host.clone());
+        self.resize();
         self.start_on(host).await;
+    }
+
+    /// Applies the memory limit and the volume while the member runs.
+    pub(crate) fn resize(&self) {
+        let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
+        self.host.as_ref().expect("the member has started").resize(memory, self.volume);
+    }
+
+    /// Returns the names and the sizes of the member's value files, oldest revisions first.
+    pub(crate) fn value_files(&self) -> Vec<(String, u64)> {
+        let mut files = self.network.disk_of(self.id).files();
+        files.retain(|(name, _)| name.starts_with("values-") && name.ends_with(".snap"));
+
+        // The last part of a name is the file's last revision.
+        files.sort_by(|(one, _), (other, _)| one.rsplit('-').cmp(other.rsplit('-')));
+        files
+    }
+
+    /// Flips a bit in a file of the member.
+    pub(crate) fn rot(&self, name: &str, offset: u64) {
+        assert!(self.network.disk_of(self.id).rot(name, offset, 1));
     }
 
     /// Starts the member on a given host. A real one needs the real clock.

@@ -221,7 +221,7 @@ async fn copy(member: &Member, count: usize) -> Result<(), tonic::Status> {
 #[tokio::test(start_paused = true)]
 async fn members_with_different_limits_refuse_differently_and_stay_equal() {
     let cluster =
-        start(&[(256 * MIB, 12 * MIB), (512 * MIB, 16 * MIB), (8192 * MIB, 99 * MIB)]).await;
+        start(&[(256 * MIB, 12 * MIB), (512 * MIB, 14 * MIB), (8192 * MIB, 99 * MIB)]).await;
     let clients = cluster.clients(WAIT_MAX);
     for key in 0..40 {
         clients[0].put(format!("k{key}"), vec![7; 100_000], PutOptions::new()).await.unwrap();

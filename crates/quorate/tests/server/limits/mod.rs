@@ -2,6 +2,7 @@
 
 mod admission;
 mod alarms;
+mod capacity;
 mod streams;
 mod watchers;
 

@@ -13,7 +13,7 @@ use super::client::{DONE, ask, check};
 use crate::cluster::{Cluster, Member};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
-const CASES: [(&str, &str, u16, &str); 74] = [
+const CASES: [(&str, &str, u16, &str); 77] = [
     ("GET /nowhere", "", 404, "/openapi.json"),
     ("GET /no/such/path", "", 404, "not found; see"),
     ("GET /kv/", "", 404, "not found; see"),

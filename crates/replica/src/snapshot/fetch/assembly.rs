@@ -4,18 +4,22 @@
 //! revisions that it covers. This includes the deltas of an interrupted transfer. The chains are
 //! completed one after the other.
 //!
+//! A repair fetches only the value files for some revisions, and keeps none in the directory.
+//!
 //! **Invariant.** The peer's snapshot file never gets a final name. Once all deltas are durable,
 //! this member writes a copy that lists its own choice of deltas.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_log::{Disk, Identity, SnapshotDownload, SnapshotError, SnapshotFile, deltas};
+use quorate_log::{Disk, FileId, Identity, SnapshotDownload, SnapshotError, SnapshotFile, deltas};
 use quorate_raft::EntryId;
 
 use crate::snapshot::job::write;
 use crate::snapshot::meta::{DeltaInfo, Meta};
 use crate::snapshot::stored::{Chains, Delta, StoredCheckpoint, invalid_meta};
+use crate::snapshot::values::{StoredValueFile, ValueFiles};
 
 /// The state of a transfer after one file was received.
 #[derive(Debug)]
@@ -24,6 +28,26 @@ pub enum Fetched<D: Disk> {
     Complete(StoredCheckpoint<D>),
     /// Another delta must be fetched.
     Incomplete(Box<Assembly<D>>),
+    /// The files for a repair are complete.
+    Spares(Spares<D>),
+}
+
+/// A peer's value files, which are open but not in the directory.
+#[derive(Debug)]
+pub struct Spares<D: Disk>(pub(crate) ValueFiles<D>);
+
+/// The reason for a transfer.
+#[derive(Clone, Debug)]
+pub enum Purpose {
+    /// The member needs the whole checkpoint.
+    Install {
+        /// True if local deltas may replace those of the peer. Local value files always may.
+        reuses: bool,
+        /// The local value files that are known to be damaged.
+        damaged: Vec<FileId>,
+    },
+    /// The member needs the value files that have the revisions after `start`, through `end`.
+    Repair(Range<u64>),
 }
 
 /// A peer's checkpoint for which deltas are still missing.
@@ -38,15 +62,17 @@ pub struct Assembly<D: Disk> {
     chosen: Chains<D>,
     /// The unverified local deltas, oldest first.
     local: Vec<Delta<D>>,
+    /// The revisions of [`Purpose::Repair`].
+    repair: Option<Range<u64>>,
 }
 
 impl<D: Disk> Assembly<D> {
-    /// Verifies a received snapshot file. Uses local deltas for it if `reuses` is set.
+    /// Verifies a received snapshot file. Uses local files for it if the `purpose` allows that.
     pub(crate) fn begin(
         disk: D,
         identity: Identity,
         download: SnapshotDownload<D>,
-        reuses: bool,
+        purpose: Purpose,
     ) -> Result<Fetched<D>, SnapshotError> {
         let file = match download.check(identity) {
             Ok(file) => file,
@@ -54,21 +80,34 @@ impl<D: Disk> Assembly<D> {
         };
 
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| !meta.deltas.is_empty()) else {
-            return Ok(Fetched::Complete(download.finish(identity)?.into()));
+            return match purpose {
+                Purpose::Install { .. } => Ok(Fetched::Complete(download.finish(identity)?.into())),
+                Purpose::Repair(_) => {
+                    download.discard().map(|()| Fetched::Spares(Spares(Vec::new())))
+                }
+            };
         };
 
         // A later transfer must not resume this file. Another sender's file for the same entry may
         // have the same size, but list other deltas.
         download.discard()?;
 
-        let mut ids = deltas(&disk)?;
+        let (mut ids, repair) = match purpose {
+            Purpose::Install { reuses, damaged } => {
+                let mut ids = deltas(&disk)?;
+                ids.retain(|id| (reuses || id.chain == FileId::VALUES) && !damaged.contains(id));
+                (ids, None)
+            }
+            Purpose::Repair(revisions) => (Vec::new(), Some(revisions)),
+        };
+
         // A later delta may lack versions that were not yet compacted at the snapshot's entry.
-        ids.retain(|id| reuses && id.last_included.index <= file.last_included().index);
+        ids.retain(|id| id.last_included.index <= file.last_included().index);
         let local = ids.into_iter().filter_map(|id| Delta::open(&disk, identity, id).ok());
         let local = local.collect();
         let chosen = Chains(Vec::new());
 
-        Box::new(Self { disk, identity, file, meta, chosen, local }).advance()
+        Box::new(Self { disk, identity, file, meta, chosen, local, repair }).advance()
     }
 
     pub(crate) fn last_included(&self) -> EntryId {
@@ -83,7 +122,19 @@ impl<D: Disk> Assembly<D> {
 
     pub(crate) fn missing(&self) -> Option<(u32, DeltaInfo)> {
         let mut numbered = (1..).zip(self.meta.deltas.iter().copied());
-        numbered.find(|(_, info)| self.chosen.revision(info.chain) < info.through)
+        numbered.find(|(_, info)| self.is_wanted(info) && self.covered(info.chain) < info.through)
+    }
+
+    /// Returns whether a file of the peer serves the purpose of the transfer.
+    fn is_wanted(&self, info: &DeltaInfo) -> bool {
+        let Some(revisions) = &self.repair else { return true };
+        info.chain == FileId::VALUES && self.covered(info.chain) < revisions.end
+    }
+
+    /// Returns the revision through which a chain needs no further file.
+    fn covered(&self, chain: u8) -> u64 {
+        let start = self.repair.as_ref().map_or(0, |revisions| revisions.start);
+        self.chosen.revision(chain).max(start)
     }
 
     /// Verifies and adds the delta that was missing.
@@ -92,9 +143,17 @@ impl<D: Disk> Assembly<D> {
         download: SnapshotDownload<D>,
     ) -> Result<Fetched<D>, SnapshotError> {
         let id = download.id();
-        download.finish(self.identity)?;
-        let delta = Delta::open(&self.disk, self.identity, id)?;
-        if !delta.info.continues(id.chain, self.chosen.revision(id.chain)) {
+        let file = if self.repair.is_some() {
+            // With its final name, a spare might replace an intact file of this member.
+            let checked = download.check(self.identity);
+            download.discard()?;
+            checked?
+        } else {
+            download.finish(self.identity)?
+        };
+
+        let delta = Delta::new(&self.disk, id, file)?;
+        if !delta.info.continues(id.chain, self.covered(id.chain)) {
             return Err(invalid_meta(&self.disk, &delta.file));
         }
 
@@ -104,16 +163,21 @@ impl<D: Disk> Assembly<D> {
 
     fn advance(mut self: Box<Self>) -> Result<Fetched<D>, SnapshotError> {
         while let Some((_, DeltaInfo { chain, .. })) = self.missing() {
-            let covered = self.chosen.revision(chain);
+            let covered = self.covered(chain);
             let is_next = |delta: &Delta<D>| delta.info.continues(chain, covered);
             let Some(at) = self.local.iter().rposition(is_next) else {
                 return Ok(Fetched::Incomplete(self));
             };
 
+            // Reading all value files would take minutes, and unknown damage is repaired later.
             let delta = self.local.remove(at);
-            if delta.file.verify().is_ok() {
+            if chain == FileId::VALUES || delta.file.verify().is_ok() {
                 self.chosen.push(delta);
             }
+        }
+
+        if self.repair.is_some() {
+            return Ok(Fetched::Spares(Spares(take_values(&mut self.chosen))));
         }
 
         let file = self.disk.path_of(self.file.name());
@@ -121,7 +185,7 @@ impl<D: Disk> Assembly<D> {
         finished.map(Fetched::Complete)
     }
 
-    fn finish(self) -> io::Result<StoredCheckpoint<D>> {
+    fn finish(mut self) -> io::Result<StoredCheckpoint<D>> {
         // The writer of a local delta may have stopped before it synced the directory.
         self.disk.sync_dir()?;
 
@@ -129,6 +193,14 @@ impl<D: Disk> Assembly<D> {
         let mut body = self.file.reader();
         let copy = Box::new(move |out: &mut dyn io::Write| io::copy(&mut body, out).map(drop));
         let file = write(&self.disk, self.identity, self.file.last_included(), &meta, copy)?;
-        Ok(StoredCheckpoint { file: Arc::new(file), chains: self.chosen })
+
+        let values = take_values(&mut self.chosen);
+        Ok(StoredCheckpoint { file: Arc::new(file), chains: self.chosen, values })
     }
+}
+
+/// Removes the value files, which a transfer treats as the last chain.
+fn take_values<D: Disk>(chosen: &mut Chains<D>) -> ValueFiles<D> {
+    let values = chosen.0.extract_if(.., |delta| delta.info.chain == FileId::VALUES);
+    values.map(StoredValueFile::from).map(Arc::new).collect()
 }

@@ -11,15 +11,16 @@ pub(crate) mod assembly;
 pub(crate) mod window;
 
 use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
-use quorate_raft::{EntryId, Index, Instant, NodeId, WantedSnapshot};
+use quorate_raft::{EntryId, Index, Instant, NodeId, Term, WantedSnapshot};
 
 use crate::effects::Notice;
 use crate::message::{Body, SnapshotChunk};
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
-use crate::snapshot::fetch::assembly::{Assembly, Fetched};
+use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 use crate::snapshot::fetch::window::ReceiveWindow;
 use crate::snapshot::job::SnapshotJob;
+use crate::snapshot::meta::DeltaInfo;
 use crate::state_machine::RawStateMachine;
 
 /// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
@@ -33,6 +34,8 @@ pub(crate) struct Fetch<D: Disk> {
     from: NodeId,
     /// The index that the snapshot must reach.
     index_min: Index,
+    /// The damaged value file, if only its revisions are needed.
+    repair: Option<DeltaInfo>,
     state: State<D>,
     /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
@@ -69,7 +72,13 @@ struct Transfer<D: Disk> {
 
 impl<D: Disk> Fetch<D> {
     fn new(from: NodeId, index_min: Index, retry: Retry) -> Self {
-        Self { from, index_min, state: State::Requesting, assembly: None, retry, timeouts: 0 }
+        let state = State::Requesting;
+        Self { from, index_min, repair: None, state, assembly: None, retry, timeouts: 0 }
+    }
+
+    /// Returns whether the member has a current state, and only repairs a value file.
+    pub(crate) fn is_repair(&self) -> bool {
+        self.repair.is_some()
     }
 
     /// Returns whether the transfer may depend on files in the data directory.
@@ -97,14 +106,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     /// Returns whether the state machine needs a peer's snapshot. This happens if the local
-    /// snapshot is damaged, or if a restore failed after the old state was discarded.
+    /// snapshot is damaged, if an entry failed, or if a restore failed after the old state was
+    /// discarded.
     pub(crate) fn lacks_state(&self) -> bool {
         self.is_discarded || self.applied.index < self.log.base().index
     }
 
     /// Returns the lowest index of a snapshot that repairs a lacking state.
     pub(crate) fn repair_index_min(&self) -> Index {
-        self.applied.index.max(self.log.base().index)
+        self.applied.index.max(self.log.base().index).max(self.failed_index)
     }
 
     /// Handles the leader's message that this member needs a snapshot.
@@ -118,6 +128,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // too old, `on_snapshot_chunk` detects that with the next part.
         if let Some(fetch) = &mut self.snapshots.fetch {
             fetch.index_min = index_min;
+            fetch.repair = None;
         } else if self.snapshots.fetch_retry.is_due(now) && self.install.is_none() {
             let is_damaged = self.snapshots.failed.take() == Some(from);
             let other = self.peer_after(from).filter(|_| is_damaged);
@@ -126,6 +137,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.snapshots.fetch = Some(fetch);
             self.request_parts(now);
         }
+    }
+
+    /// Starts to fetch a peer's value files for the revisions of a damaged `file`.
+    pub(crate) fn begin_repair_fetch(&mut self, now: Instant, from: NodeId, file: DeltaInfo) {
+        // An earlier checkpoint may still have the last of these values in its log.
+        let index_min = file.last_included.index;
+        let fetch = Fetch::new(from, index_min, Retry::new(self.election_timeout));
+
+        self.snapshots.fetch = Some(Fetch { repair: Some(file), ..fetch });
+        self.request_parts(now);
     }
 
     /// Returns the peer after `last` in round-robin order.
@@ -147,7 +168,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let Some(fetch) = &self.snapshots.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
-        if fetch.index_min <= self.raft.commit_index() && !self.lacks_state() {
+        let needs_files = self.lacks_state() || fetch.is_repair();
+        if fetch.index_min <= self.raft.commit_index() && !needs_files {
             // The log has caught up without the snapshot.
             self.snapshots.fetch = None;
         } else if deadline <= now {
@@ -172,10 +194,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Requests a snapshot, or the next parts of the current one.
     fn request_parts(&mut self, now: Instant) {
+        let has_failed = self.applied.index < self.failed_index;
         let Some(fetch) = &mut self.snapshots.fetch else { return };
+
+        // No peer may have a snapshot that is recent enough. One takes it if it sees the index.
+        let needs_recent = has_failed || fetch.is_repair();
+        let wanted =
+            if needs_recent { EntryId::new(Term::ZERO, fetch.index_min) } else { EntryId::ZERO };
+
         let (last_included, delta, offsets) = match &mut fetch.state {
             // Prefer a snapshot that is already partly on disk.
-            State::Requesting => (self.snapshots.begun.unwrap_or(EntryId::ZERO), 0, vec![0]),
+            State::Requesting => (self.snapshots.begun.unwrap_or(wanted), 0, vec![0]),
             State::Receiving(transfer) => {
                 (transfer.last_included, transfer.delta, transfer.parts.request(now))
             }
@@ -195,6 +224,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(last) = self.snapshots.fetch.as_ref().map(|fetch| fetch.from) else { return };
         let leader = self.raft.leader().filter(|leader| *leader != own && *leader != last);
         let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
+
+        // A repair chooses its own peers.
+        self.snapshots.fetch.take_if(|fetch| fetch.is_repair());
 
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         // Lengthen the timeout, because on a slow link the first part may need more than an
@@ -346,11 +378,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                     fetch.state = State::Busy(0);
                     let identity = self.snapshots.identity;
                     let disk = self.snapshots.disk.clone();
-                    let reuses = self.snapshots.reuses;
-                    self.snapshots.jobs.push_back(match fetch.assembly.take() {
+                    let repair = fetch.repair;
+                    let job = match fetch.assembly.take() {
                         Some(assembly) => SnapshotJob::FinishDelta { part, assembly },
-                        None => SnapshotJob::Finish { disk, reuses, part, identity },
-                    });
+                        None => {
+                            let purpose = self.purpose(repair);
+                            SnapshotJob::Finish { disk, purpose, part, identity }
+                        }
+                    };
+                    self.snapshots.jobs.push_back(job);
                 } else {
                     transfer.file = Some(part);
                     self.write_next();
@@ -360,6 +396,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             // The transfer was abandoned during the write.
             State::Requesting | State::Receiving(_) | State::Busy(_) => {}
         }
+    }
+
+    /// Returns the purpose of a transfer, which may be the `repair` of a file.
+    fn purpose(&self, repair: Option<DeltaInfo>) -> Purpose {
+        if let Some(DeltaInfo { after, through, .. }) = repair {
+            return Purpose::Repair(after..through);
+        }
+
+        let damaged = self.snapshots.retained_damage();
+        Purpose::Install { reuses: self.snapshots.reuses, damaged }
     }
 
     fn abort_fetch(&mut self, now: Instant, error: SnapshotError) {
@@ -383,6 +429,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn on_received(&mut self, now: Instant, fetched: Result<Fetched<D>, SnapshotError>) {
         match fetched {
             Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
+            Ok(Fetched::Spares(Spares(files))) => self.on_spares(files),
             Ok(Fetched::Incomplete(assembly)) => {
                 let Some(fetch) = &mut self.snapshots.fetch else { return };
                 let (_, info) = assembly.missing().expect("a delta is missing");

@@ -444,7 +444,11 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
 
     replica.snapshot_done(
         now,
-        SnapshotDone::Written(Ok(Written { checkpoint: large(4).into(), damage: None })),
+        SnapshotDone::Written(Ok(Written {
+            checkpoint: large(4).into(),
+            damage: None,
+            rewrite_error: None,
+        })),
     );
     assert_eq!(replica.last_included(), last_included);
     assert!(replica.snapshots.writing.is_none(), "the next may be taken");

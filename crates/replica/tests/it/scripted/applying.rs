@@ -123,9 +123,9 @@ fn a_read_is_released_when_its_index_is_applied() {
 fn a_state_machine_has_cautious_defaults() {
     assert!(!Stateless.is_short(&"a".into()) && !Stateless.maintain());
     assert!(Stateless.digest() == 0 && Stateless.checkpoint(&[]).chains.is_empty());
-    Stateless.restore_checkpoint(Vec::new(), &mut io::empty()).unwrap();
+    Stateless.restore_checkpoint(Vec::new(), Vec::new(), &mut io::empty()).unwrap();
     let delta: quorate_replica::DeltaReader = Box::new(io::empty());
-    Stateless.restore_checkpoint(vec![vec![delta]], &mut io::empty()).unwrap_err();
+    Stateless.restore_checkpoint(vec![vec![delta]], Vec::new(), &mut io::empty()).unwrap_err();
 }
 
 #[test]
@@ -150,6 +150,6 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
     (checkpoint.head)(&mut head).unwrap();
     let delta = (checkpoint.chains.remove(0).unwrap().encode)(Vec::new(), 0).unwrap();
     let mut restored = Sessions::new(Journal::default());
-    restored.restore_checkpoint(vec![vec![delta]], &mut &head[..]).unwrap();
+    restored.restore_checkpoint(vec![vec![delta]], Vec::new(), &mut &head[..]).unwrap();
     assert_eq!((restored.machine(), restored.table().keys()), (sessions.machine(), 1));
 }

@@ -5,7 +5,7 @@ use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
 
 /// A list of commands. Its revision, its digest and its reply are the number of applied commands.
@@ -161,12 +161,13 @@ impl RawStateMachine for Journal {
         let head: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; padding]));
         let from_memory = |history| History { merges_from_memory: true, ..history };
         let second = self.second.as_deref_mut().map(Self::history).map(from_memory);
-        Checkpoint { head, chains: vec![Some(self.history()), second] }
+        Checkpoint { head, chains: vec![Some(self.history()), second], values: None }
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        _values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
         let mut chains = chains.into_iter().map(concatenate);

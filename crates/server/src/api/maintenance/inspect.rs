@@ -13,15 +13,15 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::{
     Child, Claim, ListRequest, ListResponse, Lock, LocksRequest, LocksResponse, PrefixUsage,
     QuotaUsage, SlowWatcher, TimesRequest, TimesResponse, TopRequest, TopResponse, Topic,
     TopicUsage, UsageRequest, UsageResponse,
 };
 use quorate_state::ServerState;
+use quorate_state::tasks::Resource;
 use quorate_state::time::Selection;
-use quorate_store::{KeySummary, Lag, Reader, View};
+use quorate_store::{FirstKey, KeySummary, Lag, Reader, View};
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
@@ -107,7 +107,7 @@ fn children(
 /// count of a level includes only the keys before `range_end`.
 fn child_at(
     view: &View,
-    first: KeyValue,
+    first: FirstKey,
     prefix_len: usize,
     range_end: &Bytes,
 ) -> Result<Child, quorate_store::Error> {
@@ -115,7 +115,7 @@ fn child_at(
         // No `/` follows the prefix, so the child is a single key.
         return Ok(Child {
             name: Bytes::copy_from_slice(&first.key),
-            value_bytes: first.value.len() as u64,
+            value_bytes: first.value_bytes as u64,
             lease: first.lease,
             ..Child::default()
         });
@@ -215,16 +215,17 @@ async fn select_topics(
     Ok(())
 }
 
-/// Divides the usage of the quota into its parts. The metrics show the same to everyone.
+/// Divides the usage of the fuller quota into its parts. The metrics show the same to everyone.
 fn quota_usage(member: &LocalMember) -> QuotaUsage {
-    let usage = member.data.quota.usage();
+    let usage = member.data.quota.fullest();
 
     // The figures are read at different times, but their sum must be the usage.
     let topics = member.data.topics.usage().min(usage.data);
     let history = usage.history.min(usage.data - topics);
 
     QuotaUsage {
-        limit: member.data.quota.limit(),
+        limit: member.data.quota.limit_of(usage.resource),
+        is_disk: usage.resource == Resource::Disk,
         live: usage.data - topics - history,
         history,
         topics,
@@ -244,9 +245,9 @@ impl Sums {
     fn of(summary: &KeySummary<'_>) -> Self {
         let history_bytes = summary.history_bytes as u64;
 
-        match summary.value {
-            Some(value) => {
-                let live_bytes = (summary.key.len() + value.len()) as u64;
+        match summary.value_bytes {
+            Some(value_bytes) => {
+                let live_bytes = (summary.key.len() + value_bytes) as u64;
                 Self { keys: 1, live_bytes, history_bytes }
             }
             None => Self { keys: 0, live_bytes: 0, history_bytes },
@@ -342,6 +343,8 @@ pub(crate) async fn locks(call: &Call, request: LocksRequest) -> Result<LocksRes
             view.summarize(&range.start, &range.end, |summary| list.add(&summary));
         }
 
+        list.load_values(view)?;
+
         let locks = list.locks.into_values().collect();
         Ok(LocksResponse { revision: view.revision(), locks, more: list.has_more })
     };
@@ -361,7 +364,9 @@ impl LockList {
     /// Adds a key to its lock, if it is a claim. To bound the memory, skips long names, and keeps
     /// only the first locks, their oldest claims, and the beginning of each value.
     fn add(&mut self, summary: &KeySummary<'_>) {
-        let Some(value) = summary.value else { return };
+        if summary.value_bytes.is_none() {
+            return;
+        }
         let Some(name) = lock_name(summary.key, summary.lease) else { return };
         if name.len() > NAME_BYTES_MAX {
             return;
@@ -378,7 +383,7 @@ impl LockList {
         // The keys arrive in the order of their leases, but the queue is ordered by age.
         let token = summary.create_revision;
         let position = lock.claims.partition_point(|claim| claim.token < token);
-        let value = value.iter().take(CLAIM_VALUE_BYTES_MAX).copied().collect();
+        let value = claim_value(summary.value.unwrap_or_default());
         lock.claims.insert(position, Claim { lease: summary.lease, token, value });
         lock.claims.truncate(CLAIMS_MAX);
 
@@ -387,6 +392,24 @@ impl LockList {
             self.has_more = true;
         }
     }
+
+    /// Adds the values that are in files. The scan could not read them under the store's lock.
+    fn load_values(&mut self, view: &View) -> Result<(), quorate_store::Error> {
+        for Lock { name, claims, .. } in self.locks.values_mut() {
+            for claim in claims.iter_mut().filter(|claim| claim.value.is_empty()) {
+                let key = quorate_state::locks::key(name, claim.lease);
+                let found = view.range(&RangeRequest { key, ..RangeRequest::default() })?;
+                claim.value =
+                    found.kvs.first().map(|pair| claim_value(&pair.value)).unwrap_or_default();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the part of a claim's value that a list shows.
+fn claim_value(value: &[u8]) -> Bytes {
+    value.iter().take(CLAIM_VALUE_BYTES_MAX).copied().collect()
 }
 
 /// Returns the name of the lock that a key claims. A claim ends with the id of its own lease.

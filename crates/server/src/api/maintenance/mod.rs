@@ -36,7 +36,8 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
     let is_stale = !member.lifecycle.has_caught_up();
     let node = member.node.status();
     let revision = if is_stale { 0 } else { member.data.reader.revision() };
-    let used_bytes = if is_stale { 0 } else { member.data.quota.used().cast_signed() };
+    let database = member.data.quota.database();
+    let used_bytes = if is_stale { 0 } else { database.used().cast_signed() };
     let raft_index = if is_stale { 0 } else { node.commit_index };
     let errors = status_errors(member, node.leader.is_some(), is_stale);
 
@@ -58,7 +59,7 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
         // Both sizes are equal, because tools would answer a difference with a defragmentation.
         db_size: used_bytes,
         db_size_in_use: used_bytes,
-        db_size_quota: member.data.quota.limit().try_into().unwrap_or(i64::MAX),
+        db_size_quota: database.limit.try_into().unwrap_or(i64::MAX),
 
         quorate_warnings: member.security.warnings(),
         quorate_exposures: member.security.exposures.clone(),
@@ -86,6 +87,9 @@ fn status_errors(member: &LocalMember, has_leader: bool, is_stale: bool) -> Vec<
     for alarm in member.alarms() {
         errors.push(alarm.to_status_error());
     }
+
+    errors.extend(member.describe_shortage());
+    errors.extend(member.describe_lost_values());
 
     if has_leader {
         errors.extend(member.problem());

@@ -17,13 +17,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_backup::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
 pub use quorate_backup::{Moment, Point, Verified, format_time};
-use quorate_state::ServerState;
 use tokio::runtime::{Builder, Runtime};
 
 use self::directory::Directory;
 pub use self::key::Key;
 use self::s3::Bucket;
-use super::{Backup, load_store};
+use super::{Backup, Scratch};
 
 /// The number of hexadecimal digits in the name of a branch, which is its term.
 const TERM_DIGITS: usize = 16;
@@ -197,9 +196,10 @@ pub fn restore(
     url: &str,
     key: &Key,
     at: Option<Moment>,
+    scratch: &Scratch,
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
-    read(url, key, progress, |reader, source| {
+    read(url, key, scratch, progress, |reader, source| {
         let quorate_backup::Restored { state, point, mut warnings } = reader.restore(source, at)?;
         let revision_max = reader.revision_max(&mut warnings);
 
@@ -218,13 +218,14 @@ pub fn restore(
 /// Fails if the archive cannot be found or read. Its faults are part of the result.
 pub fn verify(url: &str, key: &Key, progress: Progress<'_>) -> Result<Verified, ArchiveError> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    read(url, key, progress, |reader, source| reader.verify(source, now))
+    read(url, key, &Scratch::default(), progress, |reader, source| reader.verify(source, now))
 }
 
 /// Opens the archive at `url`, and passes its reader to `work`.
 fn read<T>(
     url: &str,
     key: &Key,
+    scratch: &Scratch,
     progress: Progress<'_>,
     work: impl FnOnce(&Reader<'_, Location, Blocking>, &Source) -> Result<T, Error>,
 ) -> Result<T, Error> {
@@ -234,8 +235,8 @@ fn read<T>(
     let runtime = Builder::new_current_thread().enable_all().build().map_err(Error::new)?;
     let executor = Blocking { runtime };
 
-    let new_state = || ServerState::default().with_loader(load_store);
-    let reader = Reader::new(&location, &executor, key, new_state).with_progress(progress);
+    let new_state = || scratch.state();
+    let reader = Reader::new(&location, &executor, key, &new_state).with_progress(progress);
     work(&reader, &source)
 }
 

@@ -20,7 +20,7 @@ use super::wal::Wal;
 use super::{bucket, decode_number, field};
 use crate::backup::error::Problem;
 use crate::backup::restore::{bootstrap, lock_database, write_member};
-use crate::backup::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions};
+use crate::backup::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions, Scratch};
 use crate::common::data_dir::{ORIGINAL, SNAP, files, wal_files};
 use crate::common::initial_cluster::{Cluster, InitialMember};
 
@@ -89,7 +89,7 @@ pub(crate) fn import_directory(
     let name = check_importable(data_dir, &wal, &metadata)?.name.clone();
 
     // The database in a data directory has no checksum.
-    let backup = Backup::read(&database_path, &file, HashCheck::Skip)?;
+    let backup = Backup::read(&database_path, &file, HashCheck::Skip, &Scratch::near(data_dir))?;
     for warning in &backup.warnings {
         tracing::warn!("{warning}");
     }
@@ -104,10 +104,10 @@ pub(crate) fn import_directory(
     let options =
         RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: Some(0) };
     let status =
-        write_member(backup, &options, checks_settings, |disk, identity, members, body| {
+        write_member(backup, &options, checks_settings, |disk, identity, members, state| {
             // The cluster of a member that has run may have grown since, and then takes precedence.
             let members = if wal.has_run() { members.continued() } else { members };
-            bootstrap(disk, identity, members, body)
+            bootstrap(disk, identity, members, state)
         })?;
 
     tracing::info!(

@@ -126,6 +126,7 @@ fn write_meta(
 
 fn write_keys(writer: &mut Writer<impl Write>, store: &Snapshot) -> io::Result<()> {
     for record in store.view().records() {
+        let record = record?;
         writer.put(&RecordKey::of(&record).encode(), &record.pair.encode_to_vec())?;
     }
     writer.end_bucket(bucket::KEY)

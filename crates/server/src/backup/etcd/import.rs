@@ -16,8 +16,9 @@ use super::bolt::Reader;
 use super::{Lease, RecordKey, Source, bucket, decode_number, field};
 use crate::backup::checksum::Hashing;
 use crate::backup::error::Problem;
+use crate::backup::scratch::LIMITS;
 use crate::backup::{
-    BUFFER_BYTES, Backup, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES, SUPPORTED,
+    BUFFER_BYTES, Backup, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES, SUPPORTED, Scratch,
 };
 
 /// The supported storage versions. Before 3.6, etcd stores none.
@@ -26,17 +27,19 @@ const STORAGE_VERSIONS: [&str; 4] = ["", "3.5.0", "3.6.0", "3.7.0"];
 /// The number of characters of an untrusted name that a message shows.
 const PRINTABLE_CHARS_MAX: usize = 200;
 
-/// Reads and verifies a snapshot or a database file.
-pub(crate) fn read(file: impl Read + Seek, check: HashCheck) -> Result<Backup, Problem> {
-    read_with(file, check, None)
+/// The treatment of the keys and leases in a file.
+pub(crate) enum Keys<'a> {
+    /// They are loaded, and their large values use this space.
+    Load(&'a Scratch),
+    /// They are only measured, and the store stays empty.
+    Measure(&'a mut Estimate),
 }
 
-/// Reads a snapshot of etcd, and verifies its checksum if `check` requires that. With `estimate`,
-/// it only measures the keys and leases, and leaves the store empty.
-pub(crate) fn read_with(
+/// Reads a snapshot or a database file of etcd, and verifies its checksum if `check` requires that.
+pub(crate) fn read(
     mut file: impl Read + Seek,
     check: HashCheck,
-    estimate: Option<&mut Estimate>,
+    keys: Keys<'_>,
 ) -> Result<Backup, Problem> {
     // A database consists of whole sectors, so the length shows whether a SHA-256 follows it.
     let bytes = file.seek(SeekFrom::End(0))?;
@@ -61,7 +64,7 @@ pub(crate) fn read_with(
     let meta = database.read_meta()?;
     let auth = database.read_auth()?;
     let author = database.read_author()?;
-    let store = database.read_store(&meta, estimate)?;
+    let store = database.read_store(&meta, keys)?;
     let topics = database.read_topics()?;
 
     // This comes last, because only now have all known buckets been read.
@@ -162,20 +165,22 @@ impl<R: Read + Seek> Database<R> {
         Ok(Author { program, info: None })
     }
 
-    /// Loads the leases and the keys. With `estimate`, only measures them, and returns an empty
-    /// store. Adds a warning for each reason why HashKV will differ from etcd's.
+    /// Loads or measures the leases and the keys. Adds a warning for each reason why HashKV will
+    /// differ from etcd's.
     fn read_store(
         &mut self,
         meta: &BTreeMap<Bytes, Bytes>,
-        estimate: Option<&mut Estimate>,
+        keys: Keys<'_>,
     ) -> Result<Store, Problem> {
         let compacted = compacted_revision(meta)?;
-        let mut import =
-            if estimate.is_some() { Import::dry_run(compacted) } else { Import::new(compacted) };
+        let mut import = match keys {
+            Keys::Load(scratch) => Import::new(compacted).with_spool(scratch.spool(), LIMITS),
+            Keys::Measure(_) => Import::dry_run(compacted),
+        };
         self.import_leases(&mut import)?;
         let is_bumped = self.import_keys(&mut import, compacted)?;
 
-        if let Some(estimate) = estimate
+        if let Keys::Measure(estimate) = keys
             && let Some(measured) = import.estimate()
         {
             *estimate = measured;

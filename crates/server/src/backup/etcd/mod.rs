@@ -20,7 +20,7 @@ pub(super) use self::bolt::is_database;
 pub use self::directory::ImportError;
 pub(crate) use self::directory::import_directory;
 pub(crate) use self::export::Export;
-pub(super) use self::import::{read, read_with};
+pub(super) use self::import::{Keys, read};
 
 /// The storage version that all releases accept. etcd 3.7 has the same schema, but 3.6 rejects
 /// "3.7.0".
@@ -87,7 +87,7 @@ struct Source {
 /// negative revision covers no keys.
 ///
 /// # Errors
-/// Fails if the revision is compacted or in the future.
+/// Fails if the revision is compacted or in the future, or if a value is unreadable.
 pub fn hash_kv(view: &View, revision: i64) -> Result<u32, quorate_store::Error> {
     // etcd hashes the name of the bucket, and then each key and value in their stored form.
     let mut hash = crc32c::crc32c(bucket::KEY.as_bytes());
@@ -96,6 +96,7 @@ pub fn hash_kv(view: &View, revision: i64) -> Result<u32, quorate_store::Error> 
     }
 
     for record in view.hashed_records(revision)? {
+        let record = record?;
         hash = crc32c::crc32c_append(hash, &RecordKey::of(&record).encode());
         hash = crc32c::crc32c_append(hash, &record.pair.encode_to_vec());
     }

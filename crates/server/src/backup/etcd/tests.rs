@@ -8,9 +8,9 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Store;
 
 use super::bolt::{Layout, Writer};
-use super::{Export, Lease, RecordKey, bucket, field, read};
+use super::{Export, Keys, Lease, RecordKey, bucket, field, read};
 use crate::backup::tests::{content, info, store, topics};
-use crate::backup::{Backup, HashCheck};
+use crate::backup::{Backup, HashCheck, Scratch};
 
 /// A key and its value in a bucket.
 struct Row {
@@ -30,7 +30,8 @@ fn export(store: &Store) -> Vec<u8> {
 }
 
 fn load(bytes: &[u8]) -> Result<Backup, String> {
-    read(Cursor::new(bytes), HashCheck::Skip).map_err(|error| error.to_string())
+    read(Cursor::new(bytes), HashCheck::Skip, Keys::Load(&Scratch::default()))
+        .map_err(|error| error.to_string())
 }
 
 fn load_rows(rows: &[Row]) -> Result<Backup, String> {
@@ -94,7 +95,8 @@ fn keys_leases_topics_and_the_source_round_trip() {
         }
 
         let bytes = export(&store);
-        let backup = read(Cursor::new(&bytes), HashCheck::Verify).unwrap();
+        let backup =
+            read(Cursor::new(&bytes), HashCheck::Verify, Keys::Load(&Scratch::default())).unwrap();
 
         let ours = store.snapshot();
         let loaded = backup.store.snapshot();
@@ -142,7 +144,7 @@ fn impossible_or_unsupported_content_is_rejected() {
 fn a_key_whose_lease_is_missing_is_kept_with_a_warning() {
     let backup = load_rows(&[put(2, 1), lease(8, 60)]).unwrap();
     let leases: Vec<_> =
-        backup.store.reader().view().records().map(|record| record.pair.lease).collect();
+        backup.store.reader().view().records().map(|record| record.unwrap().pair.lease).collect();
     assert_eq!(leases, [0]);
     assert!(backup.warnings[0].contains("'k'"), "{:?}", backup.warnings);
 }

@@ -68,8 +68,7 @@ impl Stream {
             return Err(error.into());
         }
 
-        // A new watcher must not reuse the id of one whose end is not reported yet.
-        if self.watchers.has_revoked() {
+        if self.watchers.is_busy() {
             return Ok(());
         }
 
@@ -106,13 +105,15 @@ impl Stream {
     fn poll_notifications(&mut self, context: &mut Context<'_>) {
         while self.fill(context) {
             // Without the memory for a list of events, the next `fill` waits for it.
-            if !self.watchers.outbox.encoder.reserve_ahead() {
+            if !self.watchers.is_loading() && !self.watchers.outbox.encoder.reserve_ahead() {
                 continue;
             }
 
-            if self.watchers.poll_next(context).is_pending() {
-                self.watchers.outbox.encoder.on_idle();
-                return;
+            match self.watchers.poll_next(context) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => self.state = State::Ending(Some(error.into())),
+                Poll::Pending if self.watchers.is_loading() => return,
+                Poll::Pending => return self.watchers.outbox.encoder.on_idle(),
             }
         }
     }

@@ -227,7 +227,7 @@ impl Stream {
         loop {
             // If many streams wait for memory, they cannot all keep their events meanwhile. They
             // therefore reserve before they take any.
-            if self.delivery.is_congested() {
+            if self.delivery.is_congested() && !self.watch.is_loading() {
                 self.delivery.reserve(2 * FLIGHT_BYTES).await;
             }
 
@@ -255,7 +255,8 @@ impl Stream {
 
             match self.watch.poll_next(context) {
                 Poll::Ready(Ok(notification)) => Poll::Ready(Some(Ok(notification))),
-                Poll::Ready(Err(revoked)) => Poll::Ready(Some(Err(revoked.denial.into()))),
+                Poll::Ready(Err(failure)) => Poll::Ready(Some(Err(failure.into()))),
+                Poll::Pending if self.watch.is_loading() => Poll::Pending,
                 Poll::Pending => {
                     self.delivery.release();
                     Poll::Pending

@@ -3,6 +3,7 @@
 //! The model shares only the message types with the store. It follows the published semantics of
 //! etcd v3, and copies the map on every change.
 
+mod files;
 mod large;
 mod naive;
 mod watchers;

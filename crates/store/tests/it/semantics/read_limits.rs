@@ -99,7 +99,8 @@ fn the_chunks_of_a_cursor_equal_one_range_despite_later_writes() {
         let mut cursor = RangeCursor::new(&fixture.reader, request);
         let mut pairs = Vec::new();
         let mut last = loop {
-            let (mut chunk, rest) = cursor.read(&fixture.reader, 3 * PAIR).unwrap();
+            let (chunk, rest) = cursor.read(&fixture.reader, 3 * PAIR).unwrap();
+            let mut chunk = chunk.load().unwrap();
             assert!(chunk.kvs.len() <= 4);
             pairs.append(&mut chunk.kvs);
             let Some(rest) = rest else { break chunk };
@@ -128,6 +129,10 @@ fn a_chunk_ends_with_the_pair_that_reaches_its_size() {
     let pair = 3 + 5 + Reader::PAIR_BYTES;
     for (bytes, pairs) in [(0, 1), (pair, 1), (pair + 1, 2), (2 * pair, 2), (2 * pair + 1, 3)] {
         let cursor = RangeCursor::new(&fixture.reader, all());
-        assert_eq!(cursor.read(&fixture.reader, bytes).unwrap().0.kvs.len(), pairs, "{bytes}");
+        assert_eq!(
+            cursor.read(&fixture.reader, bytes).unwrap().0.peek().kvs.len(),
+            pairs,
+            "{bytes}"
+        );
     }
 }

@@ -183,7 +183,7 @@ fn a_delta_can_be_decoded_ahead_in_bounded_batches() {
     let (delta, ()) = delta.replace(batches.into_iter());
     let head = fixture.store.snapshot().head();
     let mut store = Store::new();
-    store.replace(quorate_store::load(vec![delta], &mut &head[..]).unwrap());
+    store.replace(quorate_store::load(vec![delta], &mut &head[..], Default::default()).unwrap());
     assert!(bytes(&store) == bytes(&fixture.store));
 }
 

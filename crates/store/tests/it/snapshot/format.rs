@@ -41,7 +41,7 @@ fn every_byte_is_as_described() {
 #[test]
 fn another_format_is_reported_regardless_of_content() {
     let mut other = bytes(&Fixture::with(&[("a", "1")]).store);
-    for version in [1, 2, 3, 5_u32] {
+    for version in [1, 2, 3, 6_u32] {
         other[8..12].copy_from_slice(&version.to_le_bytes());
         for length in [12, 20, other.len()] {
             let error = restored(&other[..length]).unwrap_err();

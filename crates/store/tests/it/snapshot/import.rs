@@ -21,7 +21,7 @@ fn import(compacted: i64, changes: &[Change]) -> Result<Store, ImportError> {
 
 fn hashed(store: &Store) -> Vec<i64> {
     let view = store.reader().view();
-    view.hashed_records(0).unwrap().map(|record| record.revision).collect()
+    view.hashed_records(0).unwrap().map(|record| record.unwrap().revision).collect()
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_key_keeps_its_lease_unless_the_lease_is_missing() {
     let (store, detached) = finish(10).unwrap();
     assert_eq!(detached, ["b"]);
     assert!(store.snapshot().leases().eq([(7, 10)]));
-    assert!(store.reader().view().records().map(|record| record.pair.lease).eq([7, 0, 0]));
+    assert!(store.reader().view().records().map(|record| record.unwrap().pair.lease).eq([7, 0, 0]));
     assert_eq!(store.reader().lease_keys(7).unwrap(), ["a"]);
     assert_ne!(finish(11).unwrap().0.state_hash(), store.state_hash());
     assert!(matches!(finish(0), Err(ImportError::Rejected(_))));

@@ -18,7 +18,7 @@ fn line(records: impl Iterator<Item = Record>) -> String {
 }
 
 fn hashed(fixture: &Fixture, revision: i64) -> Result<String, Error> {
-    fixture.reader.view().hashed_records(revision).map(line)
+    fixture.reader.view().hashed_records(revision).map(|records| line(records.flatten()))
 }
 
 fn populate() -> Fixture {
@@ -34,9 +34,9 @@ fn the_records_are_the_readable_versions_in_revision_order() {
     let mut fixture = populate();
     let view = fixture.reader.view();
     fixture.compact(5).unwrap();
-    assert_eq!(line(view.records()), "+c2.0 +b3.0 +c4.0 +d5.0 -b5.1 +a5.2 +c6.0");
-    assert_eq!(line(fixture.reader.view().records()), "+c4.0 +d5.0 -b5.1 +a5.2 +c6.0");
-    assert_eq!(view.records().last().map(|record| record.pair), fixture.get("c"));
+    assert_eq!(line(view.records().flatten()), "+c2.0 +b3.0 +c4.0 +d5.0 -b5.1 +a5.2 +c6.0");
+    assert_eq!(line(fixture.reader.view().records().flatten()), "+c4.0 +d5.0 -b5.1 +a5.2 +c6.0");
+    assert_eq!(view.records().flatten().last().map(|record| record.pair), fixture.get("c"));
 }
 
 #[test]
@@ -47,7 +47,9 @@ fn a_long_history_is_sorted_in_several_passes() {
         fixture.txn(txn((0..100).map(|sub| op(put(&key(sub), ""))).collect())).unwrap();
     }
     let view = fixture.reader.view();
-    assert!(view.records().map(|record| record.revision * 100 + record.sub).eq(200..20_200));
+    assert!(
+        view.records().flatten().map(|record| record.revision * 100 + record.sub).eq(200..20_200)
+    );
 }
 
 #[test]
@@ -79,16 +81,21 @@ fn an_import_of_the_records_has_the_same_history_at_any_compacted_revision() {
     fixture.put("b", &"large".repeat(4_000));
     fixture.delete("c", "e");
     fixture.put("a", "2");
-    let all: Vec<_> = fixture.reader.view().records().collect();
+    let all: Vec<_> = fixture.reader.view().records().flatten().collect();
     for compacted in -1..=9 {
         assert_eq!(fixture.compact(compacted).is_ok(), compacted != -1);
         // etcd may or may not have freed the compacted versions.
-        for records in [all.clone(), fixture.reader.view().records().collect()] {
+        for records in [all.clone(), fixture.reader.view().records().flatten().collect()] {
             let mut import = Import::new(compacted);
             records.iter().for_each(|record| import.add(record).unwrap());
             let (store, _) = import.finish().unwrap();
             assert!(state(&store).2 == state(&fixture.store).2, "{compacted}");
-            assert_eq!(store.status(), restored(&bytes(&fixture.store)).unwrap().status());
+
+            // The import leaves the large value in a file, so only the memory differs.
+            let whole = restored(&bytes(&store)).unwrap();
+            assert_eq!(whole.status(), restored(&bytes(&fixture.store)).unwrap().status());
+            assert_eq!(store.status().large.memory, 0);
+
             let mut dry_run = Import::dry_run(compacted);
             records.iter().for_each(|record| dry_run.add(record).unwrap());
             let estimate = dry_run.estimate().unwrap();

@@ -117,9 +117,10 @@ async fn the_check_reads_a_running_etcd_and_predicts_the_usage() {
 
     let (code, report) = check(directory, &format!("{root} --pid {pid} --memory-limit 1GiB"));
     assert_eq!((code, &report["result"]), (0, &"ready".into()), "{report:#}");
-    assert_findings(&report, "differs", &["snapshot-count", "simple tokens", "default quota"]);
+    assert_findings(&report, "differs", &["snapshot-count", "simple tokens"]);
     assert_eq!(report["initialCluster"], format!("n1={}", etcd.peer_url()));
-    assert_eq!((&report["keys"], &report["quota"]), (&19.into(), &(416 << 20).into()));
+    assert_eq!((&report["keys"], &report["memoryLimit"]), (&19.into(), &(1 << 30).into()));
+    assert!(report["usage"].as_u64() < report["volumeNeeded"].as_u64());
     assert_eq!(etcd.status().await.unwrap().raft_index, index, "the check only reads");
 
     let mut save = quorate(&["snapshot", "save", "etcd.db"]);

@@ -55,8 +55,11 @@ impl<W: Workload> World<W> {
         }
         record.regular = [Some(last_included.index), previous];
 
-        let is_timed = has_timed_snapshots(&self.schedule.settings, self.schedule.seed);
-        let Some(previous) = previous.filter(|_| !record.was_requested && !is_timed) else {
+        // A flush of values, or a peer's repair, may also make a snapshot due.
+        let settings = &self.schedule.settings;
+        let is_early =
+            has_timed_snapshots(settings, self.schedule.seed) || settings.inline_bytes.is_some();
+        let Some(previous) = previous.filter(|_| !record.was_requested && !is_early) else {
             return;
         };
 

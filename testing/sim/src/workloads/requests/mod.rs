@@ -116,6 +116,7 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         | Error::Malformed
         | Error::TooCostly
         | Error::Underestimated
+        | Error::Unreadable
         | Error::ValueProvided
         | Error::WritesInRead => None,
     }

@@ -1,6 +1,7 @@
 //! The server's state machine, with checks that need access to each member's own state.
 
 use std::io::{self, Read};
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,33 +9,48 @@ use std::sync::atomic::Ordering::Relaxed;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
-use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, Version, WriteSnapshot};
-use quorate_state::{Attributes, Reply, Saved, ServerState};
-use quorate_store::Store;
+use quorate_replica::{
+    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
+};
+use quorate_state::{Attributes, Error, Reply, Saved, ServerState};
+use quorate_store::{Status, Store};
 
 use crate::checkers::ensure;
 
 /// A [`ServerState`] that checks its revisions, its saved replies and its restored checkpoints.
 #[derive(Debug)]
-pub struct CheckedState(pub(super) ServerState);
+pub struct CheckedState {
+    pub(super) state: ServerState,
+    /// The entry whose reply lacks a value. The simulation compares the replies of all members, so
+    /// it treats that like an entry that cannot be applied.
+    failure: Option<Failure>,
+}
 
 impl CheckedState {
     pub(super) fn new(store: Store) -> Self {
-        Self(ServerState::new(store, Topics::new(), Auth::new(), Attributes::default()))
+        Self::of(ServerState::new(store, Topics::new(), Auth::new(), Attributes::default()))
+    }
+
+    pub(super) fn of(state: ServerState) -> Self {
+        Self { state, failure: None }
     }
 
     /// Checks that the store holds the same values as a copy of its readable versions.
     pub(super) fn check_idle(&self) -> Result<(), String> {
-        let store = self.0.store();
+        let store = self.state.store();
         let views = store.reader().open_views();
 
         let mut bytes = Vec::new();
-        let mut copy = Store::new();
+        let mut copy = Store::with_value_limits(store.reader().value_limits());
         store.snapshot().write_to(&mut bytes).map_err(|error| error.to_string())?;
         copy.restore(&mut &bytes[..]).map_err(|error| error.to_string())?;
 
         // Tombstones may remain for the next checkpoint.
-        let sizes = |store: &Store| (store.status().keys, store.status().bytes_live, store.usage());
+        // The copy has all values in memory.
+        let sizes = |own: &Store| {
+            let Status { keys, bytes_live, large, .. } = own.status();
+            (keys, bytes_live, large.bytes, if store.has_files() { 0 } else { own.usage() })
+        };
         let own = sizes(store);
         let needed = sizes(&copy);
         if own == needed && views == 0 {
@@ -45,22 +61,43 @@ impl CheckedState {
     }
 
     fn revision(&self) -> i64 {
-        self.0.store().status().revision
+        self.state.store().status().revision
     }
 
     fn content_hash(&self) -> [u8; 4] {
-        let view = self.0.store().reader().view();
-        let keys = view.content_hash(0).expect("the revision is current").to_le_bytes();
+        // This format has the checksums of large values, so it needs no file, which may be damaged.
+        let mut bytes = Vec::new();
+        let store = self.state.store().snapshot().omitting_values();
+        store.write_to(&mut bytes).expect("a vector accepts all bytes");
 
         // Only topics with a revision have deltas.
-        let topics = self.0.topics().snapshot();
-        if topics.revision().is_none() {
-            return keys;
+        let topics = self.state.topics().snapshot();
+        if topics.revision().is_some() {
+            topics.write_to(&mut bytes).expect("a vector accepts all bytes");
         }
-
-        let mut bytes = keys.to_vec();
-        topics.write_to(&mut bytes).expect("a vector accepts all bytes");
         crc32c::crc32c(&bytes).to_le_bytes()
+    }
+
+    /// Applies one command, and checks that it needs no large value if the driver may apply it.
+    fn apply_one(&mut self, command: &Command, replies: &mut Vec<Reply>) {
+        let reader = self.state.store().reader();
+        let loads = || reader.activity().file_reads.value() + reader.activity().cache_hits.value();
+        let loads_before = loads();
+        let is_short = self.state.is_short(&command.body);
+
+        self.state.apply(slice::from_ref(command), replies);
+        ensure!(
+            !is_short || loads() == loads_before,
+            Assertion,
+            "the driver may apply entry {}, but it needs a value from a file",
+            command.index
+        );
+
+        let unreadable = Err(Error::Store(quorate_store::Error::Unreadable));
+        if replies.pop_if(|reply| *reply == unreadable).is_some() {
+            let cause = "its reply lacks a value".to_owned();
+            self.failure = Some(Failure { index: command.index, cause });
+        }
     }
 }
 
@@ -70,7 +107,12 @@ impl RawStateMachine for CheckedState {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         let before = self.revision();
         let first = replies.len();
-        self.0.apply(commands, replies);
+        for command in commands {
+            if self.failure().is_some() {
+                break;
+            }
+            self.apply_one(command, replies);
+        }
 
         let after = self.revision();
         ensure!(
@@ -82,38 +124,58 @@ impl RawStateMachine for CheckedState {
     }
 
     fn version(&self) -> u32 {
-        self.0.version()
+        self.state.version()
     }
 
     fn set_version(&mut self, version: Version) {
-        self.0.set_version(version);
+        self.state.set_version(version);
     }
 
     fn maintain(&mut self) -> bool {
-        self.0.maintain()
+        self.state.maintain()
+    }
+
+    fn retains_too_much(&self) -> bool {
+        self.state.retains_too_much()
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.state.wants_checkpoint()
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        self.state.adopt(files, spares);
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.failure.clone().or_else(|| self.state.failure())
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        self.0.snapshot()
+        self.state.snapshot()
     }
 
     /// Adds a hash of the content. The digest is only copied, so it cannot reveal a wrong delta.
     fn checkpoint(&mut self, stored: &[u64]) -> Checkpoint {
-        let Checkpoint { head, chains } = self.0.checkpoint(stored);
+        let Checkpoint { head, chains, values } = self.state.checkpoint(stored);
         let hash = self.content_hash();
         Checkpoint {
             head: Box::new(move |out| out.write_all(&hash).and_then(|()| head(out))),
             chains,
+            values,
         }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.0.restore(from)
+        self.state.restore(from)?;
+        self.failure = None;
+        Ok(())
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
+        values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
         if chains.is_empty() {
@@ -131,12 +193,13 @@ impl RawStateMachine for CheckedState {
         let chains = chains.into_iter().map(observe_all).collect();
         let mut head = Observed(head, Arc::clone(&has_failed));
 
-        if let Err(error) = self.0.restore_checkpoint(chains, &mut head) {
+        if let Err(error) = self.state.restore_checkpoint(chains, values, &mut head) {
             // If all reads succeeded, the checksums were valid, so no fault explains the error.
             ensure!(has_failed.load(Relaxed), StateMachineSafety, "{error}");
             return Err(error);
         }
 
+        self.failure = None;
         ensure!(
             self.content_hash() == expected,
             StateMachineSafety,
@@ -147,14 +210,14 @@ impl RawStateMachine for CheckedState {
     }
 
     fn discard(&mut self) -> bool {
-        let is_discarded = self.0.discard();
-        let read = self.0.store().reader().view().content_hash(0);
+        let is_discarded = self.state.discard();
+        let read = self.state.store().reader().view().content_hash(0);
         ensure!(read.is_err(), StateMachineSafety, "a discarded store answered a read");
         is_discarded
     }
 
     fn digest(&self) -> u64 {
-        self.0.digest()
+        self.state.digest()
     }
 }
 

@@ -13,9 +13,9 @@ mod tests;
 use bytes::Bytes;
 use quorate_auth::Access;
 use quorate_state::{Cause, Entry, Error, Principal, Reply, ServerState};
-use quorate_store::Store;
+use quorate_store::{Store, ValueLimits};
 
-use super::{requests, store, topics, users};
+use super::{is_unavailable, requests, store, topics, users};
 use crate::history;
 use crate::runner::Mark;
 use crate::schedule::{Limits, Random, Settings};
@@ -38,6 +38,8 @@ pub struct ServerWorkload {
     users: Option<users::Generator>,
     /// True in a run with jobs, whose own checks follow the log.
     has_jobs: bool,
+    /// The limits of the stores that belong to no member.
+    value_limits: ValueLimits,
 }
 
 /// A log entry of the server.
@@ -107,13 +109,14 @@ impl Workload for ServerWorkload {
 
     const SERVER: Option<ServerAccess<Self>> = Some(ServerAccess {
         machine: CheckedState::new,
-        state: |machine| &machine.0,
+        state: |machine| &machine.state,
         command: Command::from,
         reply: |reply| reply,
     });
 
     fn prepare(&mut self, settings: &Settings, seed: u64) {
         self.has_jobs = settings.coordination && settings.jobs;
+        self.value_limits = settings.value_limits(&mut Random::new(seed, 76));
 
         let is_used = settings.all_requests && !settings.coordination;
         self.requests = is_used.then(|| (requests::Generator::default(), settings.limits));
@@ -130,7 +133,18 @@ impl Workload for ServerWorkload {
     }
 
     fn machine(&self) -> CheckedState {
-        CheckedState::new(Store::new())
+        CheckedState::new(Store::with_value_limits(self.value_limits))
+    }
+
+    fn can_answer(&self, machine: &CheckedState, query: &Query) -> bool {
+        let store = machine.state.store();
+        let error = match query {
+            _ if store.status().is_discarded => return false,
+            Query::Simple(query) => store::error_of(store, query),
+            Query::Store(_, query) => requests::answer(store, query, self.limits()).error(),
+            Query::Topics(..) | Query::Status => None,
+        };
+        !error.as_ref().is_some_and(is_unavailable)
     }
 
     fn next(&mut self, mut turn: Turn<'_>) -> Request<Command, Query> {
@@ -161,7 +175,7 @@ impl Workload for ServerWorkload {
         request.map(entry, |it| it)
     }
 
-    fn query(&self, CheckedState(state): &CheckedState, query: &Query) -> Answer {
+    fn query(&self, CheckedState { state, .. }: &CheckedState, query: &Query) -> Answer {
         let answer = match query {
             Query::Simple(query) => Ok(Answer::Simple(store::answer(state.store(), query))),
             Query::Store(principal, query) => {

@@ -205,9 +205,9 @@ fn generate(number: u64, release: Release) -> String {
                 Response::Reply(reply)
             }
             Request::Query(query) | Request::LocalQuery(query) => {
-                let machine = CheckedState(run.state);
+                let machine = CheckedState::of(run.state);
                 let answer = workload.query(&machine, query);
-                run.state = machine.0;
+                run.state = machine.state;
                 Response::Answer(answer)
             }
         };

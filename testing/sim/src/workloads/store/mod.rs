@@ -179,6 +179,11 @@ pub(super) fn answer(store: &Store, request: &history::Request) -> history::Resp
     expect_valid(translate::of_range(store.reader().range(&translate::to_range(request))))
 }
 
+/// Returns the error of a read, if it fails.
+pub(super) fn error_of(store: &Store, request: &history::Request) -> Option<quorate_store::Error> {
+    store.reader().range(&translate::to_range(request)).err()
+}
+
 /// Converts the reply to a [`Change`].
 pub(super) fn response_of(reply: &Reply) -> history::Response {
     expect_valid(translate::of_reply(reply))

@@ -5,6 +5,7 @@ pub(in crate::cli) mod export;
 pub(in crate::cli) mod pager;
 pub(in crate::cli) mod pairs;
 pub(in crate::cli) mod revert;
+mod stash;
 mod write;
 
 use indicatif::{ProgressBar, ProgressStyle};

@@ -33,6 +33,18 @@ impl<'a> Pairs<'a> {
         Self { client, revision: 0, pager: None, page: pairs.into() }
     }
 
+    /// Continues pairs that were [loaded](Self::loaded) with the result of `read`, once they are
+    /// used up.
+    pub(super) fn refill<E>(
+        &mut self,
+        read: impl FnOnce() -> Result<Vec<KeyValue>, E>,
+    ) -> Result<(), E> {
+        if self.page.is_empty() {
+            self.page = read()?.into();
+        }
+        Ok(())
+    }
+
     pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         self.peek().await?;
         Ok(self.page.pop_front())

@@ -1,11 +1,12 @@
 //! `revert`: returns keys to their state at an earlier revision, or in a backup.
 //!
-//! The command first compares both states, and keeps the differences in memory. A compaction
-//! therefore cannot interrupt the writes. But large writes may cause that compaction, after which
-//! the command could not be repeated. It saves a backup before such writes.
+//! The command first compares both states, and keeps the differences, many values in a file. A
+//! compaction therefore cannot interrupt the writes. But large writes may cause that compaction,
+//! after which the command could not be repeated. It saves a backup before such writes.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -14,18 +15,20 @@ use quorate_client::message::{KeyValue, StatusResponse};
 use quorate_client::{Client, ErrorKind, RangeOptions, prefix_end};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_server::backup::archive::Restored;
-use quorate_server::backup::{Backup, HashCheck};
+use quorate_server::backup::{Backup, HashCheck, Scratch};
+use quorate_store::RangeCursor;
 
 use super::change::Change;
 use super::pairs::{Comparison, Pairs, ReadError, Versions};
-use super::write::{self, LISTED_MAX, Write};
+use super::stash::Stash;
+use super::write::{LISTED_MAX, Skipped, Write, Writer};
 use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, cell, confirm};
 use crate::cli::snapshot::archive::{KeyFile, is_archive};
-use crate::cli::snapshot::save;
+use crate::cli::snapshot::{load_file, save};
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -106,6 +109,8 @@ pub(crate) struct Revert {
 #[derive(Default)]
 struct Plan {
     writes: Vec<Write>,
+    /// The values that the writes lack.
+    stash: Stash,
     /// The keys that differ, but stay unchanged because of a lease.
     ignored: Vec<Bytes>,
 }
@@ -114,7 +119,8 @@ impl Plan {
     /// Returns whether a member with this status may compact early because of the writes.
     fn may_cause_compaction(&self, status: &StatusResponse) -> bool {
         let sizes = self.writes.iter().map(|write| write.change.bytes() + VERSION_BYTES);
-        let bytes = i64::try_from(sizes.sum::<usize>()).unwrap_or(i64::MAX);
+        let bytes =
+            i64::try_from(sizes.sum::<usize>() + self.stash.stashed_bytes()).unwrap_or(i64::MAX);
         let quota = status.db_size_quota;
 
         // etcd never compacts early, and quorate not below three quarters of its quota. A small
@@ -124,6 +130,18 @@ impl Plan {
         let is_large = bytes > quota / 100;
 
         is_quorate && nears_quota && is_large
+    }
+
+    /// Sends all writes with their values.
+    async fn apply(&mut self, client: &Client) -> Result<Skipped, Failure> {
+        let Self { writes, stash, .. } = self;
+        let mut writer = Writer::new(client, writes.len());
+        let mut writes = writes.iter().cloned();
+
+        while 0 < writes.len() {
+            writer.apply(&stash.take(&mut writes).map_err(stash_failure)?).await?;
+        }
+        Ok(writer.finish())
     }
 
     fn count(&self, action: Action) -> usize {
@@ -220,7 +238,7 @@ impl Action {
 
 impl Revert {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let plan = self.plan(&session.client).await?;
+        let mut plan = self.plan(&session.client).await?;
         self.list_ignored(&plan.ignored);
 
         if plan.writes.is_empty() {
@@ -241,7 +259,7 @@ impl Revert {
         if let Some(file) = backup_file {
             save_backup(session, &file).await?;
         }
-        let skipped = write::apply(&session.client, &plan.writes).await?;
+        let skipped = plan.apply(&session.client).await?;
 
         let line = format!("Reverted {}", keys(plan.writes.len() - skipped.count()));
         session.print(&plan.outcome(vec![line]).field("skipped", skipped.count()))?;
@@ -313,6 +331,7 @@ impl Revert {
     /// Compares the old state with the current one, and returns the writes that undo the changes.
     async fn plan(&self, client: &Client) -> Result<Plan, Failure> {
         let revision = self.history_revision(client).await?;
+        let mut backup = self.read_backup().await?;
         let mut comparison = self.start_comparison(client, revision).await?;
         let to_failure = |error| match error {
             ReadError::Source(error) => explain(error, revision),
@@ -322,7 +341,11 @@ impl Revert {
         let bar = progress("compared");
         let mut plan = Plan::default();
         let mut known_leases = BTreeMap::new();
-        while let Some(versions) = comparison.next().await.map_err(to_failure)? {
+        loop {
+            if let Some(backup) = &mut backup {
+                comparison.source.refill(|| backup.next_page())?;
+            }
+            let Some(versions) = comparison.next().await.map_err(to_failure)? else { break };
             bar.inc(1);
 
             let current = versions.target.as_ref();
@@ -338,7 +361,9 @@ impl Revert {
                 // If the key changes after this comparison, its write is skipped. Revision 0
                 // requires that the key is still missing.
                 let expected = Some(current.map_or(0, |pair| pair.mod_revision));
-                plan.writes.push(Write { change, expected });
+                let mut write = Write { change, expected };
+                plan.stash.add(&mut write).map_err(stash_failure)?;
+                plan.writes.push(write);
             }
         }
         bar.finish_and_clear();
@@ -369,8 +394,8 @@ impl Revert {
     ) -> Result<Comparison<'a>, Failure> {
         let key = kv::bytes(self.key.clone());
 
-        let source = if let Some(from) = &self.from {
-            Pairs::loaded(client, self.read_backup(from, &key).await?)
+        let source = if self.from.is_some() {
+            Pairs::loaded(client, Vec::new())
         } else {
             self.read(client, &key, revision).await.map_err(|error| explain(error, revision))?
         };
@@ -417,12 +442,15 @@ impl Revert {
         Ok(Pairs::loaded(client, response.kvs))
     }
 
-    /// Reads the selected keys from an archive, or from a backup file.
-    async fn read_backup(&self, from: &str, key: &Bytes) -> Result<Vec<KeyValue>, Failure> {
+    /// Loads the archive or the backup file that has the old state, if one does.
+    async fn read_backup(&self) -> Result<Option<BackupRange>, Failure> {
+        let Some(from) = &self.from else { return Ok(None) };
+        let key = &kv::bytes(self.key.clone());
+
         if is_archive(from) {
             // The restore ends at the requested moment, so its latest revision has the old state.
             let backup = self.restore_archive(from).await?;
-            return read_range(&backup, from, &self.range_request(key, 0));
+            return Ok(Some(BackupRange::new(backup, from, self.range_request(key, 0))));
         }
 
         let revision = match self.to {
@@ -435,13 +463,15 @@ impl Revert {
             }
         };
 
-        let backup = Backup::load(Path::new(from), HashCheck::Verify).map_err(Failure::new)?;
-        read_range(&backup, from, &self.range_request(key, revision))
+        let backup =
+            load_file(Path::new(from), HashCheck::Verify, &Scratch::near(Path::new(from)))?;
+        Ok(Some(BackupRange::new(backup, from, self.range_request(key, revision))))
     }
 
-    /// Restores an archive in memory, up to the moment of `--to`.
+    /// Restores an archive, up to the moment of `--to`.
     async fn restore_archive(&self, url: &str) -> Result<Backup, Failure> {
-        let Restored { backup, point } = self.key_file.restore(url, self.to).await?;
+        let Restored { backup, point } =
+            self.key_file.restore(url, self.to, Scratch::default()).await?;
         for warning in &backup.warnings {
             note(&format!("Warning: {warning}."));
         }
@@ -469,20 +499,42 @@ impl Revert {
     }
 }
 
-/// Reads keys from the backup called `name`. An error states which revisions the backup has.
-fn read_range(
-    backup: &Backup,
-    name: &str,
-    request: &RangeRequest,
-) -> Result<Vec<KeyValue>, Failure> {
-    let response = backup.store.reader().range(request).map_err(|error| {
-        let status = backup.store.status();
-        let first = status.compacted.max(1);
-        let last = status.revision;
-        Failure::new(format!("{name}: {error}; it has the revisions {first} to {last}"))
-    })?;
+/// The selected keys of a backup, which are read in pages.
+struct BackupRange {
+    backup: Backup,
+    name: String,
+    /// The unread keys, if there are any.
+    cursor: Option<RangeCursor>,
+}
 
-    Ok(response.kvs)
+impl BackupRange {
+    /// The size at which a page ends.
+    const PAGE_BYTES: usize = 4 << 20;
+
+    fn new(backup: Backup, name: &str, request: RangeRequest) -> Self {
+        let cursor = Some(RangeCursor::new(&backup.store.reader(), request));
+        Self { backup, name: name.to_owned(), cursor }
+    }
+
+    /// Returns the next keys, or none at the end. An error states the backup's revisions.
+    fn next_page(&mut self) -> Result<Vec<KeyValue>, Failure> {
+        let Some(cursor) = self.cursor.take() else { return Ok(Vec::new()) };
+        let explain = |error| {
+            let status = self.backup.store.status();
+            let first = status.compacted.max(1);
+            let last = status.revision;
+            Failure::new(format!("{}: {error}; it has the revisions {first} to {last}", self.name))
+        };
+
+        let (page, rest) =
+            cursor.read(&self.backup.store.reader(), Self::PAGE_BYTES).map_err(explain)?;
+        self.cursor = rest;
+        Ok(page.load().map_err(explain)?.kvs)
+    }
+}
+
+fn stash_failure(error: io::Error) -> Failure {
+    Failure::new(format!("the temporary file with the old values has failed: {error}; set TMPDIR"))
 }
 
 /// Returns whether a lease exists. `known` has the earlier answers.

@@ -5,6 +5,7 @@
 //! no room for its condition in a request, the key is checked just before its put instead.
 
 use bytes::Bytes;
+use indicatif::ProgressBar;
 use quorate_client::message::response_op::Response;
 use quorate_client::message::{KeyValue, ResponseOp};
 use quorate_client::{
@@ -31,6 +32,7 @@ pub(super) const LISTED_MAX: usize = 20;
 const EXIT_CONFLICT: u8 = 3;
 
 /// A change with its condition.
+#[derive(Clone)]
 pub(super) struct Write {
     pub(super) change: Change,
     /// The revision of the key's last change, or 0 if it must be missing. `None` accepts any state.
@@ -133,42 +135,71 @@ impl Skipped {
 
 /// Applies the writes in order. An error that concerns only one key does not stop the others.
 pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Skipped, Failure> {
-    let bar = progress("wrote");
-    let mut skipped = Skipped::default();
-    let mut remaining = writes;
-    let mut keys_max = BATCH_KEYS_MAX;
+    let mut writer = Writer::new(client, writes.len());
+    writer.apply(writes).await?;
+    Ok(writer.finish())
+}
 
-    while let Some(first) = remaining.first() {
-        let (batch, later) = remaining.split_at(batch_length(remaining, keys_max));
-        match send(client, batch).await {
-            Ok(conflicts) => {
-                skipped.conflicts.extend(conflicts);
-                // A member's limit may have caused a reduction, so the batches regrow slowly.
-                keys_max = BATCH_KEYS_MAX.min(keys_max + 1);
-            }
-            Err(error) if !may_concern_one_key(&error) => {
-                bar.finish_and_clear();
-                let done = writes.len() - remaining.len();
-                return Err(stopped_at(first.key(), done, writes.len(), error));
-            }
-            // Halve the batch until it succeeds, or has only the key that causes the error.
-            Err(_) if batch.len() > 1 => {
-                keys_max = batch.len() / 2;
-                continue;
-            }
-            // From here on, the batch has a single key.
-            Err(error) if has_lease_ended(&error) => skipped.conflicts.push(first.key().clone()),
-            Err(error) => {
-                skipped.refusals.push(Refusal { key: first.key().clone(), cause: error.into() });
-            }
-        }
+/// The progress of a command whose writes arrive in parts.
+pub(super) struct Writer<'a> {
+    client: &'a Client,
+    bar: ProgressBar,
+    skipped: Skipped,
+    /// The number of keys in the next batch, at most.
+    keys_max: usize,
+    done: usize,
+    total: usize,
+}
 
-        remaining = later;
-        bar.inc(batch.len().try_into().unwrap_or(0));
+impl<'a> Writer<'a> {
+    /// Begins a command with `total` writes.
+    pub(super) fn new(client: &'a Client, total: usize) -> Self {
+        let skipped = Skipped::default();
+        Self { client, bar: progress("wrote"), skipped, keys_max: BATCH_KEYS_MAX, done: 0, total }
     }
 
-    bar.finish_and_clear();
-    Ok(skipped)
+    /// Applies the next part, like [`apply`].
+    pub(super) async fn apply(&mut self, mut remaining: &[Write]) -> Result<(), Failure> {
+        while let Some(first) = remaining.first() {
+            let (batch, later) = remaining.split_at(batch_length(remaining, self.keys_max));
+            match send(self.client, batch).await {
+                Ok(conflicts) => {
+                    self.skipped.conflicts.extend(conflicts);
+                    // A member's limit may have caused a reduction, so the batches regrow slowly.
+                    self.keys_max = BATCH_KEYS_MAX.min(self.keys_max + 1);
+                }
+                Err(error) if !may_concern_one_key(&error) => {
+                    self.bar.finish_and_clear();
+                    return Err(stopped_at(first.key(), self.done, self.total, error));
+                }
+                // Halve the batch until it succeeds, or has only the key that causes the error.
+                Err(_) if batch.len() > 1 => {
+                    self.keys_max = batch.len() / 2;
+                    continue;
+                }
+                // From here on, the batch has a single key.
+                Err(error) if has_lease_ended(&error) => {
+                    self.skipped.conflicts.push(first.key().clone())
+                }
+                Err(error) => {
+                    self.skipped
+                        .refusals
+                        .push(Refusal { key: first.key().clone(), cause: error.into() });
+                }
+            }
+
+            remaining = later;
+            self.done += batch.len();
+            self.bar.inc(batch.len().try_into().unwrap_or(0));
+        }
+
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Skipped {
+        self.bar.finish_and_clear();
+        self.skipped
+    }
 }
 
 /// Returns the failure for an error that ends the command after `done` of `total` keys.

@@ -1,19 +1,17 @@
 //! Races between background jobs that the simulator rarely produces.
 
-use std::collections::VecDeque;
-
 use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, deltas};
 
 use super::*;
-use crate::snapshot::stored::{Chains, Delta, Deltas};
-use crate::snapshot::write::{CheckpointWrite, Stage};
-use crate::state_machine::{DeltaReader, History};
-use crate::{Append, Pulled, SnapshotPolicy};
+use crate::snapshot::stored::{Chains, Delta};
+use crate::snapshot::write::{CheckpointWrite, Destination};
+use crate::state_machine::{Checkpoint, DeltaReader, History};
+use crate::{Append, Pulled, Purpose, SnapshotPolicy};
 
 /// Writes an empty delta for the revisions up to 7.
 fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
     let last_included = EntryId::new(Term::new(5), Index::new(index));
-    let id = FileId { last_included, after: Some(0), chain: 0 };
+    let id = FileId { last_included, after: Some(0), chain: 0, through: 0 };
     SnapshotWriter::create(disk, IDENTITY, id, &7_u64.to_le_bytes()).unwrap().finish().unwrap();
     Delta::open(disk, IDENTITY, id).unwrap()
 }
@@ -59,22 +57,20 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
         encode,
         base: None,
     };
-    let mut write = CheckpointWrite {
-        head: Box::new(|_| Ok(())),
+    let checkpoint =
+        Checkpoint { head: Box::new(|_| Ok(())), chains: vec![Some(history)], values: None };
+    let destination = Destination {
         disk,
         identity: IDENTITY,
         policy: SnapshotPolicy::default(),
         last_included: plain.last_included(),
         meta: Meta::decode(plain.meta()).unwrap(),
-        pending: VecDeque::new(),
-        chain: 0,
-        deltas: Deltas(vec![deleted]),
-        finished: Chains(Vec::new()),
+        chains: Chains(vec![deleted]),
         verifies: false,
-        damage: None,
-        stage: Stage::Check(0, history),
+        values: Vec::new(),
     };
 
+    let mut write = CheckpointWrite::new(checkpoint, destination);
     while write.step().unwrap() {}
     assert!(write.finish().unwrap().damage.is_some());
 }
@@ -95,7 +91,8 @@ fn only_local_deltas_up_to_the_snapshot_are_reused() {
         let mut download = begin().unwrap();
         download.write_at(0, &peer.content(file.name()).unwrap()).unwrap();
 
-        let fetched = Assembly::begin(disk.clone(), IDENTITY, download, reuses).unwrap();
+        let purpose = Purpose::Install { reuses, damaged: Vec::new() };
+        let fetched = Assembly::begin(disk.clone(), IDENTITY, download, purpose).unwrap();
         assert_eq!(matches!(fetched, Fetched::Complete(_)), is_reused, "{local}");
         assert_eq!(begin().unwrap().received(), 0, "another sender lists other deltas");
     }

@@ -1,0 +1,271 @@
+//! The value files of an archive. A checkpoint reuses those of its predecessor.
+//!
+//! A file has each value of its range that was readable at its capture, so it serves every later
+//! state. The files are therefore uploaded first, each from a short-lived view. The checkpoint is
+//! captured last, and has only the values after them.
+//!
+//! A file is replaced if half of its values are compacted. It is also replaced if any value is, and
+//! it is older than the retention. A compacted value thus leaves the archive after two retentions.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use quorate_store::Snapshot;
+
+use super::member::Member;
+use super::retention::age;
+use super::{Interrupt, Uploader};
+use crate::archive::Listing;
+use crate::archive::content::StoredValues;
+use crate::archive::names::{Folder, Kind};
+use crate::{Error, Target};
+
+/// The divisor of the largest file's size that yields the size of a small one.
+const SMALL_DIVISOR: u64 = 4;
+
+/// A range of revisions that no file in the archive covers.
+#[derive(Clone, Copy, Debug)]
+pub struct Gap {
+    /// The revision after which it begins.
+    after: i64,
+    /// Its last revision, unless no file follows it.
+    through: Option<i64>,
+}
+
+/// A captured value file. It begins where its gap does.
+#[derive(Debug)]
+pub struct Values<R> {
+    /// The last revision of its range.
+    pub through: i64,
+    /// The length of its values.
+    pub value_bytes: u64,
+    /// The content.
+    pub body: R,
+}
+
+impl Gap {
+    /// Returns the first file for this gap. Returns `None` if the last gap needs only one file,
+    /// whose values then belong into the checkpoint. This visits all keys.
+    #[must_use]
+    pub fn first_values(self, store: &Snapshot) -> Option<Values<Box<dyn Read + Send>>> {
+        let last = self.through.unwrap_or(store.view().revision());
+        let mut files = store.value_files_through(self.after, last);
+        let first = files.next();
+
+        // The last file of a gap must reach the next one, even if it has no values.
+        let through = match (&first, files.next()) {
+            (Some(first), Some(_)) => first.through.cast_signed(),
+            (Some(_) | None, _) => self.through?,
+        };
+
+        let file = first.unwrap_or_else(|| store.empty_value_file(self.after, through));
+        let value_bytes = store.view().large_bytes_by_range(&[self.after, through])[1];
+        Some(Values { through, value_bytes, body: file.body })
+    }
+}
+
+/// A leader's knowledge of the value files.
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// The files of an unfinished checkpoint, and of its predecessor after them. The next attempt
+    /// continues with them, because a large store needs hours.
+    pending: Option<Vec<StoredValues>>,
+    /// The files that were downloaded and authenticated.
+    read: BTreeSet<Folder>,
+    damaged: BTreeSet<Folder>,
+}
+
+impl Known {
+    pub(super) fn was_read(&self, folder: Folder) -> bool {
+        self.read.contains(&folder)
+    }
+
+    pub(super) fn on_read(&mut self, folder: Folder) {
+        if folder.kind == Kind::Values {
+            self.read.insert(folder);
+        }
+    }
+
+    pub(super) fn on_damage(&mut self, folder: Folder) {
+        self.read.remove(&folder);
+        self.damaged.insert(folder);
+    }
+
+    pub(super) fn on_checkpoint(&mut self) {
+        self.pending = None;
+    }
+}
+
+/// A file of the previous checkpoint.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    stored: StoredValues,
+    /// The revision after which it begins.
+    after: i64,
+    /// The length of its values that are not compacted.
+    live_bytes: u64,
+    /// False if it is damaged, or if its compacted values must leave the archive.
+    is_usable: bool,
+}
+
+impl<M: Member, T: Target> Uploader<'_, M, T> {
+    /// Returns the files for a new checkpoint, and uploads those that the archive lacks.
+    pub(super) async fn upload_values(&self) -> Result<Vec<StoredValues>, Interrupt> {
+        let previous = self.previous_values().await?;
+        let mut kept = worth_keeping(&self.judge(&previous).await?).into_iter().peekable();
+
+        // Writes may outpace the upload, which must nevertheless end.
+        let last_revision = self.view().await?.revision;
+        let mut files: Vec<StoredValues> = Vec::new();
+
+        loop {
+            let after = files.last().map_or(0, |file| file.through);
+            if let Some(next) = kept.next_if(|next| next.after == after) {
+                files.push(next.stored);
+                continue;
+            }
+
+            let through = kept.peek().map(|next| next.after);
+            if through.is_none() && last_revision <= after {
+                return Ok(files);
+            }
+            let Some(new) = self.upload_gap(Gap { after, through }).await? else {
+                return Ok(files);
+            };
+            files.push(new);
+            self.remember(&files, &previous);
+        }
+    }
+
+    /// Returns the files of the last attempt, or else those of the newest checkpoint.
+    async fn previous_values(&self) -> Result<Vec<StoredValues>, Interrupt> {
+        if let Some(pending) = self.state.borrow().values.pending.clone() {
+            return Ok(pending);
+        }
+
+        // Even a damaged checkpoint may have many intact files.
+        let (listing, _) = self.list().await?;
+        let Some(&newest) = listing.checkpoints.last() else { return Ok(Vec::new()) };
+        let checkpoint = self.archive().get_checkpoint(newest).await?;
+        Ok(checkpoint.map(|checkpoint| checkpoint.values).unwrap_or_default())
+    }
+
+    /// Compares some consecutive files with the local state, and with the target.
+    async fn judge(&self, files: &[StoredValues]) -> Result<Vec<Candidate>, Error> {
+        if files.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let ends = files.iter().map(|file| file.through).collect();
+        let live = self.member.large_bytes(ends).await?;
+
+        let mut candidates: Vec<Candidate> = Vec::new();
+        for (&stored, live_bytes) in files.iter().zip(live) {
+            let folder = stored.content.folder;
+            let is_old = self.retention() < age(&self.state.borrow().record, folder);
+            let is_expired = is_old && live_bytes < stored.value_bytes;
+            let is_damaged = self.state.borrow().values.damaged.contains(&folder);
+
+            let is_usable =
+                !is_expired && !is_damaged && self.archive().has_all_parts(stored.content).await?;
+            let after = candidates.last().map_or(0, |previous| previous.stored.through);
+            candidates.push(Candidate { stored, after, live_bytes, is_usable });
+        }
+        Ok(candidates)
+    }
+
+    /// Uploads the first file of a gap, unless the checkpoint takes its values.
+    async fn upload_gap(&self, gap: Gap) -> Result<Option<StoredValues>, Error> {
+        let Some((view, values)) = self.member.capture_values(gap).await? else { return Ok(None) };
+        let Values { through, value_bytes, body } = values;
+
+        let folder = self.new_folder(Kind::Values, view.index(), &view)?;
+        let content = self.upload_parts(folder, body).await?;
+        Ok(Some(StoredValues { content, through, value_bytes }))
+    }
+
+    /// Records the progress: the new `files`, and the `previous` ones that follow them.
+    fn remember(&self, files: &[StoredValues], previous: &[StoredValues]) {
+        let covered = files.last().map_or(0, |file| file.through);
+        let later = previous.iter().filter(|file| covered < file.through);
+
+        // The first later file may begin before `covered`. It also serves the rest of its range.
+        self.state.borrow_mut().values.pending = Some(files.iter().chain(later).copied().collect());
+    }
+
+    /// Records a damaged folder of `checkpoint`. A value file ruins each checkpoint that lists it.
+    pub(super) async fn on_damaged_content(
+        &self,
+        checkpoint: Folder,
+        content: Folder,
+    ) -> Result<(), Interrupt> {
+        if content.kind != Kind::Values {
+            return self.on_damaged_checkpoint(checkpoint);
+        }
+        self.state.borrow_mut().values.on_damage(content);
+
+        // The first checkpoint of the period comes last, because its loss interrupts all work.
+        let (listing, _) = self.list().await?;
+        for &folder in listing.checkpoints.iter().rev() {
+            let listed = self.archive().get_checkpoint(folder).await?;
+            let mut values = listed.iter().flat_map(|listed| &listed.values);
+            if values.any(|values| values.content.folder == content) {
+                self.on_damaged_checkpoint(folder)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the value files that neither a checkpoint nor the unfinished upload uses.
+    pub(super) async fn delete_unused_values(&self, listing: &Listing) -> Result<(), Error> {
+        let archive = self.archive();
+        let mut unused: BTreeSet<_> = listing.values.iter().copied().collect();
+        for file in self.state.borrow().values.pending.iter().flatten() {
+            unused.remove(&file.content.folder);
+        }
+
+        for &folder in listing.checkpoints.iter().rev() {
+            if unused.is_empty() {
+                break;
+            }
+
+            // A checkpoint with a damaged manifest cannot be restored, so it needs no files.
+            let checkpoint = archive.get_checkpoint(folder).await?;
+            for file in checkpoint.iter().flat_map(|checkpoint| &checkpoint.values) {
+                unused.remove(&file.content.folder);
+            }
+        }
+
+        for folder in unused {
+            archive.delete_folder(folder).await?;
+
+            let known = &mut self.state.borrow_mut().values;
+            known.read.remove(&folder);
+            known.damaged.remove(&folder);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the files that the next checkpoint reuses. The others leave gaps, which new files fill.
+fn worth_keeping(files: &[Candidate]) -> Vec<Candidate> {
+    let largest = files.iter().map(|file| file.stored.value_bytes).max().unwrap_or(0);
+    let is_small = |file: &Candidate| file.live_bytes <= largest / SMALL_DIVISOR;
+    let is_sparse = |file: &Candidate| file.live_bytes < file.stored.value_bytes.div_ceil(2);
+    let is_replaced = |file: &Candidate| !file.is_usable || is_sparse(file);
+
+    // A small file joins a neighbour that is small or replaced, and the last one joins the new
+    // values. Otherwise their number would grow for ever.
+    let attracts = |neighbour: Option<&Candidate>| {
+        neighbour.is_none_or(|file| is_small(file) || is_replaced(file))
+    };
+    let is_joined = |number: usize| {
+        let has_partner =
+            attracts(files.get(number + 1)) || (0 < number && attracts(files.get(number - 1)));
+        is_small(&files[number]) && has_partner
+    };
+
+    let kept =
+        (0..files.len()).filter(|&number| !is_replaced(&files[number]) && !is_joined(number));
+    kept.map(|number| files[number]).collect()
+}

@@ -1,0 +1,101 @@
+//! Quotas that follow the memory limit and the volume of a running member.
+
+use quorate_client::{Client, DeleteOptions, Error, PutOptions};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::quota::{fill, is_no_space, wait_for_alarm};
+use quorate_cluster::wait_for;
+use quorate_server::Volume;
+
+use crate::cluster::{Cluster, Member};
+use crate::values::value;
+
+/// A volume with a quota of 4 MiB.
+const SMALL: Volume = Volume { bytes: 64 << 20, free_bytes: 64 << 20 };
+
+/// A large volume that other programs have nearly filled. It has space for 2 MiB of data.
+const CROWDED: Volume = Volume { free_bytes: 32 << 20, ..Volume::UNLIMITED };
+
+async fn start_on(volumes: &[Volume]) -> (Cluster, Client) {
+    let mut cluster = Cluster::new(volumes.len());
+    for (member, volume) in cluster.members.iter_mut().zip(volumes) {
+        member.volume = *volume;
+    }
+
+    cluster.start_all().await;
+    let client = cluster.members[0].client(WAIT_MAX);
+    (cluster, client)
+}
+
+async fn put(client: &Client, number: u32) -> Result<(), Error> {
+    client.put(format!("k{number}"), value(0), PutOptions::new()).await.map(drop)
+}
+
+async fn wait_for_quota(member: &Member, metric: &str, holds: impl Fn(f64) -> bool) {
+    member.metrics_where("another quota", |page| holds(page.value(metric))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_volume_frees_itself_after_a_delete_and_after_its_growth() {
+    let (mut cluster, client) = start_on(&[SMALL]).await;
+    let url = cluster.members[0].client_url();
+    assert!((40..44).contains(&fill(async |number| put(&client, number).await).await.len()));
+
+    let status = cluster.members[0].status().await.unwrap();
+    assert_eq!(status.db_size_quota, 4 << 20);
+    assert!(status.errors[1].starts_with("disk space is short"), "{status:?}");
+
+    client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
+    wait_for_alarm(&url, false).await;
+    fill(async |number| put(&client, number).await).await;
+
+    cluster.members[0].volume = Volume { bytes: 1 << 30, free_bytes: 1 << 30 };
+    cluster.members[0].resize();
+    wait_for_alarm(&url, false).await;
+    put(&client, 0).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_history_gives_way_before_the_volume_is_full() {
+    let (cluster, client) = start_on(&[SMALL]).await;
+    for _ in 0..100 {
+        put(&client, 0).await.unwrap();
+    }
+    assert!(cluster.members[0].status().await.unwrap().db_size < 5 << 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_programs_stop_the_writes_only_on_a_majority_of_the_volumes() {
+    let (mut cluster, client) = start_on(&[CROWDED, Volume::UNLIMITED, Volume::UNLIMITED]).await;
+    for number in 0..30 {
+        put(&client, number).await.unwrap();
+    }
+
+    // The members have measured and published several times by now.
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    put(&client, 0).await.unwrap();
+
+    cluster.members[1].volume = CROWDED;
+    cluster.members[1].resize();
+    wait_for("a rejection", async || is_no_space(&put(&client, 0).await).then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_quota_of_memory_follows_the_limit() {
+    const QUOTA: &str = "quorate_memory_quota_bytes";
+    let (mut cluster, client) = start_on(&[Volume::UNLIMITED]).await;
+    let member = &mut cluster.members[0];
+
+    member.memory_limit = 128 << 20;
+    member.resize();
+    wait_for_quota(member, QUOTA, |quota| quota == f64::from(8 << 20)).await;
+
+    // Large keys stay in memory.
+    let put = async |number| client.put(format!("k{number:0>60000}"), "", PutOptions::new()).await;
+    fill(put).await;
+    assert!(member.status().await.unwrap().errors[1].starts_with("memory is short"));
+
+    member.memory_limit = 512 << 20;
+    member.resize();
+    wait_for_alarm(&member.client_url(), false).await;
+    wait_for_quota(member, QUOTA, |quota| quota == f64::from(160 << 20)).await;
+}

@@ -1,0 +1,93 @@
+//! Damaged value files, with and without a peer that has an intact copy.
+
+use quorate_client::{
+    CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, Txn,
+};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::wait_for;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use tonic::{Code, Status};
+
+use super::{KEYS, VALUE_BYTES, key, start_filled, value};
+use crate::cluster::{Member, logs};
+
+/// Damages the value of one of the first few keys, which lie in the first file.
+fn rot_value(member: &Member, number: u64) {
+    let (name, _) = &member.value_files()[0];
+    member.rot(name, number * VALUE_BYTES as u64 + VALUE_BYTES as u64 / 2);
+}
+
+/// Damages the first value of a file, and returns the number of its key.
+fn rot_file(member: &Member, position: usize) -> u64 {
+    let files = member.value_files();
+    member.rot(&files[position].0, VALUE_BYTES as u64 / 2);
+    files[..position].iter().map(|(_, bytes)| bytes / VALUE_BYTES as u64).sum()
+}
+
+/// Reads a key at one member, without a retry.
+async fn get(member: &Member, number: u64) -> Result<(), Status> {
+    let request = RangeRequest { key: key(number).into(), ..Default::default() };
+    let response = KvClient::new(member.channel()).range(request).await?.into_inner();
+    assert!(response.kvs[0].value == value(number));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_with_damage_in_different_files_heal_each_other() {
+    let (cluster, _) = start_filled(3).await;
+    let members = cluster.members.iter().enumerate();
+    let lost: Vec<_> = members.map(|(file, member)| (member, rot_file(member, file))).collect();
+
+    for &(member, number) in &lost {
+        assert_eq!(get(member, number).await.unwrap_err().code(), Code::Unavailable);
+        get(member, number + 1).await.unwrap();
+    }
+
+    for (member, number) in lost {
+        wait_for("a repair", async || get(member, number).await.ok()).await;
+        member
+            .metrics_where("no damage", |page| page.value("quorate_value_files_damaged") == 0.0)
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_cannot_apply_an_entry_fetches_the_state() {
+    let (cluster, client) = start_filled(3).await;
+    rot_value(&cluster.members[1], 0);
+
+    let swap = Txn::new().when([Condition::value_is(key(0), value(0))]);
+    let swap = swap.and_then([Operation::put("swapped", "yes", PutOptions::new())]);
+    assert!(client.txn(swap).await.unwrap().succeeded);
+    logs::wait_for("cannot apply entry").await;
+
+    let damaged = cluster.members[1].client(WAIT_MAX);
+    assert_eq!(damaged.get("swapped", RangeOptions::new()).await.unwrap().kvs[0].value, "yes");
+    get(&cluster.members[1], 0).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_member_names_its_lost_key_and_serves_the_rest() {
+    let (cluster, client) = start_filled(1).await;
+    let member = &cluster.members[0];
+    rot_value(member, 1);
+
+    // This write needs the lost value, so it never reaches the log.
+    let keep = PutRequest { key: key(1).into(), ignore_value: true, ..Default::default() };
+    let refusal = KvClient::new(member.channel()).put(keep).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable);
+
+    assert!(logs::wait_for("has lost the values").await.contains("k001@3"));
+    assert!(member.status().await.unwrap().errors[0].contains("has lost 1 value"));
+    for number in [0, 2, KEYS - 1] {
+        get(member, number).await.unwrap();
+    }
+
+    let deleted = client.delete(key(1), DeleteOptions::new()).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
+    member
+        .metrics_where("no damage", |page| page.value("quorate_value_files_damaged") == 0.0)
+        .await;
+    assert_eq!(member.status().await.unwrap().errors, [""; 0]);
+}

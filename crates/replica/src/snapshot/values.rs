@@ -1,0 +1,89 @@
+//! The value files of a checkpoint (docs/internals/values.md).
+//!
+//! They are stored, listed and transferred like the deltas of a chain. However, the state machine
+//! keeps reading them, and has no copy in memory. Damage therefore concerns only the one file: its
+//! checkpoint remains usable, and later checkpoints list the file until it is repaired.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use quorate_codec::{ValueFile, ValueFileBody};
+use quorate_log::{Disk, Identity, SnapshotFile};
+
+use crate::snapshot::meta::DeltaInfo;
+use crate::snapshot::stored::Delta;
+
+/// The value files of a checkpoint, in the order of their revisions.
+pub(crate) type ValueFiles<D> = Vec<Arc<StoredValueFile<D>>>;
+
+/// A value file that a checkpoint lists. Checkpoints and the state machine share it.
+#[derive(Debug)]
+pub(crate) struct StoredValueFile<D: Disk> {
+    pub(crate) info: DeltaInfo,
+    /// The open file, or `None` if it could not be opened.
+    pub(crate) file: Option<Arc<SnapshotFile<D>>>,
+    /// The first damage that was found.
+    damage: OnceLock<String>,
+    is_damage_reported: AtomicBool,
+}
+
+impl<D: Disk> From<Delta<D>> for StoredValueFile<D> {
+    fn from(Delta { info, file }: Delta<D>) -> Self {
+        Self::new(info, Some(file))
+    }
+}
+
+impl<D: Disk> StoredValueFile<D> {
+    /// Opens a listed file. If that fails, the result is a damaged file without content.
+    pub(crate) fn open(disk: &D, identity: Identity, listed: DeltaInfo) -> Self {
+        let cause = match Delta::open(disk, identity, listed.id()) {
+            Ok(delta) => return delta.into(),
+            Err(error) => error.to_string(),
+        };
+
+        let lost = Self::new(listed, None);
+        lost.mark_damaged(&cause);
+        lost
+    }
+
+    /// Returns the handle for the state machine.
+    pub(crate) fn handle(self: &Arc<Self>) -> ValueFile {
+        ValueFile { after: self.info.after, through: self.info.through, body: self.clone() }
+    }
+
+    /// Returns the cause of the file's damage, but only once.
+    pub(crate) fn take_new_damage(&self) -> Option<&str> {
+        let cause = self.damage.get()?;
+        let was_reported = self.is_damage_reported.swap(true, Ordering::Relaxed);
+        (!was_reported).then_some(cause)
+    }
+
+    fn new(info: DeltaInfo, file: Option<Arc<SnapshotFile<D>>>) -> Self {
+        Self { info, file, damage: OnceLock::new(), is_damage_reported: AtomicBool::new(false) }
+    }
+}
+
+impl<D: Disk> ValueFileBody for StoredValueFile<D> {
+    fn bytes(&self) -> u64 {
+        self.file.as_ref().map_or(0, |file| file.body_bytes())
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        Ok(file.read_body_at(buffer, offset)?)
+    }
+
+    fn mark_damaged(&self, cause: &str) {
+        self.damage.get_or_init(|| cause.to_owned());
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.damage.get().is_some()
+    }
+}
+
+/// Returns the handles of some files for the state machine.
+pub(crate) fn handles<D: Disk>(files: &[Arc<StoredValueFile<D>>]) -> Vec<ValueFile> {
+    files.iter().map(StoredValueFile::handle).collect()
+}

@@ -1,0 +1,184 @@
+//! The temporary file in which the large values of a loaded backup wait.
+
+use std::env;
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use quorate_auth::Auth;
+use quorate_queue::Topics;
+use quorate_replica::ValueFileBody;
+use quorate_state::{Attributes, ServerState};
+use quorate_store::{MemorySpool, Spool, Store, ValueLimits};
+
+use super::{BUFFER_BYTES, load_store};
+
+/// The values that stay in memory, so that a small backup needs no writable directory.
+const MEMORY_BYTES_MAX: u64 = 16 << 20;
+
+/// The limits of a loaded store. They suit the smallest member, which may run the restore.
+pub(super) const LIMITS: ValueLimits =
+    ValueLimits { unflushed_bytes_max: 16 << 20, cache_bytes: 4 << 20, ..ValueLimits::STANDARD };
+
+/// The directories that may receive the temporary file, in the order of their preference.
+///
+/// `TMPDIR` comes first if it is set. `/tmp` comes last, because it often uses memory.
+#[derive(Clone, Debug)]
+pub struct Scratch {
+    directories: Vec<PathBuf>,
+}
+
+impl Default for Scratch {
+    fn default() -> Self {
+        Self::preferring(None)
+    }
+}
+
+impl Scratch {
+    /// Prefers the volume of `path`, which need not exist yet.
+    #[must_use]
+    pub fn near(path: &Path) -> Self {
+        let absolute = std::path::absolute(path).unwrap_or_default();
+        Self::preferring(absolute.ancestors().find(|ancestor| ancestor.is_dir()))
+    }
+
+    fn preferring(directory: Option<&Path>) -> Self {
+        let chosen = env::var_os("TMPDIR").filter(|path| !path.is_empty()).map(PathBuf::from);
+        let usual = ["/var/tmp", "/tmp"].map(PathBuf::from);
+        let directories = chosen.into_iter().chain(directory.map(Path::to_owned)).chain(usual);
+        Self { directories: directories.collect() }
+    }
+
+    /// Returns an empty store whose large values use a new temporary file.
+    pub(super) fn store(&self) -> Store {
+        Store::with_value_limits(LIMITS).with_spool(self.spool())
+    }
+
+    /// Returns an empty state with such a store.
+    pub(super) fn state(&self) -> ServerState {
+        let state =
+            ServerState::new(self.store(), Topics::new(), Auth::new(), Attributes::default());
+        state.with_loader(load_store)
+    }
+
+    pub(super) fn spool(&self) -> Arc<dyn Spool> {
+        Arc::new(FileSpool { scratch: self.clone(), state: Mutex::default() })
+    }
+
+    /// Creates a file without a name.
+    ///
+    /// # Errors
+    /// Fails if none of the directories allows that.
+    pub fn file(&self) -> io::Result<File> {
+        self.create().map(|temporary| temporary.file)
+    }
+
+    /// Creates a file without a name in the first directory that allows it.
+    fn create(&self) -> io::Result<Temporary> {
+        let create = |directory: &PathBuf| {
+            let file = tempfile::tempfile_in(directory).ok()?;
+            Some(Temporary { file, directory: directory.clone() })
+        };
+
+        let text = "no directory accepts a temporary file for the values; set TMPDIR";
+        self.directories.iter().find_map(create).ok_or_else(|| io::Error::other(text))
+    }
+}
+
+#[derive(Debug)]
+struct Temporary {
+    file: File,
+    directory: PathBuf,
+}
+
+/// A spool that appends all value files to one file, so that it needs only one descriptor.
+#[derive(Debug)]
+struct FileSpool {
+    scratch: Scratch,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    memory_bytes: u64,
+    temporary: Option<Arc<Temporary>>,
+}
+
+impl Spool for FileSpool {
+    fn copy(&self, body: &mut dyn Read) -> io::Result<Arc<dyn ValueFileBody>> {
+        let mut state = self.state.lock();
+
+        let bytes_left = MEMORY_BYTES_MAX - state.memory_bytes;
+        let mut head = Vec::new();
+        body.take(bytes_left + 1).read_to_end(&mut head)?;
+        if head.len() as u64 <= bytes_left {
+            state.memory_bytes += head.len() as u64;
+            return MemorySpool.copy(&mut &head[..]);
+        }
+
+        let temporary = match &state.temporary {
+            Some(temporary) => temporary.clone(),
+            None => state.temporary.insert(Arc::new(self.scratch.create()?)).clone(),
+        };
+
+        let mut file = &temporary.file;
+        let start = file.stream_position()?;
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
+        let copied = io::copy(&mut head.chain(body), &mut out);
+        let flushed = copied.and_then(|bytes| out.flush().map(|()| bytes));
+        let bytes = flushed.map_err(|error| temporary.explain(error))?;
+
+        drop(out);
+        Ok(Arc::new(Part { temporary, start, bytes, is_damaged: AtomicBool::new(false) }))
+    }
+}
+
+impl Temporary {
+    /// Adds the remedy to the error of a full volume.
+    fn explain(&self, error: io::Error) -> io::Error {
+        if !quorate_log::is_full(&error) {
+            return error;
+        }
+
+        let directory = self.directory.display();
+        let text = format!(
+            "{directory} has no space for a temporary copy of the values; set TMPDIR to a larger \
+             volume"
+        );
+        io::Error::new(error.kind(), text)
+    }
+}
+
+/// One value file within the temporary file.
+#[derive(Debug)]
+struct Part {
+    temporary: Arc<Temporary>,
+    start: u64,
+    bytes: u64,
+    is_damaged: AtomicBool,
+}
+
+impl ValueFileBody for Part {
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if self.bytes < offset.saturating_add(buffer.len() as u64) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.temporary.file.read_exact_at(buffer, self.start + offset)
+    }
+
+    fn mark_damaged(&self, _cause: &str) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+}

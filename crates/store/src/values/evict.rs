@@ -1,0 +1,191 @@
+//! The replacement of flushed versions with stubs, in small steps between commands.
+//!
+//! The tree and the history share each version, so a pass visits both. Its progress is not
+//! replicated state: it affects neither results nor hashes.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use super::ValueSize;
+use crate::mvcc::history::Position;
+use crate::mvcc::leaf::{HistoryVisitor, Revisions, WalkCursor};
+use crate::mvcc::usage::Usage;
+use crate::mvcc::version::Version;
+use crate::mvcc::{Shared, Versions};
+use crate::{Reader, View};
+
+/// The number of changes that one step visits, and of versions that it frees.
+const STEP_VERSIONS: usize = 128;
+
+/// The progress of the eviction. [`Versions::evicted`] is the revision through which it is done.
+#[derive(Debug, Default)]
+pub(crate) struct Evictor {
+    /// The revision through which the files have the values.
+    target: i64,
+    pass: Option<Pass>,
+    /// The whole versions that have left the tree. The history may still share them.
+    replaced: Vec<Version>,
+    /// False if no work remains, so that most commands need no lock for the eviction.
+    is_busy: bool,
+}
+
+/// One pass over a range of revisions.
+#[derive(Debug)]
+struct Pass {
+    revisions: Revisions,
+    phase: Phase,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Visits the tree. The view delays a compaction, which would invalidate the cursor.
+    Tree { cursor: WalkCursor, _view: View },
+    /// Visits the changes with these numbers.
+    History(Range<u64>),
+}
+
+impl Evictor {
+    /// Schedules the eviction through the revision `target`, at which the store's files now end.
+    pub(crate) fn schedule(&mut self, target: i64) {
+        self.target = target;
+        self.is_busy = true;
+    }
+
+    /// Abandons the current pass. The next one begins at [`Versions::evicted`] again.
+    pub(crate) fn restart(&mut self) {
+        self.pass = None;
+    }
+
+    /// Evicts or frees a bounded number of versions. Returns whether more work may remain.
+    pub(crate) fn step(&mut self, shared: &Arc<Shared>) -> bool {
+        if !self.is_busy {
+            return false;
+        }
+
+        if let Some(pass) = self.pass.take() {
+            self.pass = self.advance(shared, pass);
+        } else if self.replaced.is_empty() {
+            self.pass = self.begin(shared);
+            self.is_busy = self.pass.is_some();
+        } else {
+            self.free_replaced(shared);
+        }
+        self.is_busy
+    }
+
+    fn begin(&mut self, shared: &Arc<Shared>) -> Option<Pass> {
+        // A large flush must not leave its capacity behind.
+        self.replaced = Vec::new();
+
+        let after = shared.read().evicted;
+        if self.target <= after {
+            return None;
+        }
+
+        // The flush has omitted the versions that were compacted then, so they stay in memory.
+        let view = Reader::new(Arc::clone(shared)).view();
+        let revisions =
+            Revisions { after, through: self.target, compacted: view.status().compacted };
+        Some(Pass { revisions, phase: Phase::Tree { cursor: WalkCursor::default(), _view: view } })
+    }
+
+    /// Runs one step of a pass. Returns the pass, unless it has ended.
+    fn advance(&mut self, shared: &Shared, mut pass: Pass) -> Option<Pass> {
+        let mut versions = shared.write();
+
+        match &mut pass.phase {
+            Phase::Tree { cursor, .. } => {
+                let mut flushed = Flushed { shared, versions: Vec::new() };
+                let next = versions.tree.walk(cursor, &pass.revisions, &mut flushed);
+                for version in flushed.versions {
+                    self.evict(&mut versions, version, shared.inline_bytes_max);
+                }
+
+                // Later changes may have an evicted version as their previous one, too.
+                let first = Position::start_of(pass.revisions.after + 1);
+                let numbers = versions.history.numbers_from(first);
+
+                // Dropping the view may need the lock.
+                drop(versions);
+                match next {
+                    Some(next) => *cursor = next,
+                    None => pass.phase = Phase::History(numbers),
+                }
+            }
+            Phase::History(numbers) => {
+                let Versions { tree, history, .. } = &mut *versions;
+                let stub_of = |version: &Version| {
+                    let is_evictable = is_evictable(version, shared.inline_bytes_max);
+                    let own = is_evictable.then(|| tree.find(version)).flatten();
+                    own.filter(|own| own.is_stub()).cloned()
+                };
+                history.replace_versions(numbers, STEP_VERSIONS, stub_of);
+
+                if numbers.is_empty() {
+                    versions.evicted = pass.revisions.through;
+                    return None;
+                }
+            }
+        }
+
+        Some(pass)
+    }
+
+    /// Replaces one version in the tree with its stub.
+    fn evict(&mut self, versions: &mut Versions, version: Version, inline_bytes_max: usize) {
+        // The memory may have the only intact copy, from which a checkpoint repairs the file.
+        if !versions.files.is_intact_at(version.revision()) {
+            return;
+        }
+
+        let key = version.key_bytes();
+        let stub = version.to_stub();
+        let stub_usage = Usage::of(key, &stub);
+        let freed = ValueSize { bytes: 0, ..ValueSize::of(&version, inline_bytes_max) };
+
+        versions.files.add_stub(&stub);
+        let is_live = versions.tree.edit(key, |leaf| leaf.replace(key, stub));
+
+        let status = &mut versions.status;
+        let whole_usage = Usage::of(key, &version);
+        status.usage.values = status.usage.values + stub_usage - whole_usage;
+        status.large -= freed;
+        if is_live {
+            status.usage_live = status.usage_live + stub_usage - whole_usage;
+            status.large_live -= freed;
+        }
+
+        self.replaced.push(version);
+    }
+
+    /// Frees some replaced versions, and accounts for those that responses or watchers still hold.
+    fn free_replaced(&mut self, shared: &Shared) {
+        let rest = self.replaced.len().saturating_sub(STEP_VERSIONS);
+        shared.retained.keep_shared(self.replaced.split_off(rest));
+
+        if self.replaced.is_empty() {
+            shared.retained.sweep();
+        }
+    }
+}
+
+fn is_evictable(version: &Version, inline_bytes_max: usize) -> bool {
+    !version.is_stub() && version.is_large(inline_bytes_max)
+}
+
+/// A visitor that collects the versions whose large values are still in memory.
+struct Flushed<'a> {
+    shared: &'a Shared,
+    versions: Vec<Version>,
+}
+
+impl HistoryVisitor for Flushed<'_> {
+    fn key(&mut self, _key: &[u8], _versions: usize) {}
+
+    fn version(&mut self, version: &Version) -> ControlFlow<()> {
+        if is_evictable(version, self.shared.inline_bytes_max) {
+            self.versions.push(version.clone());
+        }
+        ControlFlow::Continue(())
+    }
+}

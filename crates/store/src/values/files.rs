@@ -1,0 +1,256 @@
+//! The open value files of a store.
+//!
+//! The files cover the revisions from the first one on, without gaps. Files from different members
+//! may overlap. A revision then belongs to the first file that covers it.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use quorate_codec::{ValueFile, ValueFileBody};
+
+use super::ValueLimits;
+use super::format::Table;
+use super::load::Loader;
+use super::plan::{self, FileUsage};
+use crate::RestoreError;
+use crate::mvcc::version::Version;
+use crate::snapshot::NUMBER_MAX;
+
+/// The open value files of one state, in the order of their revisions.
+#[derive(Debug, Default)]
+pub struct ValueFiles {
+    slots: Vec<Slot>,
+}
+
+/// A file in its list.
+#[derive(Debug)]
+struct Slot {
+    file: Arc<File>,
+    /// The total length of the values whose stubs are in the tree. Only the writer changes it.
+    live_bytes: AtomicU64,
+}
+
+/// One open file.
+#[derive(Debug)]
+pub(super) struct File {
+    after: i64,
+    pub(super) through: i64,
+    pub(super) body: Arc<dyn ValueFileBody>,
+    /// The table, which is empty if it was unreadable.
+    pub(super) table: Table,
+    /// The result of the last repair, if it has failed.
+    loss: Mutex<Option<Loss>>,
+}
+
+/// The values that a repair could not read.
+#[derive(Clone, Debug)]
+pub(super) struct Loss {
+    /// The file's live bytes at that time. Without help, a repair fails again until they change.
+    pub(super) live_bytes: u64,
+    pub(super) values: Vec<LostValue>,
+}
+
+/// A version whose value is in a damaged part of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostValue {
+    /// The key.
+    pub key: Bytes,
+    /// The revision of the put.
+    pub revision: i64,
+}
+
+/// The state of a store's value files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FilesStatus {
+    /// The number of files.
+    pub files: u64,
+    /// The number of files with known damage.
+    pub damaged_files: u64,
+    /// The size of all files, after their compression.
+    pub file_bytes: u64,
+    /// The length of all values in the files, including the compacted ones.
+    pub value_bytes: u64,
+    /// The length of the compacted values that the next checkpoint would remove.
+    pub reclaimable_bytes: u64,
+}
+
+impl File {
+    /// Reads the table of a file. If that fails, the file is marked as damaged, and has no values.
+    pub(super) fn open(ValueFile { after, through, body }: ValueFile) -> Self {
+        let table = Table::read(&*body).unwrap_or_else(|error| {
+            body.mark_damaged(&error.to_string());
+            Table::default()
+        });
+
+        let after = after.try_into().unwrap_or(i64::MAX);
+        let through = through.try_into().unwrap_or(i64::MAX);
+        Self { after, through, body, table, loss: Mutex::default() }
+    }
+
+    /// Returns whether the file's own range has this revision.
+    pub(super) fn covers(&self, revision: i64) -> bool {
+        self.after < revision && revision <= self.through
+    }
+
+    pub(super) fn loss(&self) -> MutexGuard<'_, Option<Loss>> {
+        self.loss.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ValueFiles {
+    /// Opens the files of a checkpoint or a backup, which reads only their tables. A damaged file
+    /// is no error, because the keys and all other values remain usable.
+    ///
+    /// # Errors
+    /// Fails if the files leave a gap, or are out of order.
+    pub fn open(files: Vec<ValueFile>) -> Result<Self, RestoreError> {
+        Self::default().reopen(files)
+    }
+
+    /// Works like [`Self::open`], but shares the files that are already open. The live bytes are 0.
+    pub(crate) fn reopen(&self, files: Vec<ValueFile>) -> Result<Self, RestoreError> {
+        let mut opened = Self::default();
+
+        for file in files {
+            let own = self.find(file.through.cast_signed());
+            let own = own.filter(|own| Arc::ptr_eq(&own.body, &file.body));
+            let file = own.cloned().unwrap_or_else(|| Arc::new(File::open(file)));
+
+            if !file.covers(opened.through() + 1) || NUMBER_MAX < file.through {
+                return Err(RestoreError::Mismatch("a value file is missing or out of order"));
+            }
+            opened.slots.push(Slot { file, live_bytes: AtomicU64::new(0) });
+        }
+
+        Ok(opened)
+    }
+
+    /// Returns the last revision that the files cover, or 0.
+    pub(crate) fn through(&self) -> i64 {
+        self.slots.last().map_or(0, |slot| slot.file.through)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Returns the handles from which these files were opened.
+    pub(crate) fn handles(&self) -> Vec<ValueFile> {
+        let handle = |slot: &Slot| ValueFile {
+            after: slot.file.after.cast_unsigned(),
+            through: slot.file.through.cast_unsigned(),
+            body: Arc::clone(&slot.file.body),
+        };
+        self.slots.iter().map(handle).collect()
+    }
+
+    /// Returns the file for a revision.
+    pub(super) fn find(&self, revision: i64) -> Option<&Arc<File>> {
+        self.slot_of(revision).map(|slot| &slot.file)
+    }
+
+    /// Returns a version with its value, without a store and its cache.
+    pub(crate) fn read(&self, version: &Version) -> io::Result<Version> {
+        if !version.is_stub() {
+            return Ok(version.clone());
+        }
+
+        let missing = || io::Error::other("a value is missing from its file");
+        let file = self.find(version.revision()).ok_or_else(missing)?;
+        Loader::for_scan().read(file, version)?.ok_or_else(missing)
+    }
+
+    /// Returns the file with this number in the list.
+    pub(super) fn get(&self, number: usize) -> &Arc<File> {
+        &self.slots[number].file
+    }
+
+    /// Returns the revision after which the file with this number is the first to cover revisions.
+    pub(super) fn start_of(&self, number: usize) -> i64 {
+        number.checked_sub(1).map_or(0, |previous| self.get(previous).through)
+    }
+
+    /// Returns whether the value of a version from this revision may leave the memory.
+    pub(super) fn is_intact_at(&self, revision: i64) -> bool {
+        self.find(revision).is_some_and(|file| !file.body.is_damaged())
+    }
+
+    /// Returns the revision after which the first damaged file begins that `new` has replaced.
+    pub(crate) fn first_repaired(&self, new: &Self) -> Option<i64> {
+        let is_repaired = |Slot { file, .. }: &Slot| {
+            let is_kept = new.find(file.through).is_some_and(|heir| Arc::ptr_eq(heir, file));
+            file.body.is_damaged() && !is_kept
+        };
+
+        let number = self.slots.iter().position(is_repaired)?;
+        Some(self.start_of(number))
+    }
+
+    /// Counts a stub that has entered the tree.
+    pub(crate) fn add_stub(&self, stub: &Version) {
+        if let Some(slot) = self.slot_of(stub.revision()) {
+            slot.live_bytes.fetch_add(stub.value_len() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Reverses [`Self::add_stub`].
+    pub(crate) fn remove_stub(&self, stub: &Version) {
+        if let Some(slot) = self.slot_of(stub.revision()) {
+            slot.live_bytes.fetch_sub(stub.value_len() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes the live bytes from the files that these replace. Returns false, and changes nothing,
+    /// if one of those was divided or dropped. The caller must then visit all stubs.
+    pub(crate) fn inherit_live_bytes(&self, old: &Self) -> bool {
+        let is_old_end = |end: i64| old.find(end).is_none_or(|file| file.through == end);
+        let is_aligned = self.slots.iter().all(|slot| is_old_end(slot.file.through));
+        if !is_aligned || self.through() < old.through() {
+            return false;
+        }
+
+        for Slot { file, live_bytes } in &old.slots {
+            let heir = self.slot_of(file.through).expect("the new files cover the old ones");
+            heir.live_bytes.fetch_add(live_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+        true
+    }
+
+    /// Describes each file. The live bytes are complete only through the revision `evicted`.
+    pub(super) fn usages(&self, evicted: i64) -> Vec<FileUsage> {
+        let usage = |Slot { file, live_bytes }: &Slot| FileUsage {
+            value_bytes: file.table.value_bytes,
+            live_bytes: live_bytes.load(Ordering::Relaxed),
+            is_settled: file.through <= evicted,
+            is_damaged: file.body.is_damaged(),
+        };
+        self.slots.iter().map(usage).collect()
+    }
+
+    /// Returns the totals. The live bytes are complete only through the revision `evicted`.
+    pub(crate) fn status(&self, evicted: i64, limits: &ValueLimits) -> FilesStatus {
+        let usages = self.usages(evicted);
+        let rewritten = plan::rewrites(&usages, limits).into_iter().flatten();
+
+        FilesStatus {
+            files: usages.len() as u64,
+            damaged_files: usages.iter().filter(|usage| usage.is_damaged).count() as u64,
+            file_bytes: self.slots.iter().map(|slot| slot.file.body.bytes()).sum(),
+            value_bytes: usages.iter().map(|usage| usage.value_bytes).sum(),
+            reclaimable_bytes: rewritten.map(|number| usages[number].dead_bytes()).sum(),
+        }
+    }
+
+    /// Returns the values that the last repair of each damaged file could not read.
+    pub(crate) fn lost_values(&self) -> Vec<LostValue> {
+        let losses = self.slots.iter().filter_map(|slot| slot.file.loss().clone());
+        losses.flat_map(|loss| loss.values).collect()
+    }
+
+    fn slot_of(&self, revision: i64) -> Option<&Slot> {
+        let number = self.slots.partition_point(|slot| slot.file.through < revision);
+        self.slots.get(number)
+    }
+}

@@ -1,0 +1,312 @@
+//! The body of a value file: compressed blocks, a table of these blocks, and a trailer.
+//!
+//! `docs/internals/values.md` describes the format. Each block and the table have a checksum of
+//! their own, so a read needs only one block, and damage costs only the values of that block.
+//!
+//! **Invariant.** No input causes a panic, or an allocation that is unrelated to its own size.
+
+use std::io::{self, Read};
+use std::ops::Range;
+
+use bytes::Buf;
+use quorate_codec::{ValueFileBody, encode_varint, take_varint};
+
+use crate::mvcc::history::Position;
+use crate::mvcc::version::Version;
+
+/// The last bytes of a body. They name the format and its version.
+const MAGIC: [u8; 4] = *b"qvf1";
+
+/// The size of the trailer: the offset of the table, its checksum, and [`MAGIC`].
+const TRAILER_BYTES: usize = 16;
+
+/// The highest ratio that LZ4 can reach.
+const COMPRESSION_RATIO_MAX: u64 = 255;
+
+/// One value in a block.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Record<'a> {
+    pub(super) position: Position,
+    /// The key, with which a rewrite finds the version in the tree.
+    pub(super) key: &'a [u8],
+    pub(super) value: &'a [u8],
+}
+
+/// The locations of a file's blocks.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    blocks: Vec<BlockInfo>,
+    /// The total length of the values.
+    pub(super) value_bytes: u64,
+}
+
+/// The location of one block.
+#[derive(Clone, Copy, Debug)]
+struct BlockInfo {
+    /// The position of the first value.
+    first: Position,
+    /// The offset after the block, at which the next one begins.
+    end: u64,
+    /// The size before the compression.
+    plain_bytes: u32,
+    /// The CRC-32C of the compressed bytes.
+    checksum: u32,
+}
+
+/// A verified and decompressed block.
+#[derive(Debug)]
+pub(super) struct Block {
+    plain: Vec<u8>,
+    records: Vec<RecordRanges>,
+}
+
+/// A [`Record`] as offsets into its block.
+#[derive(Debug)]
+struct RecordRanges {
+    position: Position,
+    key: Range<usize>,
+    value: Range<usize>,
+}
+
+impl Table {
+    /// Reads and verifies the table of a file.
+    pub(super) fn read(body: &dyn ValueFileBody) -> io::Result<Self> {
+        let table_end = body.bytes().saturating_sub(TRAILER_BYTES as u64);
+        let mut trailer = [0; TRAILER_BYTES];
+        body.read_at(&mut trailer, table_end)?;
+
+        let mut fields = &trailer[..];
+        let table_start = fields.get_u64_le();
+        let checksum = fields.get_u32_le();
+        if fields != MAGIC || table_end < table_start {
+            return Err(invalid("the trailer is invalid"));
+        }
+
+        let bytes = read_verified(body, table_start..table_end, checksum)?;
+        let table = Self::decode(&bytes).filter(|table| table.end() == table_start);
+        table.ok_or_else(|| invalid("the table is invalid"))
+    }
+
+    /// Returns the number of blocks.
+    pub(super) fn len(&self) -> usize {
+        self.blocks.len()
+    }
+
+    /// Returns the number of the only block that may have the value at `position`.
+    pub(super) fn find(&self, position: Position) -> Option<usize> {
+        self.blocks.partition_point(|block| block.first <= position).checked_sub(1)
+    }
+
+    /// Reads, verifies and decompresses the block with this number.
+    pub(super) fn read_block(&self, body: &dyn ValueFileBody, number: usize) -> io::Result<Block> {
+        let info = self.blocks[number];
+        let start = number.checked_sub(1).map_or(0, |previous| self.blocks[previous].end);
+        let compressed = read_verified(body, start..info.end, info.checksum)?;
+
+        let plain = lz4_flex::block::decompress(&compressed, info.plain_bytes as usize).ok();
+        let block = plain.and_then(Block::decode);
+        block.ok_or_else(|| invalid(format!("the block at offset {start} is invalid")))
+    }
+
+    /// Returns the offset after the last block.
+    fn end(&self) -> u64 {
+        self.blocks.last().map_or(0, |block| block.end)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_number(out, self.value_bytes);
+
+        let mut start = 0;
+        for block in &self.blocks {
+            put_position(out, block.first);
+            put_number(out, block.end - start);
+            put_number(out, block.plain_bytes.into());
+            out.extend(block.checksum.to_le_bytes());
+            start = block.end;
+        }
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut table = Self { blocks: Vec::new(), value_bytes: take_varint(&mut bytes)? };
+
+        while !bytes.is_empty() {
+            let first = take_position(&mut bytes)?;
+            let compressed_bytes = take_varint(&mut bytes)?;
+            let plain_bytes = u32::try_from(take_varint(&mut bytes)?).ok()?;
+            let checksum = bytes.try_get_u32_le().ok()?;
+
+            let is_next = table.blocks.last().is_none_or(|last| last.first < first);
+            let plain_bytes_max = compressed_bytes.saturating_mul(COMPRESSION_RATIO_MAX);
+            if !is_next || plain_bytes_max < plain_bytes.into() {
+                return None;
+            }
+
+            let end = table.end().checked_add(compressed_bytes)?;
+            table.blocks.push(BlockInfo { first, end, plain_bytes, checksum });
+        }
+
+        table.blocks.shrink_to_fit();
+        Some(table)
+    }
+}
+
+impl Block {
+    /// Returns the values in the order of their positions.
+    pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.records.iter().map(|ranges| Record {
+            position: ranges.position,
+            key: &self.plain[ranges.key.clone()],
+            value: &self.plain[ranges.value.clone()],
+        })
+    }
+
+    fn decode(plain: Vec<u8>) -> Option<Self> {
+        let mut records = Vec::new();
+        let mut unread = &plain[..];
+
+        while !unread.is_empty() {
+            let position = take_position(&mut unread)?;
+            let key = take_range(&mut unread, plain.len())?;
+            let value = take_range(&mut unread, plain.len())?;
+            records.push(RecordRanges { position, key, value });
+        }
+
+        Some(Self { plain, records })
+    }
+}
+
+/// A reader that encodes the body of a file. Its versions must ascend, and have their values.
+pub(super) struct Encoder<I> {
+    /// The remaining versions, or `None` once the trailer is encoded.
+    versions: Option<I>,
+    block_bytes: usize,
+    table: Table,
+    /// The current block before its compression.
+    plain: Vec<u8>,
+    /// The encoded bytes that were not read yet.
+    output: io::Cursor<Vec<u8>>,
+}
+
+impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
+    pub(super) fn new(versions: I, block_bytes: usize) -> Self {
+        Self {
+            versions: Some(versions),
+            block_bytes,
+            table: Table::default(),
+            plain: Vec::new(),
+            output: io::Cursor::default(),
+        }
+    }
+
+    /// Returns the next block. The last one is followed by the table and the trailer.
+    fn encode_next(&mut self, mut versions: I) -> io::Result<Vec<u8>> {
+        let mut first = None;
+        let mut has_ended = false;
+        self.plain.clear();
+
+        while self.plain.len() < self.block_bytes.max(1) {
+            let Some(version) = versions.next().transpose()? else {
+                has_ended = true;
+                break;
+            };
+            first.get_or_insert(version.position());
+            self.add_record(&version);
+        }
+
+        let mut out = first.map(|first| self.finish_block(first)).unwrap_or_default();
+        if has_ended {
+            self.encode_end(&mut out);
+        } else {
+            self.versions = Some(versions);
+        }
+        Ok(out)
+    }
+
+    fn add_record(&mut self, version: &Version) {
+        let metadata = version.metadata();
+        let value = version.value(&metadata);
+
+        put_position(&mut self.plain, version.position());
+        for bytes in [version.key_in(&metadata), value] {
+            put_number(&mut self.plain, bytes.len() as u64);
+            self.plain.extend_from_slice(bytes);
+        }
+        self.table.value_bytes += value.len() as u64;
+    }
+
+    /// Compresses the current block, and adds it to the table.
+    fn finish_block(&mut self, first: Position) -> Vec<u8> {
+        let compressed = lz4_flex::block::compress(&self.plain);
+
+        self.table.blocks.push(BlockInfo {
+            first,
+            end: self.table.end() + compressed.len() as u64,
+            plain_bytes: self.plain.len().try_into().expect("a request has less than 2 GiB"),
+            checksum: crc32c::crc32c(&compressed),
+        });
+        compressed
+    }
+
+    fn encode_end(&self, out: &mut Vec<u8>) {
+        let table_at = out.len();
+        self.table.encode(out);
+        let checksum = crc32c::crc32c(&out[table_at..]);
+
+        out.extend(self.table.end().to_le_bytes());
+        out.extend(checksum.to_le_bytes());
+        out.extend(MAGIC);
+    }
+}
+
+impl<I: Iterator<Item = io::Result<Version>>> Read for Encoder<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.output.has_remaining()
+            && let Some(versions) = self.versions.take()
+        {
+            self.output = io::Cursor::new(self.encode_next(versions)?);
+        }
+        self.output.read(buffer)
+    }
+}
+
+/// Reads a part of a body, and compares it with its checksum.
+fn read_verified(body: &dyn ValueFileBody, part: Range<u64>, checksum: u32) -> io::Result<Vec<u8>> {
+    let length = usize::try_from(part.end - part.start).map_err(invalid)?;
+    let mut bytes = vec![0; length];
+    body.read_at(&mut bytes, part.start)?;
+
+    if crc32c::crc32c(&bytes) != checksum {
+        let Range { start, end } = part;
+        return Err(invalid(format!("the checksum of the bytes {start} to {end} is wrong")));
+    }
+    Ok(bytes)
+}
+
+fn put_number(out: &mut Vec<u8>, number: u64) {
+    encode_varint(number, |byte| out.push(byte));
+}
+
+fn put_position(out: &mut Vec<u8>, position: Position) {
+    put_number(out, position.revision.cast_unsigned());
+    put_number(out, position.sub.cast_unsigned());
+}
+
+fn take_position(bytes: &mut &[u8]) -> Option<Position> {
+    let revision = take_varint(bytes)?.try_into().ok()?;
+    let sub = take_varint(bytes)?.try_into().ok()?;
+    Some(Position { revision, sub })
+}
+
+/// Consumes a length and that many bytes. Returns their offsets in a block of `block_bytes`, whose
+/// end `unread` is.
+fn take_range(unread: &mut &[u8], block_bytes: usize) -> Option<Range<usize>> {
+    let length = usize::try_from(take_varint(unread)?).ok()?;
+    let start = block_bytes - unread.len();
+
+    unread.split_off(..length)?;
+    Some(start..start + length)
+}
+
+fn invalid(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause)
+}

@@ -1,0 +1,187 @@
+//! The way from a stub to its value: the cache, and then one block of a file.
+
+use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quick_cache::Weighter;
+use quick_cache::unsync::DefaultLifecycle;
+
+use super::files::{File, ValueFiles};
+use super::format::Block;
+use crate::Error;
+use crate::mvcc::history::Position;
+use crate::mvcc::version::Version;
+use crate::mvcc::{ReadContext, Shared};
+
+/// The memory of an entry in the cache, apart from its version.
+const CACHE_ENTRY_BYTES: u64 = 96;
+
+/// The recently loaded versions. All reads of a store share them.
+#[derive(Debug)]
+pub(crate) struct Cache {
+    versions: Mutex<CachedVersions>,
+}
+
+/// The hasher has fixed keys, so that a simulation can be repeated. No client chooses a position.
+type CachedVersions = quick_cache::unsync::Cache<
+    Position,
+    Version,
+    ByMemory,
+    BuildHasherDefault<DefaultHasher>,
+    DefaultLifecycle<Position, Version>,
+>;
+
+#[derive(Clone, Copy, Debug)]
+struct ByMemory;
+
+impl Weighter<Position, Version> for ByMemory {
+    fn weight(&self, _position: &Position, version: &Version) -> u64 {
+        version.memory() + version.padding() + CACHE_ENTRY_BYTES
+    }
+}
+
+impl Cache {
+    pub(crate) fn new(capacity_bytes: u64) -> Self {
+        let hasher = BuildHasherDefault::default();
+        let versions = CachedVersions::with(capacity_bytes, ByMemory, hasher, Default::default());
+        Self { versions: Mutex::new(versions) }
+    }
+
+    /// Returns the whole version for a stub, if it is cached.
+    pub(crate) fn get(&self, stub: &Version) -> Option<Version> {
+        let cached = self.lock().get(&stub.position()).cloned();
+
+        // A restore may have brought another history, with other values at the same positions.
+        cached.filter(|version| version.checksum() == stub.checksum())
+    }
+
+    /// Returns the memory of the cached versions.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.lock().weight()
+    }
+
+    pub(crate) fn set_capacity(&self, capacity_bytes: u64) {
+        self.lock().set_capacity(capacity_bytes);
+    }
+
+    fn insert(&self, version: Version) {
+        self.lock().insert(version.position(), version);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CachedVersions> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A reader of values. It keeps its last block, so values in the order of their positions need one
+/// read for each block.
+#[derive(Debug, Default)]
+pub(crate) struct Loader {
+    /// True if the loaded values enter the cache.
+    fills_cache: bool,
+    last: Option<LastBlock>,
+}
+
+#[derive(Debug)]
+struct LastBlock {
+    file: Arc<File>,
+    number: usize,
+    block: Block,
+}
+
+impl Loader {
+    /// Returns a loader for a client's request, whose values may soon be needed again.
+    pub(crate) fn for_request() -> Self {
+        Self { fills_cache: true, last: None }
+    }
+
+    /// Returns a loader for a pass over all values, which would only displace the cached ones.
+    pub(crate) fn for_scan() -> Self {
+        Self::default()
+    }
+
+    /// Returns a version with its value. If it is a stub, this may block on the disk. The caller
+    /// must not hold the store's lock.
+    pub(crate) fn load_in(
+        &mut self,
+        context: &ReadContext<'_>,
+        version: &Version,
+    ) -> Result<Version, Error> {
+        if !version.is_stub() {
+            return Ok(version.clone());
+        }
+
+        // The files are fetched after the stub was found, because it may be newer than the view.
+        self.load(context.shared, &context.files(), version)
+    }
+
+    /// Works like [`Self::load_in`], with files that the store had after `version` was found.
+    pub(crate) fn load(
+        &mut self,
+        shared: &Shared,
+        files: &ValueFiles,
+        version: &Version,
+    ) -> Result<Version, Error> {
+        if !version.is_stub() {
+            return Ok(version.clone());
+        }
+        if let Some(cached) = shared.cache.get(version) {
+            shared.activity.cache_hits.add(1);
+            return Ok(cached);
+        }
+
+        shared.activity.file_reads.add(1);
+        let file = files.find(version.revision());
+        let loaded = match file.map_or(Ok(None), |file| self.read(file, version)) {
+            Ok(Some(loaded)) => loaded,
+            Ok(None) => return Err(on_absent(shared, file, version)),
+            Err(error) => {
+                file.inspect(|file| file.body.mark_damaged(&error.to_string()));
+                return Err(Error::Unreadable);
+            }
+        };
+
+        if self.fills_cache {
+            shared.cache.insert(loaded.clone());
+        }
+        Ok(loaded)
+    }
+
+    /// Reads the value of a stub. Returns `None` if the file lacks it, or has another one there.
+    pub(super) fn read(&mut self, file: &Arc<File>, stub: &Version) -> io::Result<Option<Version>> {
+        let position = stub.position();
+        let Some(number) = file.table.find(position) else { return Ok(None) };
+
+        let is_last = |last: &LastBlock| Arc::ptr_eq(&last.file, file) && last.number == number;
+        let last = match self.last.take().filter(is_last) {
+            Some(last) => last,
+            None => {
+                let block = file.table.read_block(&*file.body, number)?;
+                LastBlock { file: Arc::clone(file), number, block }
+            }
+        };
+
+        let block = &self.last.insert(last).block;
+        let record = block.records().find(|record| record.position == position);
+        Ok(record.and_then(|record| stub.with_value(record.value)))
+    }
+}
+
+/// Returns the error for a value that its file lacks.
+///
+/// That is no damage if the value is compacted. An event can outlive its version in the tree, and a
+/// repair restores only the readable values.
+fn on_absent(shared: &Shared, file: Option<&Arc<File>>, stub: &Version) -> Error {
+    let versions = shared.read();
+    if versions.status.is_discarded {
+        return Error::Discarded;
+    }
+    if !versions.is_readable(stub.key_bytes(), stub.revision()) {
+        return Error::Compacted;
+    }
+
+    let cause = format!("the value of revision {} is missing or wrong", stub.revision());
+    file.inspect(|file| file.body.mark_damaged(&cause));
+    Error::Unreadable
+}

@@ -1,0 +1,193 @@
+//! The choice of the value files that a checkpoint rewrites.
+//!
+//! A file has no tombstones, so it can be rewritten without its neighbours. There are three
+//! reasons to do so:
+//!
+//! - It has no live value. Its replacement is empty, and needs no read.
+//! - More than a third of all bytes are dead, and it is the emptiest file. Such a file is at least
+//!   a third dead, so a rewrite copies at most two bytes for each byte that it frees.
+//! - It is one of many small neighbours, which are joined.
+
+use std::ops::Range;
+
+use super::ValueLimits;
+
+/// The divisor of all bytes that yields the dead bytes which the files may keep.
+const DEAD_DIVISOR: u64 = 3;
+
+/// The divisor of a full file's size that yields the size of a small one.
+const SMALL_DIVISOR: u64 = 8;
+
+/// The number of small neighbours that are joined.
+const SMALL_FILES_MAX: usize = 16;
+
+/// The bytes that one checkpoint may copy, in multiples of the largest flush. The rewrites then
+/// free as much as a flush adds.
+const COPY_FACTOR: u64 = 2;
+
+/// The use of one file. Its sizes are the lengths of values.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FileUsage {
+    pub(super) value_bytes: u64,
+    pub(super) live_bytes: u64,
+    /// True once its values are evicted. Until then, `live_bytes` is too low.
+    pub(super) is_settled: bool,
+    pub(super) is_damaged: bool,
+}
+
+impl FileUsage {
+    pub(super) fn dead_bytes(self) -> u64 {
+        self.value_bytes.saturating_sub(self.live_bytes)
+    }
+
+    /// Returns whether the file can be rewritten from its own blocks.
+    fn is_usable(self) -> bool {
+        self.is_settled && !self.is_damaged
+    }
+
+    fn is_small(self, limits: &ValueLimits) -> bool {
+        self.is_usable() && self.live_bytes < limits.file_bytes / SMALL_DIVISOR
+    }
+}
+
+/// Returns the runs of neighbours that each become one new file, in ascending order.
+pub(super) fn rewrites(files: &[FileUsage], limits: &ValueLimits) -> Vec<Range<usize>> {
+    let mut is_chosen = vec![false; files.len()];
+    choose_emptiest(files, limits, &mut is_chosen);
+    choose_small(files, limits, &mut is_chosen);
+
+    // Chosen neighbours share a new file, as long as it does not exceed the size of a full one.
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    let mut run_bytes = 0;
+    for number in (0..files.len()).filter(|number| is_chosen[*number]) {
+        let live_bytes = files[number].live_bytes;
+        let fits = run_bytes + live_bytes <= limits.file_bytes;
+
+        match runs.last_mut().filter(|run| run.end == number && fits) {
+            Some(run) => {
+                run.end += 1;
+                run_bytes += live_bytes;
+            }
+            None => {
+                runs.push(number..number + 1);
+                run_bytes = live_bytes;
+            }
+        }
+    }
+    runs
+}
+
+/// Chooses the files without live values, and then the emptiest ones while too much is dead.
+fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool]) {
+    let has_garbage = |number: &usize| {
+        let file = files[*number];
+        file.is_usable() && 0 < file.dead_bytes()
+    };
+    let mut candidates: Vec<_> = (0..files.len()).filter(has_garbage).collect();
+
+    // This compares the live shares of two files without a division.
+    let scaled_share = |one: usize, other: usize| {
+        u128::from(files[one].live_bytes) * u128::from(files[other].value_bytes)
+    };
+    candidates.sort_by(|&one, &other| scaled_share(one, other).cmp(&scaled_share(other, one)));
+
+    let sum = |total: u64, bytes: u64| total.saturating_add(bytes);
+    let mut total_bytes = files.iter().map(|file| file.value_bytes).fold(0, sum);
+    let mut dead_bytes = candidates.iter().map(|number| files[*number].dead_bytes()).fold(0, sum);
+    let mut copied_bytes = 0;
+
+    for number in candidates {
+        let file = files[number];
+
+        // A little garbage is not worth the checkpoints that an idle member would take for it.
+        let dead_bytes_max = (total_bytes / DEAD_DIVISOR).max(limits.file_bytes / SMALL_DIVISOR);
+        let has_time = copied_bytes < COPY_FACTOR * limits.unflushed_bytes_max;
+        if 0 < file.live_bytes && (dead_bytes <= dead_bytes_max || !has_time) {
+            return;
+        }
+
+        is_chosen[number] = true;
+        total_bytes = total_bytes.saturating_sub(file.dead_bytes());
+        dead_bytes = dead_bytes.saturating_sub(file.dead_bytes());
+        copied_bytes += file.live_bytes;
+    }
+}
+
+/// Chooses small files from each long series of them.
+///
+/// A file that is larger than all later ones together stays. A value thus usually doubles its file
+/// with each join, and is copied a logarithmic number of times.
+fn choose_small(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool]) {
+    let mut start = 0;
+
+    for series in files.chunk_by(|one, next| one.is_small(limits) && next.is_small(limits)) {
+        let end = start + series.len();
+
+        if SMALL_FILES_MAX <= series.len() {
+            let later_bytes = |at: usize| series[at + 1..].iter().map(|file| file.live_bytes).sum();
+            let is_large = |at: &usize| series[*at].live_bytes > later_bytes(*at);
+
+            // At least two files are joined, so that the series gets shorter.
+            let kept = (0..series.len() - 2).take_while(is_large).count();
+            is_chosen[start + kept..end].fill(true);
+        }
+        start = end;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: ValueLimits =
+        ValueLimits { file_bytes: 800, unflushed_bytes_max: 800, ..ValueLimits::STANDARD };
+
+    fn file(value_bytes: u64, live_bytes: u64) -> FileUsage {
+        FileUsage { value_bytes, live_bytes, is_settled: true, is_damaged: false }
+    }
+
+    /// Returns the first and the last file of each run.
+    fn runs_of(files: &[FileUsage]) -> Vec<(usize, usize)> {
+        rewrites(files, &LIMITS).into_iter().map(|run| (run.start, run.end - 1)).collect()
+    }
+
+    #[test]
+    fn files_without_live_values_are_replaced_together() {
+        let mut files = vec![file(800, 800); 10];
+        files[3..5].fill(file(800, 0));
+        assert_eq!(runs_of(&files), [(3, 4)]);
+
+        // Their replacement has no values, so it is no garbage itself.
+        assert_eq!(runs_of(&[file(800, 800), file(0, 0), file(800, 800)]), []);
+    }
+
+    #[test]
+    fn the_emptiest_files_are_rewritten_until_a_third_is_dead() {
+        assert_eq!(runs_of(&[file(800, 600), file(800, 500), file(800, 500)]), []);
+        assert_eq!(runs_of(&[file(800, 600), file(800, 300), file(800, 500)]), [(1, 1)]);
+        assert_eq!(runs_of(&[file(800, 200), file(800, 300), file(800, 400)]), [(0, 1)]);
+    }
+
+    #[test]
+    fn one_checkpoint_copies_a_bounded_amount() {
+        let runs = runs_of(&[file(800, 400); 100]);
+        assert_eq!(runs, [(0, 1), (2, 3)]);
+    }
+
+    #[test]
+    fn a_file_with_unknown_live_bytes_or_with_damage_is_never_chosen() {
+        let unsettled = FileUsage { is_settled: false, ..file(800, 0) };
+        let damaged = FileUsage { is_damaged: true, ..file(800, 0) };
+        assert_eq!(runs_of(&[unsettled; 20]), []);
+        assert_eq!(runs_of(&[damaged; 20]), []);
+    }
+
+    #[test]
+    fn many_small_neighbours_are_joined_without_the_largest() {
+        let mut files = vec![file(1, 1); SMALL_FILES_MAX - 1];
+        assert_eq!(runs_of(&files), []);
+
+        files.insert(0, file(90, 90));
+        assert_eq!(runs_of(&files), [(1, SMALL_FILES_MAX - 1)]);
+    }
+}

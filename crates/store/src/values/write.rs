@@ -1,0 +1,237 @@
+//! The content of new value files: flushes, rewrites and repairs.
+//!
+//! All of this runs beside the commands, on the view of a checkpoint or a backup.
+
+use std::io;
+use std::iter::{from_fn, once_with};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_codec::{NewValueFile, NewValueFiles, ValueFile};
+
+use super::files::{File, Loss, LostValue, ValueFiles};
+use super::format::{Encoder, Record};
+use super::load::Loader;
+use super::{ValueLimits, plan};
+use crate::View;
+use crate::mvcc::records::LargeVersions;
+use crate::mvcc::version::Version;
+
+/// Returns the files for a checkpoint whose predecessor has the store's current files.
+///
+/// The flush comes first, because only it frees memory. `spares` are copies from peers, with which
+/// damaged files can be repaired.
+pub(crate) fn for_checkpoint(view: &Arc<View>, spares: Vec<ValueFile>) -> NewValueFiles {
+    let shared = view.context().shared;
+    let limits = shared.value_limits();
+    let files = view.context().files();
+    let usages = files.usages(shared.read().evicted);
+
+    let mut work: Vec<NewValueFiles> = vec![flush(view, files.through(), view.revision(), limits)];
+
+    let damaged = usages.iter().enumerate().filter(|(_, usage)| usage.is_damaged);
+    for (number, usage) in damaged {
+        let repair = Repair {
+            view: Arc::clone(view),
+            after: files.start_of(number),
+            file: Arc::clone(files.get(number)),
+            live_bytes: usage.live_bytes,
+            block_bytes: limits.block_bytes,
+        };
+        let spares = spares.clone();
+        work.push(Box::new(once_with(move || repair.run(spares)).flatten()));
+    }
+
+    for run in plan::rewrites(&usages, &limits) {
+        let live = run.clone().filter(|number| 0 < usages[*number].live_bytes).collect();
+        work.push(Box::new([rewrite(view, &files, run, live, limits.block_bytes)].into_iter()));
+    }
+
+    Box::new(work.into_iter().flatten())
+}
+
+/// Returns new files with all readable large values after the revision `after`, up to `last`.
+///
+/// Their bytes depend only on the applied commands and on the limits, and not on the current files.
+pub(crate) fn flush(
+    view: &Arc<View>,
+    mut after: i64,
+    last: i64,
+    limits: ValueLimits,
+) -> NewValueFiles {
+    let view = Arc::clone(view);
+    let mut versions = large_versions(&view, after, last).peekable();
+
+    Box::new(from_fn(move || {
+        let mut batch = vec![versions.next()?];
+        let mut bytes = batch[0].value_len() as u64;
+        let mut through = batch[0].revision();
+
+        // A file ends only between two revisions.
+        while let Some(version) =
+            versions.next_if(|next| bytes < limits.file_bytes || next.revision() == through)
+        {
+            bytes += version.value_len() as u64;
+            through = version.revision();
+            batch.push(version);
+        }
+
+        let view = Arc::clone(&view);
+        let mut loader = Loader::for_scan();
+        let load = move |version: Version| Ok(loader.load_in(&view.context(), &version)?);
+
+        let file = new_file(after, through, batch.into_iter().map(load), limits.block_bytes);
+        after = through;
+        Some(file)
+    }))
+}
+
+/// Returns a file with these versions, which must ascend and have their values.
+pub(crate) fn new_file(
+    after: i64,
+    through: i64,
+    versions: impl Iterator<Item = io::Result<Version>> + Send + 'static,
+    block_bytes: usize,
+) -> NewValueFile {
+    NewValueFile {
+        after: after.cast_unsigned(),
+        through: through.cast_unsigned(),
+        body: Box::new(Encoder::new(versions, block_bytes)),
+    }
+}
+
+/// Returns the readable versions with large values in a range of revisions, in revision order.
+fn large_versions(
+    view: &Arc<View>,
+    after: i64,
+    through: i64,
+) -> impl Iterator<Item = Version> + use<> {
+    let view = Arc::clone(view);
+    let mut versions = LargeVersions::new(&view.context(), after, through);
+    from_fn(move || versions.next(&view.context()))
+}
+
+/// Returns one file with the live values of a `run` of neighbours. It reads only those in `live`.
+///
+/// It scans these files and not the tree, so its cost does not grow with the store.
+fn rewrite(
+    view: &Arc<View>,
+    files: &ValueFiles,
+    run: Range<usize>,
+    live: Vec<usize>,
+    block_bytes: usize,
+) -> NewValueFile {
+    let mut blocks = Vec::new();
+    for number in live {
+        let file = files.get(number);
+        let after = files.start_of(number);
+        blocks.extend((0..file.table.len()).map(|block| (Arc::clone(file), after, block)));
+    }
+
+    let view = Arc::clone(view);
+    let versions = blocks.into_iter().flat_map(move |(file, after, block)| {
+        match live_in_block(&view, &file, after, block) {
+            Ok(versions) => versions.into_iter().map(Ok).collect(),
+            Err(error) => {
+                file.body.mark_damaged(&error.to_string());
+                vec![Err(error)]
+            }
+        }
+    });
+
+    new_file(files.start_of(run.start), files.get(run.end - 1).through, versions, block_bytes)
+}
+
+/// Returns the versions of a block that follow the revision `after`, and are still in the tree.
+fn live_in_block(view: &View, file: &File, after: i64, number: usize) -> io::Result<Vec<Version>> {
+    let block = file.table.read_block(&*file.body, number)?;
+    let mut live = Vec::new();
+
+    for Record { position, key, value } in block.records() {
+        // An earlier file serves the revisions in which two files overlap.
+        if position.revision <= after {
+            continue;
+        }
+        let Some(own) = view.context().find(key, position) else { continue };
+
+        let wrong =
+            || io::Error::other(format!("the value of revision {} is wrong", own.revision()));
+        live.push(own.with_value(value).ok_or_else(wrong)?);
+    }
+
+    Ok(live)
+}
+
+/// An attempt to replace a damaged file.
+///
+/// Its own blocks may be unreadable, so the tree lists the values. Each comes from the memory, from
+/// an intact block, or from a peer's file. Damage that hits only compacted values needs no peer.
+struct Repair {
+    view: Arc<View>,
+    after: i64,
+    file: Arc<File>,
+    live_bytes: u64,
+    block_bytes: usize,
+}
+
+impl Repair {
+    /// Returns the replacement if all values are available. Otherwise records the lost ones.
+    fn run(self, spares: Vec<ValueFile>) -> Option<NewValueFile> {
+        let Self { view, after, file, live_bytes, block_bytes } = self;
+        let through = file.through;
+
+        let overlaps = |spare: &ValueFile| {
+            spare.after < through.cast_unsigned() && after.cast_unsigned() < spare.through
+        };
+        let spares = spares.into_iter().filter(overlaps).map(File::open).map(Arc::new);
+        let mut sources = Sources::new([Arc::clone(&file)].into_iter().chain(spares));
+
+        let has_failed = file.loss().as_ref().is_some_and(|loss| loss.live_bytes == live_bytes);
+        if has_failed && sources.files.len() == 1 {
+            return None;
+        }
+
+        let versions: Vec<_> = large_versions(&view, after, through).collect();
+        let lost = versions.iter().filter(|version| sources.load(version).is_none());
+        let values: Vec<_> = lost.map(LostValue::of).collect();
+        if !values.is_empty() {
+            *file.loss() = Some(Loss { live_bytes, values });
+            return None;
+        }
+
+        // The values are read again, because the memory need not hold a whole file.
+        let load = move |version: Version| {
+            sources.load(&version).ok_or_else(|| io::Error::other("a value has become unreadable"))
+        };
+        Some(new_file(after, through, versions.into_iter().map(load), block_bytes))
+    }
+}
+
+impl LostValue {
+    pub(crate) fn of(version: &Version) -> Self {
+        Self { key: Bytes::copy_from_slice(version.key_bytes()), revision: version.revision() }
+    }
+}
+
+/// The files from which a repair may take a value, each with a loader of its own.
+struct Sources {
+    files: Vec<(Arc<File>, Loader)>,
+}
+
+impl Sources {
+    fn new(files: impl Iterator<Item = Arc<File>>) -> Self {
+        Self { files: files.map(|file| (file, Loader::for_scan())).collect() }
+    }
+
+    /// Returns the version with its value, if the memory or any file has it.
+    fn load(&mut self, version: &Version) -> Option<Version> {
+        if !version.is_stub() {
+            return Some(version.clone());
+        }
+
+        let mut covering =
+            self.files.iter_mut().filter(|(file, _)| file.covers(version.revision()));
+        covering.find_map(|(file, loader)| loader.read(file, version).ok()?)
+    }
+}

@@ -1,0 +1,189 @@
+//! Damaged value files.
+
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_store::{Error, LostValue, Write};
+
+use super::{LIMITS, Member, key, value};
+use crate::fixture::{compare, op, put, range, txn};
+
+impl Member {
+    /// Damages the first block of a file, which has its first two values.
+    fn damage(&self, file: usize) {
+        self.checkpoints.files[file].body.bytes.lock().unwrap()[5] ^= 1;
+    }
+
+    fn try_get(&self, number: usize) -> Result<(), Error> {
+        self.fixture.get_at(&key(number), 0).map(drop)
+    }
+
+    fn damaged_files(&self) -> u64 {
+        self.fixture.reader.files_status().damaged_files
+    }
+}
+
+fn lost(number: usize) -> LostValue {
+    LostValue { key: key(number).into(), revision: i64::try_from(number).unwrap() + 2 }
+}
+
+#[test]
+fn no_flipped_bit_and_no_truncation_yields_a_wrong_value() {
+    let member = Member::with_keys(5);
+    let body = &member.checkpoints.files[0].body;
+    let intact = body.bytes.lock().unwrap().clone();
+
+    let flipped = (0..intact.len() * 8).map(|bit| {
+        let mut bytes = intact.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        bytes
+    });
+    let truncated = (0..intact.len()).map(|length| intact[..length].to_vec());
+
+    for bytes in flipped.chain(truncated) {
+        *body.bytes.lock().unwrap() = bytes;
+        let reader = member.checkpoints.restore(LIMITS).reader();
+        assert_eq!(reader.range(&range("k", "l")), Err(Error::Unreadable));
+    }
+}
+
+#[test]
+fn a_file_of_another_history_is_found_by_the_checksums_of_the_stubs() {
+    let member = Member::with_keys(2);
+    let mut other = Member::with_keys(0);
+    other.fixture.put(&key(0), &value(0));
+    other.fixture.put(&key(1), &value(7));
+    other.flush();
+
+    let foreign = other.checkpoints.files[0].body.bytes.lock().unwrap().clone();
+    *member.checkpoints.files[0].body.bytes.lock().unwrap() = foreign;
+
+    let reader = member.checkpoints.restore(LIMITS).reader();
+    assert_eq!(reader.range(&range(&key(1), "")), Err(Error::Unreadable));
+    assert_eq!(reader.files_status().damaged_files, 1);
+}
+
+#[test]
+fn a_sole_member_names_its_lost_keys_and_heals_once_they_are_compacted() {
+    let mut member = Member::with_keys(30);
+    member.damage(1);
+    assert_eq!(member.try_get(11), Err(Error::Unreadable));
+    member.check((0..10).chain(12..30));
+
+    member.flush();
+    assert_eq!(member.fixture.reader.lost_values(), [lost(10), lost(11)]);
+    assert_eq!(member.fixture.reader.view().find_lost_values(), [lost(10), lost(11)]);
+
+    member.fixture.delete(&key(10), "");
+    member.fixture.put(&key(11), &value(11));
+    member.compact();
+    assert_eq!(member.fixture.reader.lost_values(), []);
+
+    member.flush();
+    assert_eq!(member.damaged_files(), 0);
+    member.restart();
+    member.check((0..10).chain(11..30));
+}
+
+#[test]
+fn a_file_is_repaired_from_a_peer_whose_files_end_elsewhere() {
+    let mut peer = Member::with_keys(5);
+    for number in 5..30 {
+        peer.fixture.put(&key(number), &value(number));
+    }
+    peer.flush();
+
+    let mut member = Member::with_keys(30);
+    member.checkpoints.files[1].body.bytes.lock().unwrap().clear();
+    member.restart();
+
+    member.checkpoints.spares = peer.checkpoints.handles();
+    member.flush();
+    assert_eq!(member.fixture.reader.lost_values().len(), 10);
+
+    // The store has received the spares with the files of that checkpoint.
+    member.flush();
+    assert_eq!(member.damaged_files(), 0);
+    member.restart();
+    member.check(0..30);
+}
+
+#[test]
+fn values_stay_in_memory_until_their_damaged_file_is_repaired() {
+    let mut member = Member::with_keys(10);
+    member.damage(0);
+    member.try_get(0).unwrap_err();
+
+    // The first file remains damaged, while the second one is repaired.
+    for number in 10..20 {
+        member.fixture.put(&key(number), &value(number));
+    }
+    member.checkpoints.take(&mut member.fixture.store);
+    member.checkpoints.handles()[1].body.mark_damaged("a verification has failed");
+    member.damage(1);
+    while member.fixture.store.free_compacted() {}
+    member.check(10..20);
+
+    for _ in 0..3 {
+        member.flush();
+    }
+    assert_eq!((member.damaged_files(), member.fixture.store.status().large.memory), (1, 0));
+    member.restart();
+    member.check(2..20);
+}
+
+#[test]
+fn a_rewrite_that_finds_damage_keeps_the_old_file() {
+    let mut member = Member::with_keys(10);
+    member.fixture.delete(&key(3), "l");
+    member.compact();
+    member.damage(0);
+
+    member.flush();
+    assert_eq!(member.damaged_files(), 1);
+    member.check([2]);
+}
+
+#[test]
+fn a_write_whose_result_needs_a_lost_value_changes_nothing() {
+    let mut member = Member::with_keys(10);
+    member.damage(0);
+    let hash = member.fixture.store.state_hash();
+
+    let keeps = PutRequest { ignore_value: true, ..put(&key(0), "") };
+    let operand = TargetUnion::Value(value(0).into());
+    let compares = TxnRequest {
+        compare: vec![compare(&key(0), CompareTarget::Value, CompareResult::Equal, operand)],
+        ..txn(vec![op(put("other", ""))])
+    };
+    let keeps_later = txn(vec![op(put("other", "")), op(keeps.clone())]);
+
+    for write in [Write::Put(&keeps), Write::Txn(&compares), Write::Txn(&keeps_later)] {
+        assert_eq!(member.fixture.reader.prefetch(write), Err(Error::Unreadable));
+    }
+    assert_eq!(member.fixture.try_put(keeps), Err(Error::Unreadable));
+    assert_eq!(member.fixture.txn(compares), Err(Error::Unreadable));
+    assert_eq!(member.fixture.txn(keeps_later), Err(Error::Unreadable));
+
+    assert_eq!(member.fixture.store.state_hash(), hash);
+    assert_eq!(member.fixture.get("other"), None);
+}
+
+#[test]
+fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
+    let mut peer = Member::with_keys(10);
+    let mut member = Member::with_keys(10);
+    member.damage(0);
+
+    let request = txn(vec![op(put("other", "")), op(range("k", "l")), op(put("last", ""))]);
+    assert_eq!(member.fixture.reader.prefetch(Write::Txn(&request)), Err(Error::Unreadable));
+
+    for store in [&mut peer.fixture.store, &mut member.fixture.store] {
+        store.txn(&request).unwrap();
+    }
+    assert_eq!(member.fixture.store.state_hash(), peer.fixture.store.state_hash());
+
+    assert!(!peer.fixture.store.take_incomplete_reply());
+    assert!(member.fixture.store.take_incomplete_reply());
+    assert!(!member.fixture.store.take_incomplete_reply());
+}

@@ -1,0 +1,133 @@
+//! The operations that read value files, and those that must not.
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest,
+};
+use quorate_store::{Error, Notification, WorkLimit, Write};
+
+use super::{Member, VALUE_BYTES, key, value};
+use crate::fixture::{compare, delete, next, op, put, range, txn, watcher};
+
+/// Returns the transaction with which Kubernetes updates an object that it knows at `revision`.
+fn update(key: &str, revision: i64) -> TxnRequest {
+    let operand = TargetUnion::ModRevision(revision);
+    TxnRequest {
+        compare: vec![compare(key, CompareTarget::Mod, CompareResult::Equal, operand)],
+        success: vec![op(put(key, &value(99)))],
+        failure: vec![op(range(key, ""))],
+    }
+}
+
+#[test]
+fn keys_counts_and_plain_writes_read_no_file() {
+    let mut member = Member::with_keys(20);
+    let fixture = &mut member.fixture;
+
+    fixture.range(RangeRequest { keys_only: true, ..range("k", "l") });
+    fixture.range(RangeRequest { count_only: true, ..range("k", "l") });
+    assert_eq!(fixture.reader.view().first(b"k", b"l").unwrap().value_bytes, VALUE_BYTES);
+
+    assert!(fixture.txn(update(&key(0), 2)).unwrap().succeeded);
+    fixture.put(&key(1), "small");
+    fixture.delete(&key(2), &key(9));
+    member.compact();
+
+    assert_eq!(member.file_reads(), 0);
+}
+
+#[test]
+fn only_a_write_that_needs_a_stored_value_may_read_files() {
+    let mut member = Member::with_keys(3);
+    member.fixture.put(&key(2), &value(2));
+    let may_read = |write| member.fixture.reader.may_read_files(write);
+
+    let successful = update(&key(0), 2);
+    let outdated = update(&key(0), 1);
+    let recent = update(&key(2), 1);
+    assert!(!may_read(Write::Txn(&successful)));
+    assert!(may_read(Write::Txn(&outdated)));
+    assert!(!may_read(Write::Txn(&recent)));
+
+    // An earlier write of the same batch could make this one fail, and read the other key.
+    let other = TxnRequest { failure: vec![op(range(&key(1), ""))], ..successful.clone() };
+    assert!(may_read(Write::Txn(&other)));
+
+    let plain = put(&key(0), "");
+    let previous = PutRequest { prev_kv: true, ..plain.clone() };
+    assert!(!may_read(Write::Put(&plain)));
+    assert!(may_read(Write::Put(&previous)));
+}
+
+#[test]
+fn a_reply_that_is_too_large_to_be_saved_stops_reading() {
+    let mut member = Member::with_keys(100);
+    let pairs_max = 10 * VALUE_BYTES / 8;
+
+    let request = txn(vec![op(range("k", "l")), op(range("k", "l"))]);
+    member.fixture.store.txn_within(&request, pairs_max, WorkLimit::Bounded).unwrap();
+    assert_eq!(member.file_reads(), 10);
+
+    let request = DeleteRangeRequest { prev_kv: true, ..delete("k", "l") };
+    assert_eq!(member.fixture.store.delete_range_within(&request, pairs_max).deleted, 100);
+    assert_eq!(member.file_reads(), 20);
+}
+
+#[test]
+fn a_read_is_measured_before_it_loads_a_value() {
+    let member = Member::with_keys(20);
+    let reader = &member.fixture.reader;
+
+    let found = reader.range_unloaded(&range("k", "l")).unwrap();
+    assert_eq!(found.bytes() / VALUE_BYTES, 20);
+
+    let bytes_max = 10 * VALUE_BYTES;
+    let limited = reader.clone().with_read_bytes_max(bytes_max);
+    let by_version =
+        RangeRequest { sort_target: SortTarget::Version.into(), limit: 15, ..range("k", "l") };
+    for request in [range("k", "l"), by_version] {
+        assert_eq!(limited.range(&request), Err(Error::ReadTooLarge { bytes_max }));
+    }
+    assert_eq!(member.file_reads(), 0);
+}
+
+#[test]
+fn a_sort_by_value_reads_each_value_at_most_twice() {
+    let member = Member::with_keys(100);
+    let request = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Value.into(),
+        keys_only: true,
+        ..range("k", "l")
+    };
+    assert!(!member.fixture.reader.is_short(&request));
+
+    let keys = member.fixture.range(request).kvs.into_iter().map(|pair| pair.key);
+    assert!(keys.eq((0..100).rev().map(key).map(Bytes::from)));
+    assert_eq!(member.file_reads(), 200);
+}
+
+#[test]
+fn an_event_whose_previous_value_has_left_the_files_is_compacted() {
+    let mut member = Member::with_keys(10);
+    let reader = member.fixture.reader.clone();
+    let mut stream = reader.watch();
+    stream.create(&WatchCreateRequest { prev_kv: true, ..watcher("k", "l", 0) }).unwrap();
+
+    member.fixture.delete("k", "l");
+    let Some(Notification::Events { events, .. }) = next(&reader, &mut stream) else {
+        panic!("the deletion has events");
+    };
+    assert_eq!(events.unloaded_bytes() / VALUE_BYTES, 10);
+
+    // A compaction alone does not end a watcher that keeps up.
+    member.compact();
+    let loaded = reader.load_events(events.clone()).unwrap();
+    assert_eq!(loaded.bytes() / VALUE_BYTES, 10, "the list accounts for its values");
+
+    member.flush();
+    assert_eq!(reader.load_events(events).unwrap_err(), Error::Compacted);
+    assert_eq!(reader.files_status().damaged_files, 0);
+}

@@ -1,0 +1,181 @@
+//! The memory and the disk space of large values.
+
+use quorate_store::{Store, ValueLimits};
+
+use super::checkpoints::Checkpoints;
+use super::{LIMITS, Member, VALUE_BYTES, key, value};
+use crate::fixture::{Fixture, range};
+
+#[test]
+fn flushed_values_leave_the_tree_and_the_history() {
+    let mut member = Member::with_keys(0);
+    for number in [0, 1, 2, 0, 1] {
+        member.fixture.put(&key(number), &value(number));
+    }
+    let held = member.fixture.get(&key(2)).unwrap();
+
+    member.flush();
+    let status = member.fixture.store.status();
+    assert_eq!((status.large.bytes, status.large.memory), (5 * VALUE_BYTES as u64, 0));
+    assert!(status.usage.values < 2 * VALUE_BYTES as u64, "{status:?}");
+
+    // The history shares each version, so any that it had kept would be retained too.
+    let retained = member.fixture.reader.retained_bytes();
+    assert_eq!(retained / VALUE_BYTES as u64, 1, "only the response holds a value");
+
+    drop(held);
+    member.fixture.reader.free_retained();
+    assert_eq!(member.fixture.reader.retained_bytes(), 0);
+}
+
+#[test]
+fn a_restart_reads_no_value_and_has_the_same_sizes() {
+    let mut member = Member::with_keys(25);
+    let before = member.fixture.store.status();
+
+    member.restart();
+    let after = member.fixture.store.status();
+    assert_eq!(member.file_reads(), 0);
+    assert_eq!((after.usage, after.bytes, after.large), (before.usage, before.bytes, before.large));
+    member.check(0..25);
+}
+
+#[test]
+fn a_deletion_empties_the_files_without_a_read() {
+    let mut member = Member::with_keys(50);
+    member.fixture.delete("k", "l");
+    member.compact();
+    assert_eq!(member.fixture.reader.files_status().reclaimable_bytes, 50 * VALUE_BYTES as u64);
+
+    // A read would find this damage.
+    member.checkpoints.files[2].body.bytes.lock().unwrap().clear();
+    member.flush();
+
+    let files = member.fixture.reader.files_status();
+    assert_eq!((files.files, files.value_bytes, files.reclaimable_bytes), (1, 0, 0));
+}
+
+#[test]
+fn a_view_keeps_its_values_through_a_compaction_and_a_rewrite() {
+    let mut member = Member::with_keys(20);
+    let view = member.fixture.reader.view();
+
+    member.fixture.delete("k", "l");
+    member.compact();
+    member.flush();
+    assert_eq!(view.range(&range(&key(7), "")).unwrap().kvs[0].value, value(7));
+
+    drop(view);
+    while member.fixture.store.free_compacted() {}
+    member.flush();
+    assert_eq!(member.fixture.reader.files_status().value_bytes, 0);
+}
+
+#[test]
+fn a_found_pair_keeps_its_value_through_a_compaction_and_a_rewrite() {
+    let mut member = Member::with_keys(20);
+    let found = member.fixture.reader.range_unloaded(&range(&key(7), "")).unwrap();
+
+    member.fixture.delete("k", "l");
+    member.compact();
+    member.flush();
+    assert_eq!(member.fixture.reader.files_status().value_bytes, 0);
+    assert_eq!(found.load().unwrap().kvs[0].value, value(7));
+}
+
+#[test]
+fn overwrites_keep_the_dead_bytes_and_the_number_of_files_bounded() {
+    const KEYS: usize = 100;
+    let mut member = Member::with_keys(KEYS);
+
+    for round in 0..300_usize {
+        // Each round has another stride, so that the files lose their values unevenly.
+        for step in 0..5 {
+            let number = (round * round + step * (round % 7 + 11)) % KEYS;
+            member.fixture.put(&key(number), &value(number));
+        }
+        member.compact();
+        member.flush();
+
+        let files = member.fixture.reader.files_status();
+        assert!(files.value_bytes <= (KEYS * VALUE_BYTES * 3 / 2) as u64, "{files:?}");
+        assert!(files.files <= KEYS as u64, "{files:?}");
+    }
+
+    member.restart();
+    member.check(0..KEYS);
+}
+
+#[test]
+fn a_flush_is_wanted_once_for_each_full_batch() {
+    let mut member = Member::with_keys(0);
+    let mut wanted = 0;
+
+    for number in 0..100 {
+        member.fixture.put(&key(number), &value(number));
+        member.fixture.put("small", "value");
+        if member.fixture.store.wants_flush() {
+            wanted += 1;
+
+            // A failed checkpoint must not be repeated after each command.
+            drop(member.checkpoints.capture(&mut member.fixture.store));
+        }
+    }
+    assert!((10..=13).contains(&wanted), "{wanted}");
+}
+
+#[test]
+fn the_first_flush_of_a_large_store_allows_a_larger_backlog() {
+    let mut fixture = Fixture::of(Store::with_value_limits(LIMITS));
+    let put = |fixture: &mut Fixture, count| {
+        for number in 0..count {
+            fixture.put(&key(number), &value(number));
+        }
+    };
+
+    put(&mut fixture, 400);
+    let _running = Checkpoints::default().capture(&mut fixture.store);
+
+    put(&mut fixture, 90);
+    assert!(fixture.store.wants_flush() && !fixture.store.has_flush_backlog());
+    put(&mut fixture, 20);
+    assert!(fixture.store.has_flush_backlog());
+}
+
+#[test]
+fn the_cache_serves_repeated_reads_within_its_capacity() {
+    let member = Member::with_keys(100);
+    let reader = &member.fixture.reader;
+    let cache_bytes = 20 * VALUE_BYTES as u64;
+    reader.set_value_limits(ValueLimits { cache_bytes, ..LIMITS });
+
+    member.check([3, 3, 3]);
+    assert_eq!(member.file_reads(), 1);
+
+    member.check(0..100);
+    assert!((cache_bytes / 2..=cache_bytes).contains(&reader.cached_bytes()));
+}
+
+#[test]
+fn a_store_outside_a_member_spills_its_values() {
+    let spool = std::sync::Arc::new(quorate_store::MemorySpool);
+    let mut fixture = Fixture::of(Store::with_value_limits(LIMITS).with_spool(spool));
+
+    for number in 0..100 {
+        fixture.put(&key(number), &value(number));
+        fixture.store.spill().unwrap();
+        assert!(fixture.store.status().large.memory < LIMITS.unflushed_bytes_max);
+    }
+
+    // A member's first checkpoint must copy the spooled values, which are not durable.
+    let mut member = Member { fixture, checkpoints: Checkpoints::default() };
+    member.flush();
+    member.check(0..100);
+
+    member.fixture.delete(&key(0), &key(50));
+    member.compact();
+    member.flush();
+    member.restart();
+    member.check(50..100);
+    assert!(member.fixture.reader.files_status().value_bytes <= 75 * VALUE_BYTES as u64);
+}
