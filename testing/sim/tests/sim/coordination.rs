@@ -10,7 +10,9 @@ use crate::membership::run_all;
 #[test]
 fn watchers_leases_and_locks_reach_all_their_situations() {
     let mut marks = Marks::default();
-    let mut seeds = 1..=80;
+
+    // Few runs fill a quota with history. Beginning with one that does only shortens the search.
+    let mut seeds = once(59).chain(1..=80);
     loop {
         let Some(missing) = marks.missing().find(|mark| mark.needs_coordination()) else { break };
         let seed = seeds.next().unwrap_or_else(|| panic!("never: {}", missing.name()));
