@@ -41,7 +41,8 @@ pub(crate) async fn run(
     loop {
         // A file system may hang, which must not block a thread that serves clients.
         let measure = {
-            let (member, directory) = (member.clone(), directory.clone());
+            let member = member.clone();
+            let directory = directory.clone();
             let measure_host = measure_host.clone();
             move || {
                 let capacity = measure_host(&directory, member.data.quota.capacity());

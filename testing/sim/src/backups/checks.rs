@@ -192,7 +192,8 @@ impl Site<'_> {
         }
 
         let time = self.random_time();
-        let (store, times) = (cluster.state.store().status(), cluster.state.times());
+        let store = cluster.state.store().status();
+        let times = cluster.state.times();
         let (lowest, highest) = match times.revision_at(time, store.revision) {
             Selection::Unknown => return,
             Selection::Exact(revision) => {
