@@ -435,8 +435,8 @@ impl fmt::Display for Notice {
             }
             Self::ValuesDamaged { path, cause } => write!(
                 f,
-                "{path} is damaged ({cause}); check the disk. Its lost values will be fetched from \
-                 another member"
+                "{path} is damaged ({cause}); check the disk. This member will replace the file, \
+                 with the help of its peers if it has any"
             ),
             Self::ValuesRepaired { remaining } => {
                 write!(f, "repaired a damaged value file; {remaining} remain")

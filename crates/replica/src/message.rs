@@ -89,6 +89,9 @@ pub enum Body {
         delta: u32,
         /// The offset of the requested part.
         offset: u64,
+        /// True if a damaged value file is useful too, because the requester repairs its own file
+        /// and verifies each value. Since cluster version 0.3.
+        accepts_damage: bool,
     },
     /// A part of the requested snapshot. If that snapshot no longer exists, this is the first part
     /// of the newest one. The message's term is ignored.

@@ -455,6 +455,9 @@ pub struct SnapshotRequest {
     /// The number of one of the snapshot's deltas, from 1, or 0 for the snapshot file.
     #[prost(uint32, tag = "4")]
     pub delta: u32,
+    /// True if the member wants a value file even if it is damaged. Since release 0.3.
+    #[prost(bool, tag = "5")]
+    pub accepts_damage: bool,
 }
 /// Proposals of a follower's clients. The leader accepts those of one incarnation in order, and each
 /// only once.

@@ -257,9 +257,13 @@ impl Checked for wire::ForwardRequest {
                     last_included_term,
                     offset,
                     delta,
+                    accepts_damage,
                 } = request;
+
+                // Without that flag, the checksum is the one of release 0.2.
+                let kind = if *accepts_damage { 6 } else { 5 };
                 sum.numbers([
-                    5,
+                    kind,
                     *last_included_index,
                     *last_included_term,
                     *offset,

@@ -190,6 +190,7 @@ impl Incoming for wire::ForwardRequest {
                     ),
                     offset: request.offset,
                     delta: request.delta,
+                    accepts_damage: request.accepts_damage,
                 },
             })
         });

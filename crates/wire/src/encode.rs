@@ -108,13 +108,14 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
             term,
             forward_response::Body::Lag(wire::Lag { nanoseconds: nanoseconds(lag), wants_reply }),
         ),
-        Body::SnapshotRequest { last_included, delta, offset } => forward_request(
+        Body::SnapshotRequest { last_included, delta, offset, accepts_damage } => forward_request(
             term,
             forward_request::Body::Snapshot(wire::SnapshotRequest {
                 last_included_index: last_included.index.value(),
                 last_included_term: last_included.term.value(),
                 offset,
                 delta,
+                accepts_damage,
             }),
         ),
         Body::Digest { index, digest } => append_reply(

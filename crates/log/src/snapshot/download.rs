@@ -201,15 +201,24 @@ impl<D: Disk> SnapshotDownload<D> {
     /// # Errors
     /// Fails like [`Self::finish`], but keeps the partial file.
     pub fn check(&self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
+        let file = self.open(identity)?;
+        file.verify()?;
+        Ok(file)
+    }
+
+    /// Works like [`Self::check`], but does not verify the body.
+    ///
+    /// # Errors
+    /// If the file is incomplete or foreign, or if its header or footer is damaged.
+    pub fn open(&self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
         if !self.is_complete() {
             let what = SnapshotDamage::Truncated;
             return Err(SnapshotError::damaged(&self.path, self.received, what));
         }
 
-        let checked = SnapshotFile::open_any(&self.disk, &self.name)?;
-        checked.check_header(identity, self.id.last_included)?;
-        checked.verify()?;
-        Ok(checked)
+        let file = SnapshotFile::open_any(&self.disk, &self.name)?;
+        file.check_header(identity, self.id.last_included)?;
+        Ok(file)
     }
 
     /// Finds and rewrites the valid prefix of the file. Returns false if the file must be

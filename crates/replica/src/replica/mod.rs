@@ -40,6 +40,7 @@ use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::Install;
+use crate::snapshot::serve::PartRequest;
 use crate::startup::contested::Contest;
 use crate::state_machine::RawStateMachine;
 
@@ -289,8 +290,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
             Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
             Body::Lag { lag, wants_reply } => self.on_lag(now, from, lag, wants_reply),
-            Body::SnapshotRequest { last_included, delta, offset } => {
-                self.on_snapshot_request(now, from, (last_included, delta, offset));
+            Body::SnapshotRequest { last_included, delta, offset, accepts_damage } => {
+                let request = PartRequest { last_included, delta, offset, accepts_damage };
+                self.on_snapshot_request(now, from, request);
             }
             Body::SnapshotChunk(chunk) => self.on_snapshot_chunk(now, from, chunk),
             Body::Digest { index, digest } => self.on_digest(now, from, index, digest),

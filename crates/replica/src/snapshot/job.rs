@@ -75,6 +75,8 @@ pub enum SnapshotJob<D: Disk> {
         chunk: SnapshotChunk,
         /// The maximum size of the part.
         bytes_max: usize,
+        /// False if the part is sent even if it is damaged.
+        verifies: bool,
     },
     /// Verifies a part of one of this member's files.
     Verify {
@@ -179,10 +181,12 @@ impl<D: Disk> SnapshotJob<D> {
                 SnapshotDone::Finished(Assembly::begin(disk, identity, part, purpose))
             }
             Self::FinishDelta { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
-            Self::Read { file, to, chunk, bytes_max } => {
+            Self::Read { file, to, chunk, bytes_max, verifies } => {
                 let mut buffer = vec![0; bytes_max];
                 let chunk = file.read_raw(chunk.offset, &mut buffer).and_then(|count| {
-                    file.verify_part(chunk.offset, bytes_max as u64)?;
+                    if verifies {
+                        file.verify_part(chunk.offset, bytes_max as u64)?;
+                    }
                     buffer.truncate(count);
                     Ok(SnapshotChunk { bytes: Bytes::from(buffer), ..chunk })
                 });

@@ -1,4 +1,4 @@
-//! Schedules and serves snapshots, compacts the log, and prunes old snapshots (§7).
+//! Schedules snapshots, compacts the log, and prunes old snapshots (§7).
 //!
 //! **Invariants.** The last two snapshots are kept, together with all entries after the older one.
 //! If a file that only the newer one uses is damaged, recovery replays the log from the older one.
@@ -11,6 +11,7 @@ pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod meta;
 pub(crate) mod repair;
+pub(crate) mod serve;
 pub(crate) mod stored;
 pub(crate) mod values;
 pub(crate) mod verify;
@@ -20,10 +21,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, is_full};
-use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState, Term};
+use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState};
 
 use crate::effects::Notice;
 use crate::message::{Body, SnapshotChunk};
@@ -31,7 +31,6 @@ use crate::replica::Replica;
 use crate::replica::apply_job::Task;
 use crate::replica::retry::Retry;
 use crate::snapshot::fetch::Fetch;
-use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
 use crate::snapshot::repair::ValueRepair;
@@ -642,71 +641,6 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if is_begun && self.log.base().index <= through && Index::ZERO < through {
             self.log.compact(through);
             self.raft.compact(self.log.base());
-        }
-    }
-
-    /// Handles a peer's request for a snapshot part. If that snapshot no longer exists, sends the
-    /// first part of the newest one.
-    pub(crate) fn on_snapshot_request(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        (last_included, delta, offset): (EntryId, u32, u64),
-    ) {
-        if self.history.restored == Some(self.snapshots.last_included()) {
-            // The peer repeats its request, and then receives a snapshot that names the history.
-            return self.take_snapshot();
-        }
-
-        // A peer that repairs its files names the index that it needs, without a term.
-        let is_missing = self.snapshots.last_included().index < last_included.index;
-        if last_included.term == Term::ZERO
-            && is_missing
-            && last_included.index <= self.applied.index
-        {
-            self.take_snapshot();
-        }
-
-        let snapshots = &mut self.snapshots;
-        let mut older = snapshots.held.iter_mut().chain(&mut snapshots.older);
-        let requested = older.find(|kept| kept.checkpoint.last_included() == last_included);
-        let (kept, (delta, offset)) = match requested {
-            Some(older) => (older, (delta, offset)),
-            None => {
-                let Some(newest) = &mut snapshots.newest else { return };
-                let is_same = newest.checkpoint.last_included() == last_included;
-                (newest, if is_same { (delta, offset) } else { (0, 0) })
-            }
-        };
-        let has_damaged_values = kept.checkpoint.has_damaged_values(delta);
-        if has_damaged_values || snapshots.verification.is_damaged(&kept.checkpoint) {
-            return self.send(from, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
-        }
-
-        kept.requested_at = Some(now);
-        let Some(file) = kept.checkpoint.numbered_file(delta).cloned() else { return };
-        let last_included = kept.checkpoint.last_included();
-        let file_bytes = file.file_bytes();
-
-        let mut waiting = 0;
-        for job in &snapshots.jobs {
-            if let SnapshotJob::Read { to, chunk, .. } = job
-                && *to == from
-            {
-                waiting += 1;
-                if (chunk.last_included, chunk.delta, chunk.offset)
-                    == (last_included, delta, offset)
-                {
-                    return;
-                }
-            }
-        }
-
-        if waiting < WINDOW_MAX && offset < file_bytes {
-            let chunk =
-                SnapshotChunk { last_included, delta, file_bytes, offset, bytes: Bytes::new() };
-            let bytes_max = snapshots.policy.part_bytes;
-            snapshots.jobs.push_back(SnapshotJob::Read { file, to: from, chunk, bytes_max });
         }
     }
 }

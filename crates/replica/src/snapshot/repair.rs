@@ -5,7 +5,7 @@
 //! 3. If the file remains, the replica fetches a peer's files for the same revisions, as *spares*.
 //! 4. The state machine takes the lost values from them in another checkpoint.
 //!
-//! Steps 3 and 4 repeat with each peer in turn.
+//! Steps 3 and 4 repeat with each peer in turn, and ever more rarely if no peer has the values.
 //!
 //! **Invariant.** A spare never enters the directory. The state machine copies only the values that
 //! it has verified, so a wrong or outdated spare costs one more attempt and nothing else.
@@ -26,6 +26,9 @@ use crate::state_machine::RawStateMachine;
 /// The number of searches for new damage in one election timeout. Each one visits all files.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
+/// The largest exponent of the pause after useless spares. That pause is 1,024 election timeouts.
+const PAUSE_EXPONENT_MAX: usize = 10;
+
 /// The progress of the repairs.
 #[derive(Debug)]
 pub(crate) struct ValueRepair<D: Disk> {
@@ -36,6 +39,8 @@ pub(crate) struct ValueRepair<D: Disk> {
     damaged_files: usize,
     /// The number of past fetches. It selects the peer and the file of the next one.
     fetches: usize,
+    /// The number of fetches that have brought spares since the damage last changed.
+    useless_fetches: usize,
     /// True if a checkpoint must follow, even without a new entry.
     pub(crate) needs_checkpoint: bool,
     /// The fetched files, until the state machine receives them.
@@ -49,6 +54,7 @@ impl<D: Disk> ValueRepair<D> {
             fetch_retry: Retry::new(election_timeout),
             damaged_files: 0,
             fetches: 0,
+            useless_fetches: 0,
             needs_checkpoint: false,
             spares: Vec::new(),
         }
@@ -82,13 +88,22 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     /// Handles the end of a fetch for a repair.
-    pub(crate) fn on_spares(&mut self, spares: ValueFiles<D>) {
+    pub(crate) fn on_spares(&mut self, now: Instant, spares: ValueFiles<D>) {
         self.snapshots.fetch = None;
         self.snapshots.begun = None;
-
-        self.snapshots.repair.spares = spares;
-        self.snapshots.repair.needs_checkpoint = true;
         self.snapshots.needs_adoption = true;
+
+        let repair = &mut self.snapshots.repair;
+        repair.spares = spares;
+        repair.needs_checkpoint = true;
+
+        // A value that all members have lost must not keep whole files on the network. The pause
+        // doubles once each file was tried with each peer.
+        let round = self.raft.peers().count() * repair.damaged_files;
+        let exponent = (repair.useless_fetches / round.max(1)).min(PAUSE_EXPONENT_MAX);
+        repair.useless_fetches += 1;
+        repair.fetch_retry = Retry::new(self.election_timeout * (1 << exponent));
+        repair.fetch_retry.start(now);
     }
 
     fn report_damage(&mut self, damaged: &[Arc<StoredValueFile<D>>]) {
@@ -103,7 +118,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         if damaged.len() < repair.damaged_files {
             self.effects.notices.push(Notice::ValuesRepaired { remaining: damaged.len() });
+        }
+        if damaged.len() != repair.damaged_files {
             repair.fetch_retry = Retry::new(self.election_timeout);
+            repair.useless_fetches = 0;
         }
         repair.damaged_files = damaged.len();
     }

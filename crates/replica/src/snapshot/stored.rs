@@ -10,7 +10,6 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use lz4_flex::frame::FrameDecoder;
-use quorate_codec::ValueFileBody;
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDamage, SnapshotError, SnapshotFile, prune, prune_deltas,
     snapshots,
@@ -125,13 +124,11 @@ impl<D: Disk> StoredCheckpoint<D> {
         self.listed_files().nth(usize::try_from(number).ok()?)?
     }
 
-    /// Returns whether the listed file with this number is a value file with known damage.
-    pub(crate) fn has_damaged_values(&self, number: u32) -> bool {
+    /// Returns the listed file with this number, if it is a value file.
+    pub(crate) fn numbered_values(&self, number: u32) -> Option<&StoredValueFile<D>> {
         let first_number = 1 + self.chains.0.len();
-        let position = usize::try_from(number).ok().and_then(|it| it.checked_sub(first_number));
-        position
-            .and_then(|position| self.values.get(position))
-            .is_some_and(|file| file.is_damaged())
+        let position = usize::try_from(number).ok()?.checked_sub(first_number)?;
+        self.values.get(position).map(Arc::as_ref)
     }
 
     pub(crate) fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {

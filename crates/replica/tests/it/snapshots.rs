@@ -124,7 +124,8 @@ impl Member {
         let from = NodeId::new(2);
         let to = NodeId::new(1);
         let term = self.replica.raft().term();
-        let body = Body::SnapshotRequest { delta: 0, last_included, offset: 0 };
+        let body =
+            Body::SnapshotRequest { delta: 0, last_included, offset: 0, accepts_damage: false };
         self.replica
             .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         let parts = self.settle();

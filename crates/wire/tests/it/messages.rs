@@ -90,7 +90,7 @@ impl Random {
 }
 
 /// The number of message kinds.
-pub(crate) const KINDS: usize = 24;
+pub(crate) const KINDS: usize = 25;
 
 /// Returns the kind of a message, numbered from 0. A new kind also needs a case in [`sample`].
 pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
@@ -116,12 +116,13 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
             Message::InstallSnapshot { .. } => Some(16),
             Message::Commit { .. } => Some(22),
         },
-        Body::SnapshotRequest { .. } => Some(17),
+        Body::SnapshotRequest { accepts_damage: false, .. } => Some(17),
         Body::SnapshotChunk(_) => Some(18),
         Body::Digest { .. } => Some(19),
         Body::ProposalsRejected { reason: RejectReason::Overloaded } => Some(20),
         Body::Lag { .. } => Some(21),
         Body::Received { .. } => Some(23),
+        Body::SnapshotRequest { accepts_damage: true, .. } => Some(24),
     }
 }
 
@@ -182,10 +183,11 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         14 => Body::Raft(Message::HigherTerm),
         15 => Body::Raft(Message::TimeoutNow),
         16 => Body::Raft(Message::InstallSnapshot { last: random.entry() }),
-        17 => Body::SnapshotRequest {
+        17 | 24 => Body::SnapshotRequest {
             last_included: random.entry(),
             delta: random.byte().into(),
             offset: random.number(),
+            accepts_damage: kind == 24,
         },
         18 => {
             let length = random.below(body_bytes_max + 1);

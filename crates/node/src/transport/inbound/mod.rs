@@ -370,7 +370,12 @@ mod tests {
         transport.admit([(ME, Vec::new())].into());
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
 
-        let body = Body::SnapshotRequest { last_included: EntryId::ZERO, delta: 0, offset: 0 };
+        let body = Body::SnapshotRequest {
+            last_included: EntryId::ZERO,
+            delta: 0,
+            offset: 0,
+            accepts_damage: false,
+        };
         let message =
             PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
         let Outgoing::Forward(download) = encode(message) else { panic!("a follower sends it") };

@@ -1,5 +1,7 @@
 //! Damaged value files, with and without a peer that has an intact copy.
 
+use std::time::Duration;
+
 use quorate_client::{
     CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, Txn,
 };
@@ -50,6 +52,36 @@ async fn members_with_damage_in_different_files_heal_each_other() {
             .metrics_where("no damage", |page| page.value("quorate_value_files_damaged") == 0.0)
             .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_have_lost_different_values_of_the_same_file_heal_each_other() {
+    let (cluster, _) = start_filled(3).await;
+
+    for (number, member) in (0..).step_by(2).zip(&cluster.members) {
+        rot_value(member, number);
+        assert_eq!(get(member, number).await.unwrap_err().code(), Code::Unavailable);
+    }
+
+    for (number, member) in (0..).step_by(2).zip(&cluster.members) {
+        wait_for("a repair", async || get(member, number).await.ok()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_that_all_members_have_lost_is_fetched_ever_more_rarely() {
+    let (cluster, _) = start_filled(2).await;
+    for member in &cluster.members {
+        rot_value(member, 1);
+        get(member, 1).await.unwrap_err();
+    }
+
+    // Each fetch is followed by a checkpoint.
+    let member = &cluster.members[0];
+    let checkpoints = async || member.metrics().await.value("quorate_snapshots_taken_total");
+    let before = checkpoints().await;
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    assert!((3.0..16.0).contains(&(checkpoints().await - before)));
 }
 
 #[tokio::test(start_paused = true)]

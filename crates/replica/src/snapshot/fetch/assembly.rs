@@ -144,10 +144,12 @@ impl<D: Disk> Assembly<D> {
     ) -> Result<Fetched<D>, SnapshotError> {
         let id = download.id();
         let file = if self.repair.is_some() {
-            // With its final name, a spare might replace an intact file of this member.
-            let checked = download.check(self.identity);
+            // A spare may be damaged too, and still have the lost values.
+            let opened = download.open(self.identity);
+
+            // With its final name, it might replace an intact file of this member.
             download.discard()?;
-            checked?
+            opened?
         } else {
             download.finish(self.identity)?
         };

@@ -213,8 +213,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         fetch.retry.start(now);
         let to = fetch.from;
+        let accepts_damage = fetch.is_repair();
         for offset in offsets {
-            self.send(to, Body::SnapshotRequest { last_included, delta, offset });
+            self.send(to, Body::SnapshotRequest { last_included, delta, offset, accepts_damage });
         }
     }
 
@@ -429,7 +430,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn on_received(&mut self, now: Instant, fetched: Result<Fetched<D>, SnapshotError>) {
         match fetched {
             Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
-            Ok(Fetched::Spares(Spares(files))) => self.on_spares(files),
+            Ok(Fetched::Spares(Spares(files))) => self.on_spares(now, files),
             Ok(Fetched::Incomplete(assembly)) => {
                 let Some(fetch) = &mut self.snapshots.fetch else { return };
                 let (_, info) = assembly.missing().expect("a delta is missing");

@@ -319,7 +319,12 @@ fn a_snapshot_waits_while_a_peer_fetches_the_one_that_it_would_remove() {
         let points = [member.checkpoint("a"), member.checkpoint("b")];
         member.receive(
             3,
-            Body::SnapshotRequest { last_included: choose(points), delta: 0, offset: 0 },
+            Body::SnapshotRequest {
+                last_included: choose(points),
+                delta: 0,
+                offset: 0,
+                accepts_damage: false,
+            },
         );
         member.commit(&large());
         member.time_until(|member| member.replica.last_included() != points[1])

@@ -33,7 +33,7 @@ fn with_checkpoints(count: usize) -> Member {
 }
 
 fn request((last_included, delta, offset): Part) -> Body {
-    Body::SnapshotRequest { last_included, delta, offset }
+    Body::SnapshotRequest { last_included, delta, offset, accepts_damage: false }
 }
 
 impl Member {
@@ -43,7 +43,9 @@ impl Member {
 
     fn part_requests(&mut self) -> Vec<(u64, Part)> {
         self.sent(|body| {
-            let Body::SnapshotRequest { last_included, delta, offset } = body else { return None };
+            let Body::SnapshotRequest { last_included, delta, offset, .. } = body else {
+                return None;
+            };
             Some((last_included, delta, offset))
         })
     }
