@@ -32,6 +32,9 @@ const REJECTIONS: [&str; 3] = [NO_SPACE, "etcdserver: too many requests", "etcds
 /// The size of a request that only fills the Raft log.
 const PADDING_BYTES: usize = 1 << 20;
 
+/// The least lengths of values. The last two are large, so members move them into value files.
+const VALUE_WIDTHS: [usize; 5] = [0, 100, 200, 600, 2000];
+
 /// The password of `root` in a cluster with users, and the metadata for both.
 pub(crate) const ROOT_PASSWORD: &str = "password";
 const ROOT_CREDENTIALS: &str = "Basic cm9vdDpwYXNzd29yZA==";
@@ -221,9 +224,9 @@ pub(super) fn key_bytes(key: Key) -> Bytes {
     format!("{key:05}").into()
 }
 
-/// Encodes a value with up to 400 leading zeros, so that records have different sizes.
+/// Encodes a value with leading zeros, so that records have different sizes.
 fn value_bytes(value: Value) -> Bytes {
-    let width = usize::from(value.to_le_bytes()[0] % 5) * 100;
+    let width = VALUE_WIDTHS[usize::from(value.to_le_bytes()[0]) % VALUE_WIDTHS.len()];
     format!("{value:0width$}").into()
 }
 
