@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{Cluster, Outcome, print_line, put};
+use super::{Cluster, Outcome, VALUE_BYTES, noise, print_line, put};
 
 /// A prime above any number of keys. Its multiples therefore visit each key exactly once.
 const SCATTERED_STRIDE: u64 = 2_654_435_761;
@@ -23,11 +23,12 @@ pub(crate) struct Fill {
     stride: u64,
     txn_keys: usize,
     clients: usize,
+    value_bytes: usize,
 }
 
 impl Fill {
     pub(crate) fn ascending(keys: u64) -> Self {
-        Self { keys, stride: 1, txn_keys: 100, clients: 8 }
+        Self { keys, stride: 1, txn_keys: 100, clients: 8, value_bytes: VALUE_BYTES }
     }
 
     pub(crate) fn scattered(keys: u64) -> Self {
@@ -38,13 +39,18 @@ impl Fill {
         Self { txn_keys: 1, clients: 512, ..self }
     }
 
+    pub(crate) fn with_value_bytes(self, value_bytes: usize) -> Self {
+        Self { value_bytes, ..self }
+    }
+
     /// Sends the transactions through these members.
     pub(crate) async fn run(self, cluster: &Cluster, through: &[usize]) -> Outcome<()> {
-        let Self { keys, stride, txn_keys, clients } = self;
+        let Self { keys, stride, txn_keys, clients, value_bytes } = self;
         let channels: Outcome<Vec<_>> =
             through.iter().map(|member| cluster.lazy(*member)).collect();
-        let operation = move |position| RequestOp {
-            request: Some(Request::RequestPut(put(position * stride % keys))),
+        let operation = move |position| {
+            let put = PutRequest { value: noise(value_bytes), ..put(position * stride % keys) };
+            RequestOp { request: Some(Request::RequestPut(put)) }
         };
         let mut loaders = JoinSet::new();
         for (part, channel) in channels?.into_iter().cycle().take(clients).enumerate() {

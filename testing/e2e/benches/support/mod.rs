@@ -292,6 +292,24 @@ impl Cluster {
         Ok(self.process_field("status", "VmRSS:")?.into_iter().fold(0, u64::max) * 1024)
     }
 
+    /// Returns the most memory of any member that the kernel cannot reclaim, in bytes.
+    pub(crate) fn anonymous_memory(&self) -> Outcome<u64> {
+        Ok(self.process_field("status", "RssAnon:")?.into_iter().fold(0, u64::max) * 1024)
+    }
+
+    /// Returns how often the current threads of each member have slept.
+    pub(crate) fn wake_ups(&self) -> Outcome<Vec<f64>> {
+        let of_member = |member: &Process| {
+            let threads = procfs::process::Process::new(member.id().try_into()?)?.tasks()?;
+
+            // A thread may have ended.
+            let statuses = threads.filter_map(|thread| thread.ok()?.status().ok());
+            let counts = statuses.filter_map(|status| status.voluntary_ctxt_switches);
+            Ok(counts.sum::<u64>() as f64)
+        };
+        self.processes().map(of_member).collect()
+    }
+
     /// Returns the largest resident set size of any member since its start, in bytes.
     pub(crate) fn memory_peak(&self) -> Outcome<u64> {
         Ok(self.process_field("status", "VmHWM:")?.into_iter().fold(0, u64::max) * 1024)
