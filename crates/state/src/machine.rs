@@ -71,6 +71,8 @@ pub struct Changes {
     pub pause: bool,
     /// True if the knowledge of the continuous backup may have changed.
     pub backups: bool,
+    /// True if a lease may have been granted, whose timer must start.
+    pub grant: bool,
 }
 
 /// The state on which operations act. A session runs an operation, so the sessions are separate.
@@ -387,7 +389,8 @@ impl ServerState {
         data.awaits_bump = loaded.awaits_bump;
 
         // Any part may have changed. A pause is not a part of the state, so none is reported.
-        data.changes = Changes { auth: true, alarms: true, pause: false, backups: true };
+        data.changes =
+            Changes { auth: true, alarms: true, pause: false, backups: true, grant: true };
 
         self.sessions = sessions;
         self.times = loaded.times;
@@ -469,6 +472,8 @@ impl Data {
             self.has_failed = execution.is_saved || !is_incomplete;
             return Err(UNREADABLE);
         }
+
+        self.changes.grant |= matches!(reply, Ok(Response::LeaseGrant(_) | Response::LeasedTxn(_)));
 
         // Each user's leases without keys are limited, so the store must know their user.
         if let Ok(Response::LeaseGrant(granted)) = &reply

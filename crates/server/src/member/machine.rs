@@ -33,6 +33,8 @@ pub(crate) struct MeasuredState {
     pub(crate) backups: watch::Sender<Backups>,
     /// The signal that follows each batch while a watch stream is open.
     pub(crate) applied: Arc<Notify>,
+    /// The signal that the lease timers may have new work.
+    pub(crate) timers_changed: Arc<Notify>,
     /// True while compacted versions are being freed.
     pub(crate) is_freeing: watch::Sender<bool>,
     pub(crate) compaction: CompactionTimer,
@@ -46,6 +48,7 @@ impl MeasuredState {
             auth_changes: watch::Sender::default(),
             backups: watch::Sender::default(),
             applied: Arc::default(),
+            timers_changed: Arc::default(),
             is_freeing: watch::Sender::default(),
             compaction: CompactionTimer::default(),
         }
@@ -53,12 +56,15 @@ impl MeasuredState {
 
     /// Publishes the parts of the state that have changed since the last call.
     fn signal_changes(&mut self) {
-        let Changes { auth, alarms, pause, backups } = self.state.take_changes();
+        let Changes { auth, alarms, pause, backups, grant } = self.state.take_changes();
         if auth {
             self.auth_changes.send_replace(());
         }
         if backups {
             self.backups.send_replace(self.state.backups().clone());
+        }
+        if grant {
+            self.timers_changed.notify_one();
         }
         if pause {
             self.quota.pause();

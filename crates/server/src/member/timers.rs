@@ -3,17 +3,18 @@
 //! A member collects its clients' queries into batches. A follower sends each batch to the leader,
 //! which confirms its leadership once per batch. No renewal writes to the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_node::{Leadership, RawNode};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
-use quorate_state::tasks::TimerRound;
+use quorate_state::tasks::{TimerRound, next_idle_check};
 use quorate_store::Lessor;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::common::Error;
 use crate::member::machine::MeasuredState;
@@ -37,6 +38,8 @@ pub(crate) struct LeaseTimers {
     queue: mpsc::Sender<Waiting>,
     node: RawNode<MeasuredState>,
     pub(crate) lessor: Lessor,
+    /// The signal that the timers may have new work.
+    pub(crate) changed: Arc<Notify>,
     epoch: Instant,
 }
 
@@ -45,10 +48,11 @@ impl LeaseTimers {
     pub(crate) fn start(
         node: RawNode<MeasuredState>,
         lessor: Lessor,
+        changed: Arc<Notify>,
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let (queue, queued) = mpsc::channel(BATCH_QUERIES);
-        let timers = Self { queue, node, lessor, epoch: Instant::now() };
+        let timers = Self { queue, node, lessor, changed, epoch: Instant::now() };
         tasks.spawn(timers.clone().serve_clients(queued));
         timers
     }
@@ -56,6 +60,11 @@ impl LeaseTimers {
     /// Reads the clock of the timers.
     pub(crate) fn now(&self) -> Duration {
         self.epoch.elapsed()
+    }
+
+    /// Waits at most a second, until the member does its periodic work.
+    pub(crate) async fn until_idle_check(&self) {
+        sleep_until(self.epoch + next_idle_check(self.now())).await;
     }
 
     /// Answers the encoded queries of a follower.
@@ -131,7 +140,13 @@ impl LeaseTimers {
         self.node.linearize().await.ok()?;
 
         // The term is read again, because a follower can complete a read too.
-        round.finish(&self.lessor, self.leader_term(), || self.now())
+        let states = round.finish(&self.lessor, self.leader_term(), || self.now())?;
+
+        // Such a renewal waits until the leader has reset the lease's checkpoint.
+        if states.iter().any(|state| state.is_expiring) {
+            self.changed.notify_one();
+        }
+        Some(states)
     }
 
     /// Returns the current term, if this member is its leader.

@@ -64,6 +64,7 @@ pub(super) async fn start_member(
     let compaction_metrics = machine.compaction.metrics.clone();
     let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
     let applied = machine.applied.clone();
+    let timers_changed = machine.timers_changed.clone();
 
     let node_config = node_config(config, data.names.clone(), memory, host.release).await?;
     let id = node_config.member.value();
@@ -79,7 +80,7 @@ pub(super) async fn start_member(
     let security = Security::new(config.client_tls.as_ref(), config.peer_tls.as_ref(), exposures);
 
     tasks.spawn(watches::dispatch(data.reader.clone(), applied));
-    let lease_timers = LeaseTimers::start(node.clone(), lessor, tasks);
+    let lease_timers = LeaseTimers::start(node.clone(), lessor, timers_changed, tasks);
 
     let member = Arc::new(LocalMember {
         identity: MemberIdentity { cluster: node.cluster(), id, name: config.name.clone() },

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::Publish;
 use quorate_state::Entry;
-use quorate_state::tasks::Resource;
 use tokio::time::sleep;
 
 use super::first_start::{self, FirstStart};
@@ -14,6 +13,7 @@ use crate::Password;
 use crate::common::Error;
 use crate::member::auth::login;
 use crate::member::{Call, LocalMember};
+use crate::tasks::capacity;
 
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,12 +28,8 @@ pub(super) async fn run(
     let Ok(()) = open_to_clients(&member, root_password, first_start).await else { return };
 
     // The cluster version is known now, so the first entry can have both quotas.
-    member.data.own_attributes.send_modify(|own| {
-        let quota = &member.data.quota;
-        let disk_quota = quota.has_value_files().then(|| quota.limit_of(Resource::Disk));
-        own.quota = Some(quota.limit_of(Resource::Memory));
-        own.disk_quota = own.disk_quota.or(disk_quota);
-    });
+    let earlier_disk_quota = member.data.own_attributes.borrow().disk_quota;
+    capacity::update_own_quotas(&member, earlier_disk_quota);
 
     let mut changes = member.data.own_attributes.subscribe();
     let Ok(()) = publish(&member).await else { return };

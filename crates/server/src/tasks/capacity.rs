@@ -7,21 +7,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytesize::ByteSize;
 use quorate_state::tasks::Resource;
 use quorate_store::LostValue;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use super::quota::voter_quotas;
 use crate::limits::volume::{directory_bytes, quota_for, quota_of_majority};
 use crate::member::LocalMember;
 use crate::member::quota::{Capacity, RESOURCES};
 
-/// The time between two measurements. The member's own writes do not change their results.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// The seconds between two measurements. The member's own writes do not change their results.
+const INTERVAL_SECONDS: u32 = 2;
 
 /// The divisor of a published quota that yields the change which is worth a new entry.
 const CHANGE_DIVISOR: u64 = 16;
@@ -53,7 +51,7 @@ pub(crate) async fn run(
         let Ok(members) = member.node.members().await else { return };
 
         follow_capacity(&member, measurement.capacity);
-        update_disk_quota(&member, measurement.free_quota);
+        update_own_quotas(&member, measurement.free_quota);
 
         for resource in RESOURCES {
             let quotas = voter_quotas(&member, &members, resource);
@@ -63,7 +61,9 @@ pub(crate) async fn run(
         update_ceiling(&member, voters);
 
         report_losses(&member, &mut reported_losses);
-        sleep(INTERVAL).await;
+        for _ in 0..INTERVAL_SECONDS {
+            member.lease_timers.until_idle_check().await;
+        }
     }
 }
 
@@ -107,8 +107,9 @@ fn follow_capacity(member: &LocalMember, capacity: Capacity) {
     member.data.reader.set_value_limits(memory.value_limits(volume));
 }
 
-/// Updates the quotas that this member wants its cluster to know.
-fn update_disk_quota(member: &LocalMember, free_quota: Option<u64>) {
+/// Updates the quotas that this member wants its cluster to know. `free_quota` further limits the
+/// quota of stored data.
+pub(crate) fn update_own_quotas(member: &LocalMember, free_quota: Option<u64>) {
     let quota = &member.data.quota;
     let memory_quota = Some(quota.limit_of(Resource::Memory));
     let disk_quota = quota.limit_of(Resource::Disk).min(free_quota.unwrap_or(u64::MAX));

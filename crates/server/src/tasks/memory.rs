@@ -18,9 +18,6 @@ use crate::member::parts::LocalData;
 /// The time between two measurements.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time between two measurements while neither the state nor the resident memory changes.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The change of the resident memory between two samples that even an idle member may have.
 const IDLE_CHANGE_BYTES: u64 = 1 << 20;
 
@@ -34,7 +31,7 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
     let mut check = MemoryCheck::new(member.data.quota.capacity().memory.limit());
     let mut warn_at = start;
     let mut pace = Pace::default();
-    let mut interval = SAMPLE_INTERVAL;
+    let mut is_idle = false;
 
     // The defragmentation runs beside the measurements, which must continue meanwhile.
     let mut defragmentation = pin!(Fuse::terminated());
@@ -42,7 +39,8 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
 
     loop {
         tokio::select! {
-            () = sleep(interval) => {}
+            () = sleep(SAMPLE_INTERVAL), if !is_idle => {}
+            () = member.lease_timers.until_idle_check(), if is_idle => {}
             () = &mut defragmentation => {
                 check.on_defragmented(start.elapsed());
                 is_running = false;
@@ -56,7 +54,7 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
         let memory = member.data.quota.capacity().memory;
         check.set_limit(memory.limit());
         check.on_sample(start.elapsed(), sample);
-        interval = pace.next_interval(&check, sample);
+        is_idle = pace.is_idle(&check, sample);
 
         if check.is_defragmenting() && !is_running {
             is_running = true;
@@ -77,12 +75,11 @@ struct Pace {
 }
 
 impl Pace {
-    fn next_interval(&mut self, check: &MemoryCheck, sample: MemorySample) -> Duration {
+    fn is_idle(&mut self, check: &MemoryCheck, sample: MemorySample) -> bool {
         let last = std::mem::replace(&mut self.last, sample);
         let has_moved = IDLE_CHANGE_BYTES < last.resident.abs_diff(sample.resident);
 
-        let is_idle = check.is_calm() && last.used == sample.used && !has_moved;
-        if is_idle { IDLE_INTERVAL } else { SAMPLE_INTERVAL }
+        check.is_calm() && last.used == sample.used && !has_moved
     }
 }
 

@@ -14,9 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::member::LocalMember;
 
-/// The time between two samples of the revision.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The number of samples of the revision at which every second one is dropped.
 const SAMPLES_MAX: usize = 8192;
 
@@ -171,7 +168,7 @@ async fn report_retention(member: &LocalMember) {
     let mut warn_at = Instant::now();
 
     loop {
-        sleep(SAMPLE_INTERVAL).await;
+        member.lease_timers.until_idle_check().await;
 
         let store = member.data.reader.status();
         let now = Instant::now();

@@ -22,9 +22,10 @@ use crate::member::LocalMember;
 pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<AutoCompaction>) {
     let member = &*member;
 
-    // Nothing notifies this signal. Its tasks wake up only at a deadline or with a new leadership.
+    let expiry = run(member, LeaseExpiry::default(), &member.lease_timers.changed);
+
+    // Nothing notifies this signal. Its task wakes up only at a deadline or with a new leadership.
     let no_signal = &Notify::new();
-    let expiry = run(member, LeaseExpiry::default(), no_signal);
     let compaction = async {
         let Some(mode) = compaction_mode else { return };
         run(member, Compaction::new(mode), no_signal).await;

@@ -6,13 +6,14 @@ use std::time::Duration;
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_store::Lessor;
 
-use super::{Context, Event, Step, Task};
+use super::{Context, Event, Step, Task, next_idle_check};
 use crate::Operation;
 
-/// The interval at which the leader checks the timers. A lease ends about three intervals late.
+/// The least time between two checks of the timers. A lease ends at most about three ticks late.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The task that proposes the expiry of leases while this member is the leader.
+/// The task that proposes the expiry of leases while this member is the leader. Its runner wakes it
+/// after a grant, and after an answer with `is_expiring`.
 #[derive(Debug, Default)]
 pub struct LeaseExpiry {
     /// The term of the leadership that the other fields belong to.
@@ -92,8 +93,11 @@ impl LeaseExpiry {
             return Step::AnswerRenewals;
         }
 
-        self.paused_until = clock() + TICK;
-        Step::Sleep(Some(self.paused_until))
+        // The idle checks find the changes that have no signal, such as a new cluster version.
+        let now = clock();
+        let deadline = lessor.deadline().unwrap_or(Duration::MAX).min(next_idle_check(now));
+        self.paused_until = now + TICK;
+        Step::Sleep(Some(deadline.max(self.paused_until)))
     }
 }
 
@@ -131,7 +135,7 @@ impl TimerRound {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::etcdserverpb::LeaseGrantRequest;
+    use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;
@@ -143,7 +147,7 @@ mod tests {
         member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 1 }));
 
         assert_eq!(member.step(&mut task, Event::Woken), Step::Linearize);
-        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(50));
+        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(1000));
         (member, task)
     }
 
@@ -176,7 +180,20 @@ mod tests {
         }
 
         assert!(member.state.store().reader().leases().is_empty());
-        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(1249));
+        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(2000));
+    }
+
+    #[test]
+    fn an_idle_leader_sleeps_until_a_grant_wakes_it_and_then_until_the_deadline() {
+        let (mut member, mut task) = leader_with_lease();
+        member.apply(Operation::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), sleep_until(2000));
+
+        member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 8, ttl: 1 }));
+        assert!(member.state.take_changes().grant);
+        assert_eq!(step_at(&mut member, &mut task, 1300, Event::Woken), sleep_until(2000));
+        assert_eq!(step_at(&mut member, &mut task, 2000, Event::Woken), sleep_until(2300));
+        assert_eq!(step_at(&mut member, &mut task, 2300, Event::Woken), Step::AnswerRenewals);
     }
 
     #[test]
@@ -186,7 +203,7 @@ mod tests {
         assert_eq!(member.step(&mut task, Event::RenewalsAnswered), sleep_until(1050));
 
         let round = begin_renewal(&member);
-        assert_eq!(step_at(&mut member, &mut task, 1050, Event::Woken), sleep_until(1100));
+        assert_eq!(step_at(&mut member, &mut task, 1050, Event::Woken), sleep_until(2000));
         assert_eq!(round.finish(&member.lessor(), Some(1), || member.now).unwrap()[0].ttl, 1);
     }
 
@@ -202,7 +219,7 @@ mod tests {
         assert_eq!(step_at(&mut member, &mut task, 400_000, Event::Woken), Step::AnswerRenewals);
         let Step::Propose(checkpoint) = member.step(&mut task, Event::Woken) else { panic!() };
         member.apply(checkpoint);
-        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(400_050));
+        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(401_000));
     }
 
     #[test]
@@ -213,7 +230,7 @@ mod tests {
         assert_eq!(member.step(&mut task, Event::Woken), Step::Linearize);
         assert_eq!(member.step(&mut task, Event::Failed), sleep_until(5050));
         assert_eq!(step_at(&mut member, &mut task, 5050, Event::Woken), Step::Linearize);
-        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(5100));
+        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(6000));
 
         member.leader_term = None;
         assert_eq!(member.step(&mut task, Event::Woken), Step::FreeTimers(3));

@@ -25,6 +25,13 @@ pub use self::redelivery::Redelivery;
 pub use self::ticker::Ticker;
 use crate::{Alarms, Operation};
 
+/// Returns the next whole second after `now`. An idle member does all its periodic work at these
+/// times, so that it wakes up only once for it.
+#[must_use]
+pub const fn next_idle_check(now: Duration) -> Duration {
+    Duration::from_secs(now.as_secs() + 1)
+}
+
 /// A background task of one member.
 pub trait Task {
     /// Handles the result of the previous step, and returns the next one. The first event is

@@ -23,14 +23,11 @@ use quorate_store::Status;
 
 use super::compaction::early_target;
 use super::reclaim::Reclaim;
-use super::{AutoCompaction, Context, Event, Step, Task};
+use super::{AutoCompaction, Context, Event, Step, Task, next_idle_check};
 use crate::{Operation, ServerState};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The time between two checks while the usage does not change, and no alarm is active.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time for which a member delays new data after it has applied [`Operation::PauseWrites`].
 /// Each check repeats that operation, so a pause ends by itself if its proposer fails.
@@ -466,7 +463,7 @@ impl QuotaCheck {
         let used = context.usage.used();
         let has_changed = std::mem::replace(&mut self.last_used, used) != used;
         let is_active = has_changed || self.is_check_due(context);
-        Step::Sleep(Some(now + if is_active { CHECK_INTERVAL } else { IDLE_INTERVAL }))
+        Step::Sleep(Some(if is_active { now + CHECK_INTERVAL } else { next_idle_check(now) }))
     }
 
     fn free_tombstones(&mut self, context: &Context<'_>, now: Duration) -> Option<Step> {

@@ -246,7 +246,7 @@ fn changes_are_reported_once_and_a_login_is_no_change() {
     }
     assert_eq!(
         restored(&state).take_changes(),
-        Changes { auth: true, alarms: true, backups: true, ..none }
+        Changes { auth: true, alarms: true, backups: true, grant: true, ..none }
     );
 }
 

@@ -115,6 +115,24 @@ impl Lessor {
         (is_due || !timers.expiring.is_empty() || !timers.checkpoints.is_empty()).then_some(now)
     }
 
+    /// Returns the time from which [`Self::tick`] has work, or `None` if it has none in sight. Only
+    /// a grant, or an answer with `is_expiring`, can bring that time forward.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        let Leases { table, timers, .. } = &self.shared.read().leases;
+        let timers = timers.as_ref()?;
+
+        let is_waiting = timers.expiring.is_empty() && timers.checkpoints.is_empty();
+        if !is_waiting || !timers.granted.is_empty() {
+            return Some(Duration::ZERO);
+        }
+
+        let renewed = timers.by_deadline.first().map(|(deadline, _)| *deadline);
+        let inherited = timers.next_inherited(table).map(|(ttl, _)| timers.start + seconds(ttl));
+        let round = self.has_checkpoints.then_some(timers.round_at);
+        [renewed, inherited, round].into_iter().flatten().min()
+    }
+
     /// Returns the next batch of leases that were due at `now`, or `None` after the last batch. The
     /// caller proposes the expiry unless it is empty, and calls again. A lease is included until it
     /// has ended, so a failed proposal needs no other retry.
@@ -254,8 +272,11 @@ impl Timers {
 
     /// Returns the next entry of [`LeaseTable::by_ttl`], if its common timer is due.
     fn inherited_due(&self, table: &LeaseTable, now: Duration) -> Option<(i64, i64)> {
-        let next = table.by_ttl.range((Excluded(self.inherited), Unbounded)).next();
-        next.copied().filter(|(ttl, _)| self.start + seconds(*ttl) <= now)
+        self.next_inherited(table).filter(|(ttl, _)| self.start + seconds(*ttl) <= now)
+    }
+
+    fn next_inherited(&self, table: &LeaseTable) -> Option<(i64, i64)> {
+        table.by_ttl.range((Excluded(self.inherited), Unbounded)).next().copied()
     }
 
     /// Marks due leases as expiring. Returns whether more may be due.

@@ -50,6 +50,8 @@ pub(crate) struct Server {
     last_timer: u64,
     /// The schedule of the topics at the last tick.
     schedule: Option<Schedule>,
+    /// The number of grants that have woken the tasks.
+    grants: u64,
 }
 
 /// The work that a member's tasks request from its replica, which starts it after the tick.
@@ -181,6 +183,12 @@ impl Server {
         is_rescheduled || !timers.is_empty()
     }
 
+    /// Returns whether a lease was granted since the last call.
+    fn observe_grants(&mut self) -> bool {
+        let grants = self.state().store.lease_status().granted;
+        std::mem::replace(&mut self.grants, grants) != grants
+    }
+
     fn begin_read(&mut self) -> usize {
         self.requests.read = true;
         self.reads.tickets.len()
@@ -242,7 +250,8 @@ struct Tasks<'a> {
 impl Tasks<'_> {
     /// Lets each background task take at most one step.
     fn run(&mut self) {
-        let is_woken = self.server.observe_topics();
+        let has_new_lease = self.server.observe_grants();
+        let is_woken = self.server.observe_topics() || has_new_lease;
 
         let mut runners = std::mem::take(&mut self.server.runners);
         for runner in &mut runners {
