@@ -220,7 +220,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
             Stage::End(trailers) => {
                 trailers.is_none() && self.call.outgoing.state.lock().unwritten == 0
             }
-            Stage::First | Stage::Later => {
+            // A gRPC error has no body, and Go's client requires its headers to end the stream.
+            Stage::First => self.body.is_end_stream(),
+            Stage::Later => {
                 self.rest.is_empty()
                     && self.body.is_end_stream()
                     && self.call.outgoing.state.lock().charge.is_none()

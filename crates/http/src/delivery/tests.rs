@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
-use http_body_util::StreamBody;
+use http_body_util::{Empty, StreamBody};
 use hyper::body::{Body, Frame};
 use quorate_net::RemoteAddress;
 
@@ -40,6 +40,18 @@ async fn charged(deliveries: &Arc<Deliveries>, count: usize) -> (Delivery, Piece
     let (delivery, body) = respond(deliveries, count).await;
     assert!(delivery.try_reserve(FLIGHT_BYTES));
     (delivery, body)
+}
+
+#[tokio::test]
+async fn an_empty_response_ends_with_its_headers_despite_a_charge() {
+    let connections = Connections::new(100, FIRST_CALL_MAX);
+    let slot = connections.open(RemoteAddress::Unix(1)).await;
+    let call = slot.connection().begin_call(Arc::default());
+
+    let deliveries = Deliveries::new(Budget::new(CAPACITY));
+    let delivery = Delivery::new(call.outgoing.clone(), deliveries, Owner::User(1));
+    assert!(delivery.try_reserve(FLIGHT_BYTES));
+    assert!(CallBody::new(Empty::<Bytes>::new(), call).is_end_stream());
 }
 
 fn poll(body: &mut Pieces) -> Poll<Option<Bytes>> {
