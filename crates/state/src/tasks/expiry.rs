@@ -135,7 +135,7 @@ impl TimerRound {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+    use quorate_proto::etcdserverpb::LeaseGrantRequest;
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;
@@ -186,10 +186,13 @@ mod tests {
     #[test]
     fn an_idle_leader_sleeps_until_a_grant_wakes_it_and_then_until_the_deadline() {
         let (mut member, mut task) = leader_with_lease();
-        member.apply(Operation::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
-        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), sleep_until(2000));
+        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::AnswerRenewals);
+        let Step::Propose(expiry) = member.step(&mut task, Event::Woken) else { panic!() };
+        member.apply(expiry);
+        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(2000));
 
-        member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 8, ttl: 1 }));
+        member.state.take_changes();
+        member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 6, ttl: 1 }));
         assert!(member.state.take_changes().grant);
         assert_eq!(step_at(&mut member, &mut task, 1300, Event::Woken), sleep_until(2000));
         assert_eq!(step_at(&mut member, &mut task, 2000, Event::Woken), sleep_until(2300));
