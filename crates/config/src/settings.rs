@@ -189,7 +189,7 @@ pub struct Settings {
 
     /// Size of the stored data above which writes are rejected; a negative number disables the
     /// quota. The keys must also fit into half of the memory, or of QUORATE_MEMORY_LIMIT
-    /// [default: about 60 % of the volume]
+    /// [default: up to 60 % of the volume, less of a small one]
     #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES",
           value_parser = units::parse_quota)]
     pub quota_backend_bytes: Option<i64>,

@@ -10,10 +10,12 @@ use crate::output::note;
 pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
 
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
-pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space on it, because \
-    deleting keys does not help; if the quota is exceeded, delete keys and run 'quorate compact', \
-    or add memory or disk space, or raise --quota-backend-bytes; 'quorate status' shows what is \
-    short, and 'quorate du' shows the keys and topics that use the quota";
+pub(super) const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorate \
+    compact --all', or add memory or disk space; if other files have filled a member's disk, \
+    remove them; 'quorate doctor' shows what is short, and 'quorate du' shows the keys and topics \
+    that use the quota";
+
+pub(super) const LOST_VALUES_HINT: &str = "see 'Lost values' in docs/operating/operations.md";
 
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
@@ -137,6 +139,9 @@ fn hint(error: &Error) -> Option<&'static str> {
              or start a cluster with 'quorate dev'",
         ),
         Error::OutcomeUnknown { .. } => Some("read the data back before you retry"),
+        Error::NoAnswer { .. } if error.kind() == Some(ErrorKind::UnreadableValue) => {
+            Some(LOST_VALUES_HINT)
+        }
         Error::NoAnswer { .. } => Some(
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",

@@ -253,6 +253,7 @@ mod tests {
             "get k --consistency s -w json",
             "del a b --prev-kv",
             "compact 7 --physical",
+            "compact --all",
             "move-leader 8e9e05c52164694d",
             "member add n4 --peer-urls http://h:1,http://h:2 --learner",
             "member remove 8e9e05c52164694d",

@@ -132,7 +132,8 @@ pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
         }
     };
 
-    Some(format!("{progress}. A rollback is still possible."))
+    let warning = member.describe_future_shortage().unwrap_or_default();
+    Some(format!("{progress}. A rollback is still possible.{warning}"))
 }
 
 /// Changes the membership, and returns the members once the change is complete.

@@ -25,7 +25,10 @@ impl BackupError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Problem {
     #[error("cannot be read ({0}); check the path and its permissions")]
-    Read(#[from] io::Error),
+    Read(io::Error),
+    /// The temporary file for the large values has no space. The error has the remedy.
+    #[error("cannot be loaded, because {0}")]
+    NoSpace(io::Error),
     #[error("is not a backup; use a file from `snapshot save` of quorate or etcdctl")]
     NotABackup,
     /// The file is an etcd database without a final SHA-256.
@@ -51,6 +54,12 @@ pub(crate) enum Problem {
     Content(String),
 }
 
+impl From<io::Error> for Problem {
+    fn from(error: io::Error) -> Self {
+        if quorate_log::is_full(&error) { Self::NoSpace(error) } else { Self::Read(error) }
+    }
+}
+
 impl Problem {
     pub(super) fn content(what: impl ToString) -> Self {
         Self::Content(what.to_string())
@@ -59,7 +68,7 @@ impl Problem {
     /// Converts an error from the snapshot file format.
     pub(super) fn of_snapshot(error: SnapshotError) -> Self {
         match error {
-            SnapshotError::Io { error, .. } => Self::Read(error),
+            SnapshotError::Io { error, .. } => error.into(),
             SnapshotError::Damaged { offset, what, .. } => {
                 Self::Damaged { offset, what: what.to_string() }
             }
@@ -100,7 +109,7 @@ impl Problem {
     fn of_body(error: io::Error) -> Self {
         match error.downcast::<SnapshotError>() {
             Ok(error) => Self::of_snapshot(error),
-            Err(error) => Self::Read(error),
+            Err(error) => error.into(),
         }
     }
 }

@@ -13,11 +13,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
-use quorate_log::{Identity, Options, RealDisk};
+use bytesize::ByteSize;
+use quorate_log::{Identity, Options, RealDisk, is_full};
 use quorate_node::{Peer, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::{Checkpoint, Members, RawStateMachine, Version, bootstrap_checkpoint};
+use quorate_replica::{
+    Checkpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
+};
 use quorate_state::{Attributes, RELEASE_WITH_BUMP, REVISION_BUMP, ServerState};
 use quorate_store::{AdvanceError, Status};
 
@@ -67,7 +70,19 @@ pub enum RestoreError {
     /// The revision bump is invalid.
     #[error("--bump-revision: {0}")]
     Bump(#[from] AdvanceError),
-    /// The disk failed or is full.
+    /// The volume is too small.
+    #[error(
+        "{path} has no space for about {} of data; unless TMPDIR names another volume, a restore \
+         also needs a temporary copy of the large values there",
+        ByteSize(*bytes).display().si()
+    )]
+    NoSpace {
+        /// The data directory.
+        path: PathBuf,
+        /// The size of the keys and values.
+        bytes: u64,
+    },
+    /// The disk failed.
     #[error("{path} cannot be written ({error}); check the path, its permissions and the disk")]
     Write {
         /// The data directory.
@@ -143,6 +158,7 @@ pub(super) fn write_member(
         backup.store.advance(bump)?;
     }
     let status = backup.store.status();
+    let bytes = status.bytes.unsigned_abs() + backup.topics.usage();
 
     // Only a cluster that chooses its own revision needs to know the revisions of other archives.
     let awaits_bump = options.defers_bump(&backup);
@@ -171,8 +187,13 @@ pub(super) fn write_member(
         }
         Ok(())
     };
-    install_or_clean_up(data_dir, write_files)
-        .map_err(|error| RestoreError::Write { path: data_dir.clone(), error })?;
+    install_or_clean_up(data_dir, write_files).map_err(|error| {
+        let path = data_dir.clone();
+        if is_full(&error) {
+            return RestoreError::NoSpace { path, bytes };
+        }
+        RestoreError::Write { path, error }
+    })?;
 
     Ok(status)
 }
@@ -270,6 +291,9 @@ pub(super) fn bootstrap(
     members: Members,
     state: Checkpoint,
 ) -> io::Result<()> {
-    bootstrap_checkpoint(disk, identity, Options::default(), members, (POINT, state))
-        .map_err(io::Error::other)
+    match bootstrap_checkpoint(disk, identity, Options::default(), members, (POINT, state)) {
+        // The caller recognizes a full disk by the kind of this error.
+        Err(OpenError::Snapshots(error)) => Err(error),
+        result => result.map_err(io::Error::other),
+    }
 }

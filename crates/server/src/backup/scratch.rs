@@ -146,8 +146,8 @@ impl Temporary {
 
         let directory = self.directory.display();
         let text = format!(
-            "{directory} has no space for a temporary copy of the values; set TMPDIR to a larger \
-             volume"
+            "{directory} has no space for a temporary copy of the values, which needs about the \
+             size of the backup; free some space, or set TMPDIR to another volume"
         );
         io::Error::new(error.kind(), text)
     }

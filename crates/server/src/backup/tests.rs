@@ -204,6 +204,7 @@ fn every_damaged_byte_is_noticed() {
                 [at, sum].iter().any(|at| *offset <= u64::try_from(*at).unwrap())
             }
             Problem::Read(_)
+            | Problem::NoSpace(_)
             | Problem::NoChecksum
             | Problem::Unsupported(_)
             | Problem::Incompatible { .. }

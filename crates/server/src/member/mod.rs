@@ -13,7 +13,7 @@ pub(crate) mod parts;
 pub(crate) mod propose;
 pub(crate) mod quota;
 pub(crate) mod read;
-mod shortage;
+pub(crate) mod shortage;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 pub(crate) mod watches;

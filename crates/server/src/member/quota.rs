@@ -303,6 +303,11 @@ async fn confirm_full(call: &Call) -> Result<bool, Error> {
         if !must_wait(&call.member) {
             return Ok(false);
         }
+
+        // With a full disk, the log takes neither a compaction nor the alarm.
+        if call.member.node.status().rejects_writes {
+            return Ok(true);
+        }
         quota.write_waits.fetch_add(1, Ordering::Relaxed);
         sleep(WAIT_STEP).await;
     }

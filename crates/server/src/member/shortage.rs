@@ -2,30 +2,88 @@
 //!
 //! Every user may read them, so they name no key.
 
+use bytesize::ByteSize;
 use quorate_state::Cause;
+use quorate_state::tasks::Resource;
 
 use super::LocalMember;
+use crate::limits::volume::{Volume, quota_for};
+
+/// A problem among the `errors` of a status that does not stop the member from serving.
+///
+/// etcd defines that field as a list of texts, so each problem has a fixed beginning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The member has raised an alarm for its quota of memory.
+    Memory,
+    /// The member has raised an alarm for its quota of stored data.
+    Disk,
+    /// A damaged file has lost values, and no peer has replaced them yet.
+    LostValues,
+}
+
+impl Shortage {
+    /// Returns the problem that one of the `errors` of a status reports, if it is one of these.
+    #[must_use]
+    pub fn from_status_error(error: &str) -> Option<Self> {
+        let all = [Self::Memory, Self::Disk, Self::LostValues];
+        all.into_iter().find(|shortage| error.starts_with(shortage.prefix()))
+    }
+
+    const fn prefix(self) -> &'static str {
+        match self {
+            Self::Memory => "memory is short",
+            Self::Disk => "disk space is short",
+            Self::LostValues => "a damaged file has lost",
+        }
+    }
+}
 
 impl LocalMember {
     /// Names the resource that has caused this member's alarm. etcd's text of an alarm does not.
     pub(crate) fn describe_shortage(&self) -> Option<String> {
         match self.data.quota.alarms().of(self.identity.id)? {
             Cause::Quota(quota) => Some(format!(
-                "memory is short: the keys and the small values need more than {quota} bytes"
+                "{}: the keys and the small values need more than {quota} bytes",
+                Shortage::Memory.prefix()
             )),
             Cause::Disk(quota) => {
-                Some(format!("disk space is short: the stored data exceeds {quota} bytes"))
+                Some(format!("{}: the stored data exceeds {quota} bytes", Shortage::Disk.prefix()))
             }
             Cause::Operator => None,
         }
+    }
+
+    /// Warns if the stored data would exceed the quota that cluster version 0.3 introduces. The
+    /// text continues a paragraph.
+    pub(crate) fn describe_future_shortage(&self) -> Option<String> {
+        let quota = &self.data.quota;
+        if quota.has_value_files() {
+            return None;
+        }
+
+        let usage = quota.usage_of(Resource::Disk);
+        let live_bytes = usage.used().saturating_sub(usage.history);
+        let large_bytes = self.data.reader.status().large_live.bytes;
+        let memory_bytes = live_bytes.saturating_sub(large_bytes);
+        if live_bytes <= quota_for(quota.capacity().volume.bytes, memory_bytes) {
+            return None;
+        }
+
+        Some(format!(
+            " Afterwards, this member would reject new data, because its data needs a volume of \
+             {}; enlarge the volumes or delete data first.",
+            ByteSize(Volume::bytes_for(live_bytes, memory_bytes))
+        ))
     }
 
     /// Reports the values that this member's disk has lost, and that no peer has replaced yet.
     pub(crate) fn describe_lost_values(&self) -> Option<String> {
         let count = self.data.reader.lost_values().len();
         let noun = if count == 1 { "value" } else { "values" };
-        let text =
-            format!("a damaged file has lost {count} {noun}; the member's log names the keys");
+
+        let prefix = Shortage::LostValues.prefix();
+        let text = format!("{prefix} {count} {noun}; the member's log names the keys");
         (0 < count).then_some(text)
     }
 }

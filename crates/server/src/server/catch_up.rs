@@ -82,6 +82,8 @@ fn is_published(member: &LocalMember, attributes: &Publish) -> bool {
 
 /// Proposes the member's attributes until they are applied. Fails only if the member stops first.
 async fn publish(member: &LocalMember) -> Result<(), Error> {
+    let mut has_warned = false;
+
     loop {
         let attributes = member.data.own_attributes.borrow().clone();
         if is_published(member, &attributes) {
@@ -94,7 +96,12 @@ async fn publish(member: &LocalMember) -> Result<(), Error> {
         match member.node.propose(entry).await {
             Ok(_) => return Ok(()),
             Err(NodeError::Stopped) => return Err(Error::Stopped),
-            Err(error) => tracing::warn!(%error, "failed to publish this member's client URLs"),
+            Err(error) if !has_warned => {
+                tracing::warn!(%error, "cannot publish this member's URLs and quotas; will retry");
+                has_warned = true;
+            }
+            // A full disk may reject each attempt for hours.
+            Err(_) => {}
         }
 
         sleep(PUBLISH_RETRY_INTERVAL).await;

@@ -184,7 +184,7 @@ async fn report_retention(member: &LocalMember) {
             tracing::warn!(
                 retention_seconds,
                 "compacted the history early, because it fills the quota; to retain more, add \
-                 memory or disk space, or raise --quota-backend-bytes"
+                 memory or disk space, or raise --quota-backend-bytes if it is set"
             );
         }
     }

@@ -3,19 +3,20 @@
 //! **Invariant:** a check is reported as passed only if its data was read.
 
 use std::cmp::Reverse;
+use std::fmt;
 use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
 use quorate_client::message::{AlarmMember, Member, StatusResponse};
 use quorate_client::{Client, MemberListOptions};
-use quorate_server::{BackupProblem, CLOCK_TOLERANCE};
+use quorate_server::{BackupProblem, CLOCK_TOLERANCE, Shortage};
 use serde::Serialize;
 
 use super::status::{State, cause, describe, member_without_space, size, valid_endpoints};
-use super::topic_health::{TOPICS_HINT, TopicHealth, no_space_hint};
+use super::topic_health::{DISK_HINT, MEMORY_HINT, TOPICS_HINT, TopicHealth, no_space_hint};
 use crate::cli::Session;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, LOST_VALUES_HINT};
 use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
@@ -160,6 +161,7 @@ struct Observation {
     /// The reason why it cannot serve.
     unready: Option<String>,
     syncs: Option<Syncs>,
+    quotas: Option<Quotas>,
     backup: Option<Backup>,
     /// The seconds by which its clock is ahead of the cluster's time.
     clock_offset: Option<f64>,
@@ -196,6 +198,55 @@ impl Syncs {
         let fast = sample(metrics, &format!("{SYNCS}{FAST_BUCKET}"))?;
         let all = sample(metrics, &format!("{SYNCS}_count"))?;
         Some(Self { fast, all })
+    }
+}
+
+/// The two quotas of a member, as far as its host allows them.
+#[derive(Clone, Copy)]
+struct Quotas {
+    memory: Quota,
+    disk: Quota,
+}
+
+/// A quota and its usage, in bytes.
+#[derive(Clone, Copy)]
+struct Quota {
+    used: u64,
+    limit: u64,
+    /// The remedy if it is nearly used up.
+    hint: &'static str,
+}
+
+impl Quotas {
+    /// Reads both quotas from a page of metrics.
+    fn of(metrics: &str) -> Option<Self> {
+        let quota = |used: &str, limit: &str, hint| {
+            Some(Quota { used: sample(metrics, used)?, limit: sample(metrics, limit)?, hint })
+        };
+
+        let stored = "etcd_mvcc_db_total_size_in_bytes";
+        Some(Self {
+            memory: quota("quorate_memory_used_bytes", "quorate_memory_quota_bytes", MEMORY_HINT)?,
+            disk: quota(stored, "quorate_quota_effective_bytes", DISK_HINT)?,
+        })
+    }
+}
+
+impl Quota {
+    /// Returns the only quota of etcd, of release 0.2.0, or of a member without metrics.
+    fn of_status(status: &StatusResponse) -> Self {
+        let used = status.db_size.unsigned_abs();
+        Self { used, limit: status.db_size_quota.unsigned_abs(), hint: "delete data, or raise it" }
+    }
+
+    fn percent(self) -> u64 {
+        self.used.saturating_mul(100) / self.limit.max(1)
+    }
+}
+
+impl fmt::Display for Quota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} % of {}", self.percent(), size(self.limit))
     }
 }
 
@@ -256,6 +307,7 @@ async fn observe(client: &Client, mut member: Member) -> Observation {
         state,
         unready,
         syncs: Syncs::of(&metrics),
+        quotas: Quotas::of(&metrics),
         backup: Backup::of(&metrics),
         clock_offset: sample(&metrics, "quorate_clock_offset_seconds"),
         topics,
@@ -288,8 +340,10 @@ async fn fetch_state(client: &Client, member: &Member) -> Result<State, String> 
 
 /// Returns the reason why a responding member cannot serve, if there is one.
 async fn unready_reason(client: &Client, state: &State) -> Option<String> {
-    // An alarm concerns the whole cluster, and has its own finding.
-    if let Some(error) = state.status.errors.iter().find(|error| !is_alarm(error)) {
+    // A member serves despite an alarm or a shortage, and each has its own finding.
+    let is_other =
+        |error: &&String| !is_alarm(error) && Shortage::from_status_error(error).is_none();
+    if let Some(error) = state.status.errors.iter().find(is_other) {
         return Some(error.clone());
     }
 
@@ -329,6 +383,8 @@ fn examine(observations: &[Observation]) -> Vec<Finding> {
     if !states.is_empty() {
         for (check, text) in PASSED_TEXTS {
             if findings.iter().all(|finding| finding.check != check) {
+                let figures = describe_quotas(observations).filter(|_| check == Check::Quota);
+                let text = text.to_owned() + &figures.unwrap_or_default();
                 findings.push(Finding::new(check, Level::Ok, text));
             }
         }
@@ -461,7 +517,14 @@ fn check_member(observation: &Observation, states: &[&State]) -> Vec<Finding> {
 
     findings.extend(check_lag(name, &state.status, states));
     findings.extend(check_disk(name, observation.syncs));
-    findings.extend(check_quota(name, &state.status, observation.topics.as_ref()));
+    findings.extend(check_values(name, &state.status));
+
+    let quotas = match observation.quotas {
+        Some(Quotas { memory, disk }) => vec![memory, disk],
+        None => vec![Quota::of_status(&state.status)],
+    };
+    let topics = observation.topics.as_ref();
+    findings.extend(quotas.into_iter().find_map(|quota| check_quota(name, quota, topics)));
 
     for warning in &state.status.quorate_warnings {
         // Release 0.2.0 lacks that list, so its frozen text is the only sign during an upgrade.
@@ -502,26 +565,36 @@ fn check_disk(name: &str, syncs: Option<Syncs>) -> Option<Finding> {
     Some(Finding::warning(Check::Disk, text))
 }
 
-/// Warns if a member reports a quota, and has nearly used it up.
-fn check_quota(
-    name: &str,
-    status: &StatusResponse,
-    topics: Option<&TopicHealth>,
-) -> Option<Finding> {
-    let used = status.db_size.unsigned_abs();
-    let quota = status.db_size_quota.unsigned_abs();
-    if quota == 0 || used <= quota / 100 * QUOTA_PERCENT_MAX {
+/// Warns if a member has nearly used up a quota.
+fn check_quota(name: &str, quota: Quota, topics: Option<&TopicHealth>) -> Option<Finding> {
+    if quota.limit == 0 || quota.used <= quota.limit / 100 * QUOTA_PERCENT_MAX {
         return None;
     }
 
-    let used = size(used);
-    let quota = size(quota);
-    let text = if topics.is_some_and(|health| health.topics_fill_quota) {
-        format!("{name} uses {used} of its quota of {quota}; {TOPICS_HINT}.")
-    } else {
-        format!("{name} uses {used} of its quota of {quota}. Delete data, or raise it.")
-    };
+    let is_due_to_topics = topics.is_some_and(|health| health.topics_fill_quota);
+    let hint = if is_due_to_topics { TOPICS_HINT } else { quota.hint };
+    let text =
+        format!("{name} uses {} of its quota of {}; {hint}.", size(quota.used), size(quota.limit));
     Some(Finding::warning(Check::Quota, text))
+}
+
+/// Reports the values that a member has lost.
+fn check_values(name: &str, status: &StatusResponse) -> Option<Finding> {
+    let is_loss =
+        |error: &&String| Shortage::from_status_error(error) == Some(Shortage::LostValues);
+    let loss = status.errors.iter().find(is_loss)?;
+
+    let text = format!("{name} reports that {loss}. Check its disk, and {LOST_VALUES_HINT}.");
+    Some(Finding::new(Check::Disk, Level::Failure, text))
+}
+
+/// Describes both quotas of the member that is closest to one, if any member reports them.
+fn describe_quotas(observations: &[Observation]) -> Option<String> {
+    let reporters = observations.iter().filter_map(|seen| Some((&seen.member.name, seen.quotas?)));
+    let (name, Quotas { memory, disk }) =
+        reporters.max_by_key(|(_, quotas)| quotas.memory.percent().max(quotas.disk.percent()))?;
+
+    Some(format!(" {name} uses {disk} for stored data, and {memory} of memory."))
 }
 
 /// Reports the full topics, the dead letters and the old backlogs.
@@ -544,11 +617,11 @@ fn check_topics(topics: Option<&TopicHealth>) -> Vec<Finding> {
 
 /// Reports the first alarm. Alarms are replicated, so the members list the same ones.
 fn check_alarms(states: &[&State], topics: Option<&TopicHealth>) -> Option<Finding> {
-    let mut errors = states.iter().flat_map(|state| &state.status.errors);
-    let alarm = errors.find(|error| is_alarm(error))?;
+    let errors = states.iter().flat_map(|state| &state.status.errors);
+    let alarm = errors.clone().find(|error| is_alarm(error))?;
 
     let lacks_space = member_without_space(alarm).is_some();
-    let hint = if lacks_space { no_space_hint(topics) } else { "read that member's log" };
+    let hint = if lacks_space { no_space_hint(topics, errors) } else { "read that member's log" };
     Some(Finding::new(Check::Quota, Level::Failure, format!("{}; {hint}.", describe(alarm))))
 }
 
@@ -604,6 +677,7 @@ mod tests {
                 member: Member::default(),
                 state: Ok(State { endpoint: "h:1".parse().unwrap(), status }),
                 unready: None,
+                quotas: None,
                 syncs: Some(Syncs { fast: 1990, all: 2000 }),
             }
         })
@@ -619,6 +693,26 @@ mod tests {
 
         let findings = examine(&seen).into_iter().map(|finding| (finding.check, finding.level));
         findings.filter(|(_, level)| *level != Level::Ok).collect()
+    }
+
+    #[test]
+    fn the_quota_of_memory_is_checked_too() {
+        let metrics = "quorate_memory_used_bytes 970\nquorate_memory_quota_bytes 1000\n\
+                       etcd_mvcc_db_total_size_in_bytes 970\nquorate_quota_effective_bytes 9000";
+        let mut seen = healthy();
+        seen[0].quotas = Quotas::of(metrics);
+
+        let findings = examine(&seen);
+        let quota = findings.iter().find(|finding| finding.check == Check::Quota).unwrap();
+        assert_eq!(quota.level, Level::Warning);
+        assert!(quota.text.contains("memory is short"), "{quota:?}");
+    }
+
+    #[test]
+    fn lost_values_are_a_failure_of_the_disk() {
+        let loss = "a damaged file has lost 1 value".to_owned();
+        let found = problems(|status, _| status.errors.push(loss));
+        assert_eq!(found, [(Check::Disk, Level::Failure)]);
     }
 
     #[test]
@@ -647,7 +741,7 @@ mod tests {
         assert_eq!(check_topics(None)[0].level, Level::Unknown);
 
         let status = StatusResponse { db_size: 990, db_size_quota: 1000, ..Default::default() };
-        let finding = check_quota("n1", &status, Some(&topics)).unwrap();
+        let finding = check_quota("n1", Quota::of_status(&status), Some(&topics)).unwrap();
         assert!(finding.text.contains("topics fill the quota"), "{finding:?}");
     }
 

@@ -295,9 +295,10 @@ impl Rows {
             note(&state.status.quorate_upgrade);
         }
 
-        let mut errors = self.states.iter().flat_map(|state| &state.status.errors);
-        if errors.any(|error| member_without_space(error).is_some()) {
-            note(&format!("Warning: alarm NOSPACE rejects writes; {}", no_space_hint(topics)));
+        let errors = self.states.iter().flat_map(|state| &state.status.errors);
+        if errors.clone().any(|error| member_without_space(error).is_some()) {
+            let hint = no_space_hint(topics, errors);
+            note(&format!("Warning: alarm NOSPACE rejects writes; {hint}"));
         }
 
         for warning in topics.iter().flat_map(|health| &health.topic_warnings) {

@@ -85,7 +85,7 @@ impl Du {
 
 fn describe_quota(quota: QuotaUsage) -> String {
     let QuotaUsage { limit, live, history, topics, other, is_disk } = quota;
-    let name = if is_disk { "Quota" } else { "Quota of memory" };
+    let name = if is_disk { "Quota of stored data" } else { "Quota of memory" };
     let used = live.saturating_add(history).saturating_add(topics).saturating_add(other);
 
     format!(

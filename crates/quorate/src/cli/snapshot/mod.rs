@@ -7,6 +7,8 @@ mod salvage;
 pub(super) mod save;
 mod status;
 
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -75,11 +77,30 @@ pub(super) fn load_file(
     let bar = progress_bar();
     let loaded = Backup::load_with(path, check, scratch, |file, bytes| {
         bar.set_length(bytes);
-        bar.wrap_read(file)
+        WithProgress { file, bar: bar.clone() }
     });
 
     bar.finish_and_clear();
     loaded.map_err(Failure::new)
+}
+
+/// A file whose offset is the position of a progress bar. indicatif's own reader never moves the
+/// bar back, but the load begins with the end of the file.
+struct WithProgress {
+    file: File,
+    bar: ProgressBar,
+}
+
+impl Read for WithProgress {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read(buffer).inspect(|count| self.bar.inc(*count as u64))
+    }
+}
+
+impl Seek for WithProgress {
+    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
+        self.file.seek(target).inspect(|offset| self.bar.set_position(*offset))
+    }
 }
 
 /// Runs work of unknown length, and shows its time if stderr is a terminal.

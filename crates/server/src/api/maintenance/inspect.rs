@@ -224,7 +224,7 @@ fn quota_usage(member: &LocalMember) -> QuotaUsage {
     let history = usage.history.min(usage.data - topics);
 
     QuotaUsage {
-        limit: member.data.quota.limit_of(usage.resource),
+        limit: usage.limit,
         is_disk: usage.resource == Resource::Disk,
         live: usage.data - topics - history,
         history,

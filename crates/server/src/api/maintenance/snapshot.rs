@@ -18,6 +18,7 @@ use quorate_http::budget::Charge;
 use quorate_http::slow_clients::{self, Delay, Holder};
 use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
+use quorate_store::Reader;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -125,7 +126,7 @@ async fn start(
     let (sender, forwarded) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(download.run(written, sender));
 
-    Ok(responses(forwarded, header, format.version()))
+    Ok(responses(member.data.reader.clone(), forwarded, header, format.version()))
 }
 
 /// Captures the applied state without copying it.
@@ -192,20 +193,27 @@ fn write(
 
 /// Converts chunks to responses. The stream fails if the channel closes before the last chunk.
 fn responses(
+    reader: Reader,
     chunks: mpsc::Receiver<Chunk>,
     header: Option<ResponseHeader>,
     version: &'static str,
 ) -> Responses<SnapshotResponse> {
-    Box::pin(stream::try_unfold(Some(chunks), move |chunks| async move {
-        let Some(mut chunks) = chunks else { return Ok(None) };
+    Box::pin(stream::try_unfold(Some((chunks, reader)), move |state| async move {
+        let Some((mut chunks, reader)) = state else { return Ok(None) };
 
         let Chunk { bytes: blob, remaining_bytes, is_last } =
-            chunks.recv().await.ok_or(Error::SnapshotAborted)?;
+            chunks.recv().await.ok_or_else(|| cause_of_abort(&reader))?;
         let response = SnapshotResponse { header, remaining_bytes, blob, version: version.into() };
 
-        let rest = if is_last { None } else { Some(chunks) };
+        let rest = if is_last { None } else { Some((chunks, reader)) };
         Ok(Some((response, rest)))
     }))
+}
+
+/// Returns the error for a backup that has ended early. A failed read marks its file as damaged.
+fn cause_of_abort(reader: &Reader) -> Error {
+    let has_damage = 0 < reader.files_status().damaged_files;
+    if has_damage { quorate_store::Error::Unreadable.into() } else { Error::SnapshotAborted }
 }
 
 /// The task between the writer and the client. Unlike the response's stream, it also runs while the
