@@ -236,6 +236,8 @@ pub enum Notice {
         /// The damage.
         cause: String,
     },
+    /// The outdated state was removed, because a peer's snapshot did not fit beside it.
+    StateRemoved,
     /// A damaged value file was replaced.
     ValuesRepaired {
         /// The number of files that are still damaged.
@@ -307,6 +309,7 @@ impl Notice {
             | Self::ValuesDamaged { .. }
             | Self::NotRewritten { .. }
             | Self::StateFailed(_)
+            | Self::StateRemoved
             | Self::SenderDamaged { .. }
             | Self::NotPruned { .. }
             | Self::SlowDisk { .. }
@@ -438,6 +441,10 @@ impl fmt::Display for Notice {
                 "{path} is damaged ({cause}); check the disk. This member will replace the file, \
                  with the help of its peers if it has any"
             ),
+            Self::StateRemoved => f.write_str(
+                "removed this member's outdated data, because the volume has no space for a peer's \
+                 snapshot beside it; the transfer starts over",
+            ),
             Self::ValuesRepaired { remaining } => {
                 write!(f, "repaired a damaged value file; {remaining} remain")
             }
@@ -446,8 +453,8 @@ impl fmt::Display for Notice {
             }
             Self::StateFailed(Failure { index, cause }) => write!(
                 f,
-                "cannot apply entry {index}, because {cause}; this member serves again once it has \
-                 fetched a peer's snapshot"
+                "cannot apply entry {index}, because {cause}; this member serves again once a peer \
+                 has sent that value, or a later snapshot"
             ),
             Self::SenderDamaged { sender } => write!(
                 f,

@@ -40,6 +40,9 @@ const _: () = assert!(Limits::STANDARD.reply_bytes_max < 8 * UNSAVED_PAIRS as u6
 /// The error of an entry that needs a value from a damaged file.
 const UNREADABLE: Error = Error::Store(quorate_store::Error::Unreadable);
 
+/// The same for the operator.
+const NEEDS_LOST_VALUE: &str = "it needs a value from a damaged file";
+
 /// The published attributes by member id, shared with request handlers.
 pub type Attributes = Arc<RwLock<BTreeMap<u64, Publish>>>;
 
@@ -289,7 +292,7 @@ impl ServerState {
         self.store().record_entry(steps_before);
 
         if std::mem::take(&mut self.data.has_failed) {
-            let cause = "it needs a value from a damaged file".to_owned();
+            let cause = NEEDS_LOST_VALUE.to_owned();
             self.failure = Some(Failure { index: command.index, cause });
             return Err(UNREADABLE);
         }
@@ -683,6 +686,20 @@ impl RawStateMachine for ServerState {
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
         // The replica has either written these files for this store, or restored it from them.
         self.data.store.adopt(files, spares).expect("the files of a checkpoint have no gap");
+    }
+
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        // Apply handles an entry that cannot be decoded.
+        let Ok(entry) = Entry::decode(command) else { return Ok(()) };
+        let reader = self.store().reader();
+        let Some(write) = entry.write().filter(|write| reader.may_read_files(*write)) else {
+            return Ok(());
+        };
+
+        // Only a session makes the reply a part of the state.
+        let reply_mode =
+            if entry.session.is_some() { ReplyMode::Reply } else { ReplyMode::NoReply };
+        reader.prefetch(write, reply_mode).map_err(|_| io::Error::other(NEEDS_LOST_VALUE))
     }
 
     fn failure(&self) -> Option<Failure> {

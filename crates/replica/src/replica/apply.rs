@@ -28,10 +28,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let awaited = self.own.awaited();
         let has_digest = self.has_digest;
-        let job = ApplyJob { machine, task, awaited, has_digest, is_discarded: self.is_discarded };
+        let is_discarded = self.is_discarded;
+        let mut job =
+            ApplyJob { machine, task, awaited, has_digest, is_discarded, loads_values: false };
         self.snapshots.job_began = now;
 
-        if is_blocking || (!self.needs_maintenance && job.is_short()) {
+        // A sole member has no repair to wait for, and a short job needs no file.
+        let is_short = !self.needs_maintenance && job.is_short();
+        job.loads_values =
+            !is_short && self.snapshots.has_value_files() && self.raft.peers().next().is_some();
+
+        if is_blocking || is_short {
             return self.apply_done(now, job.run());
         }
         self.effects.apply = Some(job);
@@ -58,7 +65,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns whether the state machine is idle although it has work.
     pub(crate) fn has_machine_work(&self) -> bool {
-        let has_work = self.can_apply() || self.can_back_up() || self.can_adopt();
+        let has_work =
+            self.can_apply() || self.can_back_up() || self.can_adopt() || self.can_give_way();
         self.machine.is_some() && (has_work || self.needs_maintenance)
     }
 
@@ -68,12 +76,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     fn can_apply(&self) -> bool {
         let awaits_checkpoint = self.retains_too_much && self.snapshots.writing.is_some();
-        self.applied.index < self.raft.commit_index() && !self.lacks_state() && !awaits_checkpoint
+        let must_wait = awaits_checkpoint || self.awaits_values || self.lacks_state();
+        self.applied.index < self.raft.commit_index() && !must_wait
     }
 
     fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
         // A capture describes the changes to the adopted files, so the adoption precedes it.
-        let task = self.begin_restore(now).or_else(|| self.begin_adoption());
+        let task = self.begin_restore(now).or_else(|| self.begin_giving_way());
+        let task = task.or_else(|| self.begin_adoption());
         if let Some(task) = task.or_else(|| self.begin_capture()) {
             return Ok(Some(task));
         }
@@ -112,7 +122,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         match outcome {
             Outcome::Applied(applied) => {
-                let Applied { blocks, replies, digests } = applied?;
+                let Applied { blocks, replies, digests, blocked } = applied?;
                 let mut replies = replies.into_iter();
                 let mut digests = digests.into_iter();
 
@@ -125,9 +135,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 }
                 assert!(replies.next().is_none(), "one reply per waiting command");
                 self.applied_proposals.evict(self.limits.incarnations_max);
+
+                if let Some(failure) = blocked {
+                    self.on_blocked(failure);
+                }
             }
             Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
             Outcome::Restored(result) => self.on_restored(now, result)?,
+            Outcome::Discarded => self.on_discarded(),
             Outcome::Failed(failure) => self.on_failed(failure)?,
         }
 

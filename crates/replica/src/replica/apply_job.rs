@@ -5,7 +5,7 @@
 use std::{fmt, io};
 
 use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
-use quorate_raft::EntryId;
+use quorate_raft::{EntryId, Index};
 
 use crate::consistency::CheckEntry;
 use crate::membership::Members;
@@ -31,6 +31,8 @@ pub struct ApplyJob<D: Disk, M> {
     pub(crate) has_digest: bool,
     /// True if the state machine has no state, because an earlier restore failed.
     pub(crate) is_discarded: bool,
+    /// True if the job ends before a command whose values cannot be loaded.
+    pub(crate) loads_values: bool,
 }
 
 #[derive(Debug)]
@@ -43,6 +45,8 @@ pub(crate) enum Task<D: Disk> {
     Capture(Vec<u64>),
     /// Passes the value files of the newest checkpoint to the state machine.
     Adopt { files: Vec<ValueFile>, spares: Vec<ValueFile> },
+    /// Frees the state, so that its files can be removed.
+    Discard,
     /// Replaces the state with a peer's checkpoint.
     Restore(StoredCheckpoint<D>, Version),
     /// Captures the whole state, which ends with this entry, for a backup.
@@ -74,6 +78,7 @@ pub(crate) enum Outcome<R> {
     Applied(Result<Applied<R>, ReadError>),
     Captured(Checkpoint),
     Restored(io::Result<()>),
+    Discarded,
     /// An entry could not be applied, so the state was discarded.
     Failed(Failure),
 }
@@ -86,6 +91,8 @@ pub(crate) struct Applied<R> {
     pub(crate) replies: Vec<R>,
     /// The digest before each check request.
     pub(crate) digests: Vec<u64>,
+    /// The command after the `blocks`, if it must wait for a repair.
+    pub(crate) blocked: Option<Failure>,
 }
 
 impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
@@ -113,20 +120,26 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
 
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
-        let Self { mut machine, task, awaited, has_digest, mut is_discarded } = self;
+        let Self { mut machine, task, awaited, has_digest, mut is_discarded, loads_values } = self;
+        let apply = |machine: &mut M, blocks| apply(machine, blocks, awaited, loads_values);
+
         let mut outcome = match task {
-            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks, awaited))),
+            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks))),
             Task::Replay(read) => {
-                Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
+                Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(&stored)),
             Task::Adopt { files, spares } => {
                 machine.adopt(files, spares);
-                Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
+                Outcome::Applied(Ok(apply(&mut *machine, Vec::new())))
+            }
+            Task::Discard => {
+                is_discarded = is_discarded || machine.discard();
+                Outcome::Discarded
             }
             Task::Backup(applied, version, BackupRequest(receive)) => {
                 receive(applied, version, machine.snapshot());
-                Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
+                Outcome::Applied(Ok(apply(&mut *machine, Vec::new())))
             }
             Task::Restore(checkpoint, version) => {
                 is_discarded |= machine.discard();
@@ -154,6 +167,7 @@ pub(crate) fn apply<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
     awaited: Awaited,
+    loads_values: bool,
 ) -> Applied<M::Reply> {
     let mut commands = Vec::with_capacity(blocks.iter().map(|it| it.count() as usize).sum());
     let mut replies = Vec::new();
@@ -162,6 +176,23 @@ pub(crate) fn apply<M: RawStateMachine>(
     for entry in blocks.iter().flat_map(Block::entries) {
         match entry.kind {
             EntryKind::Command => {
+                if loads_values && !machine.is_short(&entry.body) {
+                    // The earlier commands may change which values this one needs.
+                    machine.apply(&commands, &mut replies);
+                    commands.clear();
+
+                    if let Err(error) = machine.load_values(&entry.body) {
+                        let index = entry.id.index;
+                        let blocked = Some(Failure { index, cause: error.to_string() });
+                        return Applied {
+                            blocks: before(&blocks, index),
+                            replies,
+                            digests,
+                            blocked,
+                        };
+                    }
+                }
+
                 let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
                 let reply_mode = if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply };
                 let index = entry.id.index;
@@ -185,5 +216,11 @@ pub(crate) fn apply<M: RawStateMachine>(
     }
 
     machine.apply(&commands, &mut replies);
-    Applied { blocks, replies, digests }
+    Applied { blocks, replies, digests, blocked: None }
+}
+
+/// Returns the entries of some consecutive blocks that precede `end`.
+fn before(blocks: &[Block], end: Index) -> Vec<Block> {
+    let earlier = blocks.iter().take_while(|block| block.first() < end);
+    earlier.map(|block| block.slice(block.first(), block.next().min(end))).collect()
 }

@@ -82,6 +82,8 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     /// The last entry that the state machine has failed to apply. Readers may have seen all earlier
     /// ones, so the state that replaces it must not be older.
     pub(crate) failed_index: Index,
+    /// True if that entry has had no effect, and waits until a damaged value file is repaired.
+    pub(crate) awaits_values: bool,
     /// The backups that wait for the state machine.
     backups: VecDeque<apply_job::BackupRequest>,
     /// The peer's checkpoint that is being installed.
@@ -180,6 +182,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             wants_checkpoint: false,
             is_discarded: false,
             failed_index: Index::ZERO,
+            awaits_values: false,
             backups: VecDeque::new(),
             install: None,
             reading_for: BTreeSet::new(),

@@ -168,6 +168,16 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         }
     }
 
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        match envelope::open(command) {
+            Envelope::Unwrapped => self.machine.load_values(command),
+            Envelope::Plain { begin } | Envelope::Session { begin, .. } => {
+                self.machine.load_values(&command.slice(begin..))
+            }
+            Envelope::Malformed => Ok(()),
+        }
+    }
+
     fn version(&self) -> u32 {
         self.machine.version()
     }

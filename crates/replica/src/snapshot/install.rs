@@ -58,7 +58,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Install { checkpoint, meta, .. } = self.install.as_ref()?;
         let last_included = checkpoint.last_included();
         let lacks_state = self.lacks_state();
-        let repairs_state = lacks_state
+        let repairs_state = (lacks_state || self.has_failed())
             && (self.repair_index_min()..=self.raft.commit_index()).contains(&last_included.index);
         if !repairs_state && !self.raft.would_install(last_included) {
             // The log caught up first, or the snapshot's term is not yet durable here. The file is
@@ -127,6 +127,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
 
         self.applied = last_included;
+        self.awaits_values = false;
         self.membership = meta.membership;
         self.applied_proposals = meta.applied_proposals;
 

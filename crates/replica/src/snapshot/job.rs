@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDownload, SnapshotError, SnapshotFile, SnapshotWriter,
+    prune_deltas,
 };
 use quorate_raft::{EntryId, Index, NodeId};
 
@@ -89,6 +90,11 @@ pub enum SnapshotJob<D: Disk> {
         /// The offset of the part.
         offset: u64,
     },
+    /// Removes all deltas and value files, but no snapshot file.
+    RemoveDeltas {
+        /// The data directory.
+        disk: D,
+    },
     /// Removes snapshots that are no longer needed.
     Prune {
         /// The data directory.
@@ -131,7 +137,7 @@ pub enum SnapshotDone<D: Disk> {
         /// The damage, if any.
         result: Result<(), SnapshotError>,
     },
-    /// The result of [`SnapshotJob::Prune`].
+    /// The result of [`SnapshotJob::Prune`] or [`SnapshotJob::RemoveDeltas`].
     Pruned(io::Result<()>),
 }
 
@@ -147,6 +153,7 @@ impl<D: Disk> SnapshotJob<D> {
             | Self::FinishDelta { .. }
             | Self::Read { .. }
             | Self::Verify { .. }
+            | Self::RemoveDeltas { .. }
             | Self::Prune { .. } => false,
         }
     }
@@ -198,6 +205,7 @@ impl<D: Disk> SnapshotJob<D> {
                 let result = opened.and_then(|opened| opened.verify_part(offset, STEP_BYTES));
                 SnapshotDone::Verified { file, result }
             }
+            Self::RemoveDeltas { disk } => SnapshotDone::Pruned(prune_deltas(&disk, |_| true)),
             Self::Prune { disk, keep, identity, before, in_use } => {
                 SnapshotDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))
             }

@@ -7,6 +7,7 @@
 //! older ones are *held* for the peer instead, within the same limit.
 
 pub(crate) mod fetch;
+pub(crate) mod give_way;
 pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod meta;
@@ -168,6 +169,9 @@ pub(crate) struct Snapshots<D: Disk> {
     is_job_running: bool,
     /// The snapshot that is being received.
     pub(crate) fetch: Option<Fetch<D>>,
+    /// The committed index of a snapshot for which the own state must give way. Until it has, no
+    /// fetch begins.
+    gives_way_to: Option<Index>,
     /// The delay between a failed fetch and the next one.
     pub(crate) fetch_retry: Retry,
     /// The partly received snapshot on disk, whose transfer can be resumed.
@@ -184,6 +188,8 @@ impl<D: Disk> Snapshots<D> {
         [newest, older]: [Option<StoredCheckpoint<D>>; 2],
         election_timeout: Duration,
     ) -> Self {
+        let has_value_files = newest.as_ref().is_some_and(|newest| !newest.values.is_empty());
+
         Self {
             disk,
             identity,
@@ -201,7 +207,7 @@ impl<D: Disk> Snapshots<D> {
             age: Age::NoEntry,
             samples: VecDeque::new(),
             verified_bytes: Some(0),
-            verification: Verification::new(election_timeout),
+            verification: Verification::new(election_timeout, has_value_files),
             is_pruning: false,
             reuses: true,
             is_requested: false,
@@ -210,6 +216,7 @@ impl<D: Disk> Snapshots<D> {
             jobs: VecDeque::new(),
             is_job_running: false,
             fetch: None,
+            gives_way_to: None,
             fetch_retry: Retry::new(election_timeout),
             begun: None,
             failed: None,
@@ -224,6 +231,11 @@ impl<D: Disk> Snapshots<D> {
     /// Returns whether a peer's snapshot is being fetched, to replace this member's state.
     pub(crate) fn is_fetching_state(&self) -> bool {
         self.fetch.as_ref().is_some_and(|fetch| !fetch.is_repair())
+    }
+
+    /// Returns whether the newest snapshot has any value file.
+    pub(crate) fn has_value_files(&self) -> bool {
+        self.newest.as_ref().is_some_and(|kept| !kept.checkpoint.values.is_empty())
     }
 
     /// Returns all snapshots, oldest first.
@@ -443,6 +455,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.can_adopt() {
             return None;
         }
+
+        // The new files may have the value that the next entry needs.
+        self.awaits_values = false;
 
         let snapshots = &mut self.snapshots;
         snapshots.needs_adoption = false;

@@ -7,6 +7,9 @@
 //!
 //! Steps 3 and 4 repeat with each peer in turn, and ever more rarely if no peer has the values.
 //!
+//! An entry that needs a lost value waits for the repair. A peer's checkpoint from before that
+//! entry has the value. A later one may have compacted it, so the member installs it instead.
+//!
 //! **Invariant.** A spare never enters the directory. The state machine copies only the values that
 //! it has verified, so a wrong or outdated spare costs one more attempt and nothing else.
 
@@ -21,7 +24,7 @@ use crate::replica::Replica;
 use crate::replica::retry::Retry;
 use crate::snapshot::meta::DeltaInfo;
 use crate::snapshot::values::{StoredValueFile, ValueFiles};
-use crate::state_machine::RawStateMachine;
+use crate::state_machine::{Failure, RawStateMachine};
 
 /// The number of searches for new damage in one election timeout. Each one visits all files.
 const CHECKS_PER_TIMEOUT: u32 = 4;
@@ -59,6 +62,12 @@ impl<D: Disk> ValueRepair<D> {
             spares: Vec::new(),
         }
     }
+
+    /// Ends the pause after useless fetches.
+    fn restart(&mut self, election_timeout: Duration) {
+        self.fetch_retry = Retry::new(election_timeout);
+        self.useless_fetches = 0;
+    }
 }
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
@@ -74,7 +83,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.report_damage(&damaged);
 
         // A member without a state fetches a whole checkpoint, which replaces the damaged files.
-        if self.lacks_state() || self.install.is_some() || self.is_taking_snapshot() {
+        let is_replaced = self.install.is_some() || self.snapshots.gives_way_to.is_some();
+        if self.lacks_state() || is_replaced || self.is_taking_snapshot() {
             return;
         }
 
@@ -84,6 +94,18 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.snapshots.fetch.take_if(|fetch| fetch.is_repair());
         } else if self.snapshots.fetch.is_none() && self.snapshots.repair.fetch_retry.is_due(now) {
             self.fetch_spares(now, &damaged);
+        }
+    }
+
+    /// Stops applying entries, because the next one needs a value from a damaged file.
+    pub(crate) fn on_blocked(&mut self, failure: Failure) {
+        self.awaits_values = true;
+
+        // The entry is tried again after each checkpoint.
+        if self.failed_index != failure.index {
+            self.failed_index = failure.index;
+            self.snapshots.repair.restart(self.election_timeout);
+            self.effects.notices.push(Notice::StateFailed(failure));
         }
     }
 
@@ -120,8 +142,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.effects.notices.push(Notice::ValuesRepaired { remaining: damaged.len() });
         }
         if damaged.len() != repair.damaged_files {
-            repair.fetch_retry = Retry::new(self.election_timeout);
-            repair.useless_fetches = 0;
+            repair.restart(self.election_timeout);
         }
         repair.damaged_files = damaged.len();
     }

@@ -46,9 +46,11 @@ pub(crate) struct Verification<D: Disk> {
 }
 
 impl<D: Disk> Verification<D> {
-    pub(crate) fn new(election_timeout: Duration) -> Self {
+    /// A start reads no value file, so with `has_value_files`, the first pass begins at once.
+    pub(crate) fn new(election_timeout: Duration, has_value_files: bool) -> Self {
         let repair = Retry::new(election_timeout * REPAIR_TIMEOUTS);
-        Self { due: None, files: Vec::new(), offset: 0, damaged: Vec::new(), repair }
+        let due = has_value_files.then(Instant::default);
+        Self { due, files: Vec::new(), offset: 0, damaged: Vec::new(), repair }
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

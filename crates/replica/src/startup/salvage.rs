@@ -136,7 +136,8 @@ impl Salvaged {
                 .check(members.ok_or(OpenError::Membership { index: entry.id.index })?.version)?;
         }
 
-        apply(machine, blocks, Awaited::NONE);
+        let loads_values = false;
+        apply(machine, blocks, Awaited::NONE, loads_values);
         while machine.maintain() {}
 
         // The state machine has ignored the entries from its failure on.

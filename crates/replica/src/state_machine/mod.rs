@@ -137,6 +137,15 @@ pub trait RawStateMachine {
     /// replace that file with their help, but must verify each value.
     fn adopt(&mut self, _files: Vec<ValueFile>, _spares: Vec<ValueFile>) {}
 
+    /// Reads the values that the next command will need from value files, and changes nothing. The
+    /// replica calls this for a command that is not [short](Self::is_short), if it has a peer.
+    ///
+    /// # Errors
+    /// Fails if a value file is damaged, and marks it. The command then waits for the repair.
+    fn load_values(&self, _command: &Bytes) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the failure if a command could not be applied, because a value file is damaged. The
     /// state machine must then ignore all later commands, and must be able to
     /// [discard](Self::discard) its state. The replica then fetches a peer's state, or stops if it

@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_state::{
     Entry, Operation, Reply, Response, can_copy, can_grant, cost_of_txn, is_too_slow,
 };
-use quorate_store::{Cost, Grantee, TXN_STEPS_MAX};
+use quorate_store::{Cost, Grantee, ReplyMode, TXN_STEPS_MAX};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
@@ -253,8 +253,7 @@ fn reply_bytes(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
         return messages.saturating_mul(PAIR_BYTES as u64).saturating_add(bytes);
     }
 
-    let has_copies = 0 < cost.bytes && member.data.reader.has_files();
-    let value_bytes = if has_copies { cost.bytes } else { cost.bytes.min(FLIGHT_BYTES as u64) };
+    let value_bytes = cost.bytes.min(FLIGHT_BYTES as u64).max(cost.loaded_bytes);
     cost.pairs.saturating_mul(PAIR_BYTES as u64).saturating_add(value_bytes)
 }
 
@@ -329,7 +328,8 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
 async fn prefetch(call: &Call, entry: &Entry) -> Result<(), Error> {
     let reader = call.member.data.reader.clone();
     let entry = Entry::from(entry.operation.clone());
-    let load = move || entry.write().map_or(Ok(()), |write| reader.prefetch(write));
+    let load =
+        move || entry.write().map_or(Ok(()), |write| reader.prefetch(write, ReplyMode::Reply));
 
     Ok(call.member.resources.loaders.run(call.owner(), load).await??)
 }

@@ -129,6 +129,10 @@ impl RawStateMachine for MeasuredState {
         self.state.adopt(files, spares);
     }
 
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        self.state.load_values(command)
+    }
+
     fn failure(&self) -> Option<Failure> {
         self.state.failure()
     }

@@ -74,7 +74,7 @@ struct Loading {
     id: i64,
     revision: i64,
     allows_fragments: bool,
-    events: BoxFuture<'static, Result<Events, Error>>,
+    events: BoxFuture<'static, Result<Option<Events>, Error>>,
 }
 
 /// The reason why a stream has no notification.
@@ -290,11 +290,16 @@ impl Watch {
         self.has_loaded = true;
 
         Poll::Ready(match loaded {
-            Ok(events) => Ok(Notification::Events { id, revision, events, allows_fragments }),
+            Ok(Some(events)) => Ok(Notification::Events { id, revision, events, allows_fragments }),
             Err(Error::Store(quorate_store::Error::Compacted)) => {
                 self.cancel(id);
                 let compacted = self.call.member.data.reader.compacted();
                 Ok(Notification::Compacted { id, compacted })
+            }
+            // A client would resume at the same event for ever. After a compaction, it reads anew.
+            Ok(None) => {
+                self.cancel(id);
+                Ok(Notification::Compacted { id, compacted: revision + 1 })
             }
             Err(error) => Err(error),
         })
@@ -360,8 +365,9 @@ impl Watch {
     }
 }
 
-/// Charges the values of some events, and reads them in the turn of the stream's owner.
-async fn load(call: Call, delivery: Delivery, events: Events) -> Result<Events, Error> {
+/// Charges the values of some events, and reads them in the turn of the stream's owner. Returns
+/// `None` if a value is lost, and no other member could send it.
+async fn load(call: Call, delivery: Delivery, events: Events) -> Result<Option<Events>, Error> {
     let member = &call.member;
     let bytes = with_flight(events.bytes() + events.unloaded_bytes());
     if !delivery.try_reserve(bytes) {
@@ -370,7 +376,13 @@ async fn load(call: Call, delivery: Delivery, events: Events) -> Result<Events, 
 
     let reader = member.data.reader.clone();
     let read = move || reader.load_events(events);
-    Ok(member.resources.loaders.run(call.owner(), read).await??)
+    let loaded = member.resources.loaders.run(call.owner(), read).await?;
+
+    let is_lost = matches!(loaded, Err(quorate_store::Error::Unreadable));
+    if is_lost && member.node.members().await?.len() == 1 {
+        return Ok(None);
+    }
+    Ok(Some(loaded?))
 }
 
 /// Waits for a change of the permissions, and returns the channel for the next one.

@@ -47,6 +47,9 @@ pub struct Cost {
     /// The encoded size of those pairs. It is close at the current revision, in key order and
     /// without filters. Otherwise it assumes that the pairs have an average size.
     pub bytes: u64,
+    /// An upper bound on the values that the reply to a write loads from files. Apply cannot wait
+    /// for their memory, so an average would not do.
+    pub loaded_bytes: u64,
     /// The size of the stored values that `ignore_value` copies.
     pub growth: u64,
 }
@@ -71,6 +74,7 @@ impl Cost {
             counted_steps: combine(self.counted_steps, other.counted_steps),
             pairs: combine(self.pairs, other.pairs),
             bytes: combine(self.bytes, other.bytes),
+            loaded_bytes: combine(self.loaded_bytes, other.loaded_bytes),
             growth: combine(self.growth, other.growth),
         }
     }
@@ -98,7 +102,7 @@ impl Reader {
         let all = self.summary(span);
         let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
         let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
-        let counted = counted_for_read(request, all);
+        let counted = counted_for_read(request, all) + self.loaded_for_read(request, all, in_write);
 
         if 0 < request.revision && (in_write || request.revision < all.newest) {
             // Any key may have been live at that revision. Even a count examines changed keys.
@@ -127,6 +131,34 @@ impl Reader {
             + counted
     }
 
+    /// Bounds the values that a read `in_write` loads, if `all` summarizes its keys. The write may
+    /// first delete the keys before them, so the limit may select the largest values.
+    fn loaded_for_read(&self, request: &RangeRequest, all: Summary, in_write: bool) -> Cost {
+        if !in_write || request.keys_only || request.count_only {
+            return Cost::default();
+        }
+
+        let is_old = 0 < request.revision && request.revision < all.newest;
+        let stored = usize::try_from(self.status().bytes).unwrap_or(usize::MAX);
+        let bytes = if is_old { stored } else { all.bytes };
+        self.loaded(limit(request).min(all.keys), bytes)
+    }
+
+    /// Bounds the values that are loaded for some `pairs`, among versions with this total size.
+    fn loaded(&self, pairs: usize, bytes: usize) -> Cost {
+        let record_bytes_max = self.shared.read().files.record_bytes_max();
+        let loaded_bytes = bytes.min(pairs.saturating_mul(record_bytes_max)) as u64;
+        Cost { loaded_bytes, ..Cost::default() }
+    }
+
+    /// Returns the cost of `prev_kv` for the keys of `old`.
+    fn previous(&self, prev_kv: bool, old: Summary) -> Cost {
+        if !prev_kv {
+            return Cost::default();
+        }
+        Cost::of_pairs(old.live, old.bytes) + self.loaded(old.live, old.bytes)
+    }
+
     /// Estimates the cost of a put. It reads the store only if the put uses the previous pair.
     pub fn cost_of_put(&self, request: &PutRequest) -> Cost {
         let uses_old = request.prev_kv || request.ignore_value;
@@ -137,7 +169,8 @@ impl Reader {
 
         let growth = growth as u64;
         let counted_steps = if request.ignore_value { work::copy_steps(growth) } else { 0 };
-        Cost { growth, counted_steps, ..Cost::of_steps(steps) } + previous(request.prev_kv, old)
+        Cost { growth, counted_steps, ..Cost::of_steps(steps) }
+            + self.previous(request.prev_kv, old)
     }
 
     /// Estimates the cost of a deletion.
@@ -146,7 +179,7 @@ impl Reader {
         let all = self.summary(span);
         let steps = scan_steps(span, all) + all.live * WRITE_STEPS + all.key_bytes / STEP_BYTES;
         let counted = Cost::of_counted_steps(work::deletion_steps(request));
-        Cost::of_steps(steps) + previous(request.prev_kv, all) + counted
+        Cost::of_steps(steps) + self.previous(request.prev_kv, all) + counted
     }
 
     /// Estimates the cost of revoking a lease.
@@ -233,9 +266,4 @@ fn seek_steps(span: Span<'_>) -> usize {
 fn scan_steps(span: Span<'_>, examined: Summary) -> usize {
     let keys = examined.keys.min(examined.live * NEIGHBOURS_MAX);
     seek_steps(span) + keys + examined.long_key_bytes / STEP_BYTES
-}
-
-/// Returns the cost of `prev_kv` for the keys of `old`.
-fn previous(prev_kv: bool, old: Summary) -> Cost {
-    if prev_kv { Cost::of_pairs(old.live, old.bytes) } else { Cost::default() }
 }

@@ -14,13 +14,15 @@ use quorate_proto::etcdserverpb::{
 
 use crate::mvcc::ReadContext;
 use crate::mvcc::leaf::Visitor;
-use crate::mvcc::span::Span;
+use crate::mvcc::span::{Direction, Span};
+use crate::mvcc::tree::Scan;
 use crate::mvcc::version::Version;
 use crate::ops::compare::{self, compares_values};
-use crate::ops::range::{limit, sorts_values};
+use crate::ops::range::{direction, limit, sorts_values};
 use crate::ops::txn::is_short_txn;
+use crate::values::files::ValueFiles;
 use crate::values::load::Loader;
-use crate::{Error, Reader};
+use crate::{Error, Reader, ReplyMode};
 
 /// The bytes of a reply's values that are loaded in advance. A session saves no larger reply.
 const REPLY_BYTES_MAX: usize = 2 << 20;
@@ -43,6 +45,7 @@ struct Use<'r> {
     range_end: &'r [u8],
     /// The revision that is read, or 0 for the current one.
     revision: i64,
+    direction: Direction,
     /// The number of keys whose values are used.
     keys_max: usize,
     /// True if only the reply has the values, so that they cannot influence the keys.
@@ -51,7 +54,8 @@ struct Use<'r> {
 
 impl<'r> Use<'r> {
     fn new(key: &'r [u8], range_end: &'r [u8]) -> Self {
-        Self { key, range_end, revision: 0, keys_max: usize::MAX, is_for_reply: true }
+        let direction = Direction::Ascending;
+        Self { key, range_end, revision: 0, direction, keys_max: usize::MAX, is_for_reply: true }
     }
 
     fn of_put(put: &'r PutRequest) -> Option<Self> {
@@ -67,6 +71,7 @@ impl<'r> Use<'r> {
         let has_values = !range.count_only && (!range.keys_only || sorts_values(range));
         has_values.then(|| Self {
             revision: range.revision.max(0),
+            direction: direction(range),
             keys_max: limit(range),
             ..Self::new(&range.key, &range.range_end)
         })
@@ -105,13 +110,15 @@ impl Reader {
     }
 
     /// Loads the values that a write would need now into the cache. This may block on the disk.
+    /// With [`ReplyMode::NoReply`], it omits those that only the reply needs.
     ///
     /// # Errors
     /// Fails with [`Error::Unreadable`] if one of them is lost. Other errors are left to the write.
-    pub fn prefetch(&self, write: Write<'_>) -> Result<(), Error> {
+    pub fn prefetch(&self, write: Write<'_>, reply_mode: ReplyMode) -> Result<(), Error> {
         let view = self.view();
         let context = view.context();
-        let mut prefetch = Prefetch { context, loader: Loader::for_request(), reply_bytes: 0 };
+        let loader = Loader::for_request();
+        let mut prefetch = Prefetch { context, loader, reply_mode, reply_bytes: 0 };
 
         let result = match write {
             Write::Put(put) => prefetch.load(Use::of_put(put)),
@@ -190,6 +197,7 @@ impl Reader {
 struct Prefetch<'a> {
     context: ReadContext<'a>,
     loader: Loader,
+    reply_mode: ReplyMode,
     /// The size of the values that the reply already has.
     reply_bytes: usize,
 }
@@ -210,20 +218,44 @@ impl Prefetch<'_> {
     }
 
     fn load(&mut self, used: Option<Use<'_>>) -> Result<(), Error> {
-        let Some(used) = used else { return Ok(()) };
+        let is_needed = |used: &Use<'_>| !used.is_for_reply || self.reply_mode == ReplyMode::Reply;
+        let Some(used) = used.filter(is_needed) else { return Ok(()) };
         let revision = self.context.status.revision_to_read(used.revision)?;
 
         let bytes_left = REPLY_BYTES_MAX.saturating_sub(self.reply_bytes);
         let bytes_max = if used.is_for_reply { bytes_left } else { usize::MAX };
         let mut first =
             FirstValues { keys_left: used.keys_max, bytes_max, bytes: 0, stubs: Vec::new() };
-        self.context.scan(&Span::new(used.key, used.range_end), revision, &mut first);
-
+        let span = Span::new(used.key, used.range_end);
+        self.context.run(Scan { span, direction: used.direction, revision }, &mut first);
         self.reply_bytes += if used.is_for_reply { first.bytes } else { 0 };
-        for stub in first.stubs {
+
+        // A sort, a filter or an earlier deletion may select any other keys of the range.
+        let files = self.context.files();
+        let mut suspects = Suspects { files: &files, stubs: first.stubs };
+        if files.has_damage() {
+            self.context.scan(&span, revision, &mut suspects);
+        }
+
+        for stub in suspects.stubs {
             self.loader.load_in(&self.context, &stub)?;
         }
         Ok(())
+    }
+}
+
+/// A visitor that collects the stubs whose files are known to be damaged.
+struct Suspects<'a> {
+    files: &'a ValueFiles,
+    stubs: Vec<Version>,
+}
+
+impl Visitor for Suspects<'_> {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        if version.is_stub() && !self.files.is_intact_at(version.revision()) {
+            self.stubs.push(version.clone());
+        }
+        ControlFlow::Continue(())
     }
 }
 

@@ -4,7 +4,7 @@
 //! may overlap. A revision then belongs to the first file that covers it.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -22,6 +22,8 @@ use crate::snapshot::NUMBER_MAX;
 #[derive(Debug, Default)]
 pub struct ValueFiles {
     slots: Vec<Slot>,
+    /// The size of the largest version that any stub has stood for. Only the writer changes it.
+    record_bytes_max: AtomicUsize,
 }
 
 /// A file in its list.
@@ -136,6 +138,16 @@ impl ValueFiles {
         self.slots.is_empty()
     }
 
+    /// Returns an upper bound on the size of one version that is loaded from these files.
+    pub(crate) fn record_bytes_max(&self) -> usize {
+        self.record_bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether any file is known to be damaged.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.slots.iter().any(|slot| slot.file.body.is_damaged())
+    }
+
     /// Returns the handles from which these files were opened.
     pub(crate) fn handles(&self) -> Vec<ValueFile> {
         let handle = |slot: &Slot| ValueFile {
@@ -173,7 +185,7 @@ impl ValueFiles {
     }
 
     /// Returns whether the value of a version from this revision may leave the memory.
-    pub(super) fn is_intact_at(&self, revision: i64) -> bool {
+    pub(crate) fn is_intact_at(&self, revision: i64) -> bool {
         self.find(revision).is_some_and(|file| !file.body.is_damaged())
     }
 
@@ -190,6 +202,7 @@ impl ValueFiles {
 
     /// Counts a stub that has entered the tree.
     pub(crate) fn add_stub(&self, stub: &Version) {
+        self.record_bytes_max.fetch_max(stub.record_bytes(), Ordering::Relaxed);
         if let Some(slot) = self.slot_of(stub.revision()) {
             slot.live_bytes.fetch_add(stub.value_len() as u64, Ordering::Relaxed);
         }
@@ -211,6 +224,7 @@ impl ValueFiles {
             return false;
         }
 
+        self.record_bytes_max.store(old.record_bytes_max(), Ordering::Relaxed);
         for Slot { file, live_bytes } in &old.slots {
             let heir = self.slot_of(file.through).expect("the new files cover the old ones");
             heir.live_bytes.fetch_add(live_bytes.load(Ordering::Relaxed), Ordering::Relaxed);

@@ -3,6 +3,7 @@
 
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use quorate_log::{Disk, Identity, MemDisk, SnapshotError, SnapshotFile, snapshots};
 use quorate_raft::{EntryId, Index};
@@ -36,7 +37,9 @@ impl<W: Workload> World<W> {
         if is_transfer {
             here.snapshots.on_disturbed();
         }
-        here.snapshots.was_served |= matches!(job, SnapshotJob::Read { .. });
+        if matches!(job, SnapshotJob::Read { .. }) {
+            here.snapshots.served_at = Some(self.now);
+        }
 
         ensure!(
             here.snapshot_jobs.iter().all(|other| other.is_long != is_long),
@@ -252,6 +255,7 @@ impl<W: Workload> World<W> {
             Notice::ValuesDamaged { .. } | Notice::StateFailed(_) => {
                 self.on_lost_values(member, note)
             }
+            Notice::StateRemoved => return self.on_state_removed(member),
             Notice::ValuesRepaired { .. } => Mark::ValuesRepaired,
             Notice::NotRewritten { .. } => return self.members[member].snapshots.on_disturbed(),
             Notice::Upgraded { .. } => return,
@@ -324,6 +328,24 @@ impl<W: Workload> World<W> {
         if matches!(note, Notice::StateFailed(_)) { Mark::StateFailed } else { Mark::ValuesDamaged }
     }
 
+    /// Records that a member removes its checkpoints, and checks that others have its data.
+    fn on_state_removed(&mut self, member: usize) {
+        let Some(replica) = &self.members[member].replica else { return };
+        let last_index = replica.log().last().index;
+        ensure!(
+            self.safety.seen.iter().any(|seen| last_index < seen.durable.last.index),
+            Durability,
+            "member {} has removed its state, although no other member has stored more",
+            member + 1
+        );
+
+        let here = &mut self.members[member];
+        here.lacks_only_a_file |= here.health == Health::Healthy;
+        here.health = Health::Damaged;
+        here.was_damaged = true;
+        here.snapshots.on_disturbed();
+    }
+
     /// Returns whether a member has every readable value. A search for them reveals any damage to
     /// the member, which then repairs it.
     pub(crate) fn has_all_values(&self, member: usize) -> bool {
@@ -370,7 +392,10 @@ impl<W: Workload> World<W> {
     pub(crate) fn check_snapshots(&self, member: usize, disk: &impl Disk, base: Index) {
         let id = self.members[member].id;
         let identity = setup(&self.schedule.settings, 0, id, 0).identity;
-        let last_included = intact_checkpoints(disk, identity)
+
+        // A damaged value file is repaired later, and leaves its checkpoint usable.
+        let ignores_values = self.members[member].was_damaged;
+        let last_included = usable_checkpoints(disk, identity, ignores_values)
             .next()
             .map_or(Index::ZERO, |one| one.last_included().index);
 
@@ -388,8 +413,21 @@ pub(crate) fn intact_checkpoints<D: Disk>(
     disk: &D,
     identity: Identity,
 ) -> impl Iterator<Item = StoredCheckpoint<D>> {
+    usable_checkpoints(disk, identity, false)
+}
+
+/// Works like [`intact_checkpoints`]. With `ignores_values`, the value files may be damaged.
+fn usable_checkpoints<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    ignores_values: bool,
+) -> impl Iterator<Item = StoredCheckpoint<D>> {
+    let is_usable = move |file: &Arc<SnapshotFile<D>>| {
+        (ignores_values && file.name().starts_with("values-")) || file.verify().is_ok()
+    };
+
     let found = snapshots(disk, identity).unwrap_or_default().into_iter();
     let opened = found
         .filter_map(move |found| StoredCheckpoint::open(disk, identity, found.file.ok()?).ok());
-    opened.filter(|checkpoint| checkpoint.files().all(|file| file.verify().is_ok()))
+    opened.filter(move |checkpoint| checkpoint.files().all(is_usable))
 }

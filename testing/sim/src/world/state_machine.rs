@@ -261,6 +261,10 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         self.sessions.adopt(files, spares);
     }
 
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        self.sessions.load_values(command)
+    }
+
     fn failure(&self) -> Option<Failure> {
         self.sessions.failure()
     }
@@ -389,6 +393,10 @@ impl<M: Tested> RawStateMachine for Inner<M> {
 
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
         self.machine.adopt(files, spares);
+    }
+
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        self.machine.load_values(&split_command(command).0)
     }
 
     fn failure(&self) -> Option<Failure> {

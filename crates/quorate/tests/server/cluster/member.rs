@@ -111,6 +111,11 @@ impl Member {
         files
     }
 
+    /// Limits the further growth of the member's files, in bytes.
+    pub(crate) fn limit_space(&self, bytes: Option<u64>) {
+        self.network.disk_of(self.id).limit_space(bytes);
+    }
+
     /// Flips a bit in a file of the member.
     pub(crate) fn rot(&self, name: &str, offset: u64) {
         assert!(self.network.disk_of(self.id).rot(name, offset, 1));

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use quorate_client::{
-    CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, Txn,
+    CompactOptions, Condition, DeleteOptions, Error, Operand, Operation, PutOptions, RangeOptions,
+    Relation, Txn, WatchOptions,
 };
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::{KEYS, VALUE_BYTES, key, start_filled, value};
@@ -85,7 +87,7 @@ async fn a_value_that_all_members_have_lost_is_fetched_ever_more_rarely() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_cannot_apply_an_entry_fetches_the_state() {
+async fn a_member_that_cannot_apply_an_entry_continues_with_the_help_of_a_peer() {
     let (cluster, client) = start_filled(3).await;
     rot_value(&cluster.members[1], 0);
 
@@ -97,6 +99,57 @@ async fn a_member_that_cannot_apply_an_entry_fetches_the_state() {
     let damaged = cluster.members[1].client(WAIT_MAX);
     assert_eq!(damaged.get("swapped", RangeOptions::new()).await.unwrap().kvs[0].value, "yes");
     get(&cluster.members[1], 0).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_each_lack_another_value_of_a_committed_entry_heal_each_other() {
+    let (mut cluster, client) = start_filled(3).await;
+
+    // A stop after many writes takes a checkpoint, so the next one has no reason for it.
+    for member in &mut cluster.members {
+        member.stop().await;
+    }
+    cluster.start_all().await;
+
+    let differs =
+        |number| Condition::new(key(number), Relation::NotEqual, Operand::Value("x".into()));
+    let write = Txn::new().when([0, 2, 4].map(differs));
+    let write = write.and_then([Operation::put("done", "", PutOptions::new())]);
+    assert!(client.txn(write).await.unwrap().succeeded);
+
+    for (number, member) in (0..).step_by(2).zip(&mut cluster.members) {
+        member.stop().await;
+        rot_value(member, number);
+    }
+    cluster.start_all().await;
+    logs::wait_for("cannot apply entry").await;
+
+    for member in &cluster.members {
+        let found = member.client(WAIT_MAX).get("done", RangeOptions::new()).await.unwrap();
+        assert_eq!(found.count, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_member_ends_a_watcher_that_needs_a_lost_value() {
+    let (cluster, client) = start_filled(1).await;
+    rot_value(&cluster.members[0], 1);
+
+    let mut watcher = client.watch(key(1), WatchOptions::new().prev_kv()).await.unwrap();
+    client.put(key(1), "new", PutOptions::new()).await.unwrap();
+    assert!(matches!(watcher.next().await, Err(Error::Compacted { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_finds_damage_that_no_read_reaches() {
+    let (mut cluster, _) = start_filled(1).await;
+    cluster.members[0].stop().await;
+    rot_value(&cluster.members[0], 1);
+
+    let begun = Instant::now();
+    cluster.start_all().await;
+    logs::wait_for("has lost the values").await;
+    assert!(begun.elapsed() < Duration::from_mins(1));
 }
 
 #[tokio::test(start_paused = true)]

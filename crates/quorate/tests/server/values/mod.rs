@@ -1,5 +1,6 @@
 //! Large values, which leave the memory for files (`docs/internals/values.md`).
 
+mod catch_up;
 mod damage;
 mod reads;
 
@@ -29,7 +30,8 @@ pub(crate) fn value(number: u64) -> Bytes {
 
 /// Starts members whose first values are in files and in no cache. Returns a client of the first.
 async fn start_filled(size: usize) -> (Cluster, Client) {
-    let mut cluster = Cluster::new(size).with_flags(&["--snapshot-log-bytes=1000000"]);
+    let mut cluster = Cluster::new(size)
+        .with_flags(&["--snapshot-log-bytes=1000000", "--snapshot-trailing-bytes=0"]);
     cluster.start_all().await;
 
     let client = cluster.members[0].client(WAIT_MAX);

@@ -112,6 +112,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.is_discarded || self.applied.index < self.log.base().index
     }
 
+    /// Returns whether an entry has needed a lost value, and is still not applied.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.applied.index < self.failed_index
+    }
+
     /// Returns the lowest index of a snapshot that repairs a lacking state.
     pub(crate) fn repair_index_min(&self) -> Index {
         self.applied.index.max(self.log.base().index).max(self.failed_index)
@@ -129,6 +134,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let Some(fetch) = &mut self.snapshots.fetch {
             fetch.index_min = index_min;
             fetch.repair = None;
+        } else if self.snapshots.gives_way_to.is_some() {
+            self.snapshots.fetch_retry.start(now);
         } else if self.snapshots.fetch_retry.is_due(now) && self.install.is_none() {
             let is_damaged = self.snapshots.failed.take() == Some(from);
             let other = self.peer_after(from).filter(|_| is_damaged);
@@ -168,7 +175,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let Some(fetch) = &self.snapshots.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
-        let needs_files = self.lacks_state() || fetch.is_repair();
+        let needs_files = self.lacks_state() || self.has_failed() || fetch.is_repair();
         if fetch.index_min <= self.raft.commit_index() && !needs_files {
             // The log has caught up without the snapshot.
             self.snapshots.fetch = None;
@@ -194,7 +201,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Requests a snapshot, or the next parts of the current one.
     fn request_parts(&mut self, now: Instant) {
-        let has_failed = self.applied.index < self.failed_index;
+        let has_failed = self.has_failed();
         let Some(fetch) = &mut self.snapshots.fetch else { return };
 
         // No peer may have a snapshot that is recent enough. One takes it if it sees the index.
@@ -227,7 +234,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
 
         // A repair chooses its own peers.
-        self.snapshots.fetch.take_if(|fetch| fetch.is_repair());
+        let is_blocked = self.has_failed() && !self.lacks_state();
+        self.snapshots.fetch.take_if(|fetch| fetch.is_repair() || is_blocked);
 
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         // Lengthen the timeout, because on a slow link the first part may need more than an
@@ -376,6 +384,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         match &mut fetch.state {
             State::Receiving(transfer) if transfer.id == part.id() => {
                 if part.is_complete() {
+                    // A checkpoint after the waiting entry replaces its values (`repair.rs`).
+                    let covered = self.applied.index.next()..=transfer.last_included.index;
+                    let is_later = fetch.assembly.is_none() && covered.contains(&self.failed_index);
+                    if is_later && fetch.repair.take().is_some() {
+                        fetch.index_min = self.failed_index;
+                    }
+
                     fetch.state = State::Busy(0);
                     let identity = self.snapshots.identity;
                     let disk = self.snapshots.disk.clone();
@@ -410,7 +425,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn abort_fetch(&mut self, now: Instant, error: SnapshotError) {
-        let from = self.snapshots.fetch.take().map(|fetch| fetch.from);
+        let fetch = self.snapshots.fetch.take();
+        let from = fetch.as_ref().map(|fetch| fetch.from);
         if !matches!(error, SnapshotError::Io { .. }) {
             // The sender's file is unusable, so start over with another peer. After a local I/O
             // error, the same transfer resumes instead.
@@ -420,6 +436,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
             // The deltas of abandoned transfers may have filled the disk.
             self.snapshots.prune();
+            if let Some(fetch) = fetch.filter(|fetch| !fetch.is_repair()) {
+                self.on_no_space_for(fetch.index_min);
+            }
         }
 
         self.snapshots.fetch_retry.start(now);

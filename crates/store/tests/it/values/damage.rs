@@ -1,9 +1,9 @@
 //! Damaged value files.
 
-use quorate_proto::etcdserverpb::PutRequest;
-use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_store::{Error, LostValue, Write};
+use quorate_proto::etcdserverpb::range_request::SortOrder;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use quorate_store::{Error, LostValue, ReplyMode, Write};
 
 use super::{LIMITS, Member, key, value};
 use crate::fixture::{compare, op, put, range, txn};
@@ -159,7 +159,10 @@ fn a_write_whose_result_needs_a_lost_value_changes_nothing() {
     let keeps_later = txn(vec![op(put("other", "")), op(keeps.clone())]);
 
     for write in [Write::Put(&keeps), Write::Txn(&compares), Write::Txn(&keeps_later)] {
-        assert_eq!(member.fixture.reader.prefetch(write), Err(Error::Unreadable));
+        assert_eq!(
+            member.fixture.reader.prefetch(write, ReplyMode::NoReply),
+            Err(Error::Unreadable)
+        );
     }
     assert_eq!(member.fixture.try_put(keeps), Err(Error::Unreadable));
     assert_eq!(member.fixture.txn(compares), Err(Error::Unreadable));
@@ -176,7 +179,11 @@ fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
     member.damage(0);
 
     let request = txn(vec![op(put("other", "")), op(range("k", "l")), op(put("last", ""))]);
-    assert_eq!(member.fixture.reader.prefetch(Write::Txn(&request)), Err(Error::Unreadable));
+    assert_eq!(
+        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply),
+        Err(Error::Unreadable)
+    );
+    assert_eq!(member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::NoReply), Ok(()));
 
     for store in [&mut peer.fixture.store, &mut member.fixture.store] {
         store.txn(&request).unwrap();
@@ -186,4 +193,25 @@ fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
     assert!(!peer.fixture.store.take_incomplete_reply());
     assert!(member.fixture.store.take_incomplete_reply());
     assert!(!member.fixture.store.take_incomplete_reply());
+}
+
+#[test]
+fn a_limited_range_in_a_write_is_refused_if_it_may_select_a_lost_value() {
+    let mut member = Member::with_keys(20);
+    member.fixture.delete(&key(12), "l");
+    member.damage(1);
+    let prefetch = |read: RangeRequest| {
+        let request = txn(vec![op(put("other", "")), op(RangeRequest { limit: 1, ..read })]);
+        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply)
+    };
+
+    // The first key is intact, and nobody knows of the damage yet.
+    assert_eq!(prefetch(range("k", "l")), Ok(()));
+
+    let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..range("k", "l") };
+    assert_eq!(prefetch(descending), Err(Error::Unreadable));
+
+    let filtered = RangeRequest { min_mod_revision: 12, ..range("k", "l") };
+    assert_eq!(prefetch(filtered), Err(Error::Unreadable));
+    assert_eq!(prefetch(range("k", &key(10))), Ok(()));
 }

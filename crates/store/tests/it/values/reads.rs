@@ -131,3 +131,24 @@ fn an_event_whose_previous_value_has_left_the_files_is_compacted() {
     assert_eq!(reader.load_events(events).unwrap_err(), Error::Compacted);
     assert_eq!(reader.files_status().damaged_files, 0);
 }
+
+#[test]
+fn the_cost_of_a_write_covers_all_values_that_its_reply_may_load() {
+    let mut member = Member::with_keys(20);
+    for number in 0..500 {
+        member.fixture.put(&format!("j{number}"), "small");
+    }
+    let revision = member.fixture.reader.revision();
+    let loaded_bytes = |member: &Member, read: RangeRequest| {
+        let request = txn(vec![op(put("other", "")), op(read)]);
+        usize::try_from(member.fixture.reader.cost_of_txn(&request).loaded_bytes).unwrap()
+    };
+
+    // Most keys are small, but a sort or a deletion in the same transaction selects the others.
+    let ten = loaded_bytes(&member, RangeRequest { limit: 10, ..range("j", "l") });
+    assert!((10 * VALUE_BYTES..11 * VALUE_BYTES).contains(&ten), "{ten}");
+
+    member.fixture.delete("k", "l");
+    let old = loaded_bytes(&member, RangeRequest { revision, ..range("k", "l") });
+    assert!((20 * VALUE_BYTES..22 * VALUE_BYTES).contains(&old), "{old}");
+}

@@ -6,10 +6,14 @@ use quorate_raft::{EntryId, Index};
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::{Health, World, has_timed_snapshots, intact_checkpoints, setup};
+use crate::world::{Health, Time, World, has_timed_snapshots, intact_checkpoints, setup};
 
 /// The number of snapshot intervals by which a member may postpone a snapshot for a peer.
 const HELD_INTERVALS: u64 = 6;
+
+/// The number of election timeouts for which a member keeps a snapshot after a peer's last request
+/// for it, and a margin for slow clocks.
+const HELD_TIMEOUTS: u64 = 30 + 5;
 
 /// The snapshots of one incarnation.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,8 +24,8 @@ pub(crate) struct SnapshotRecord {
     pub(crate) start: Index,
     /// True if the last attempt failed, so that the next one waits for another interval.
     pub(crate) has_failed: bool,
-    /// True if a peer has requested a snapshot, which postpones the next one.
-    pub(crate) was_served: bool,
+    /// The time at which a peer last requested a snapshot, which postpones the next one.
+    pub(crate) served_at: Option<Time>,
     /// True if a snapshot was requested before it was due.
     pub(crate) was_requested: bool,
 }
@@ -98,6 +102,16 @@ impl<W: Workload> World<W> {
         }
     }
 
+    /// Returns whether a member may still keep old snapshots and their log for a peer. It does so
+    /// only with value files, because it otherwise postpones the next snapshot.
+    fn may_hold_snapshots(&self, member: usize) -> bool {
+        let here = &self.members[member];
+        let held_time = HELD_TIMEOUTS * self.schedule.settings.election_timeout;
+
+        let is_recent = here.snapshots.served_at.is_some_and(|at| self.now < at + held_time);
+        is_recent && here.disk.files().iter().any(|(name, _)| name.starts_with("values-"))
+    }
+
     fn check_queues(&self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         let raft = replica.raft();
@@ -163,7 +177,7 @@ impl<W: Workload> World<W> {
         let head = sizes("snapshot-").max().unwrap_or(0);
         let uncompressed = replica.deltas().bytes();
         let mut limit = settings.snapshot_bytes.max(head / 2).max(uncompressed / 16);
-        if here.snapshots.was_served {
+        if here.snapshots.served_at.is_some() {
             let chains = replica.chains().iter().map(quorate_replica::Deltas::bytes).sum::<u64>();
             let whole = head + sizes("delta-").sum::<u64>().max(chains);
             limit += HELD_INTERVALS * settings.snapshot_bytes.max(whole / 2);
@@ -179,6 +193,10 @@ impl<W: Workload> World<W> {
         );
 
         let [Some(newest), Some(older)] = here.snapshots.regular else { return };
+        if self.may_hold_snapshots(member) {
+            return;
+        }
+
         // Compaction removes whole segments, and the trailing bytes end at a whole block.
         let trailing = settings.trailing_bytes / 4 * 5;
         let start = here.snapshots.start;
@@ -208,6 +226,9 @@ impl<W: Workload> World<W> {
         };
         if here.broken_checkpoints.iter().any(|broken| older <= broken.index) {
             // Only the checkpoints before `older` are removed, even if a later one is unusable.
+            return;
+        }
+        if self.may_hold_snapshots(member) {
             return;
         }
 

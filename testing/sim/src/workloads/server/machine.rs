@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
@@ -145,6 +146,10 @@ impl RawStateMachine for CheckedState {
 
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
         self.state.adopt(files, spares);
+    }
+
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        self.state.load_values(command)
     }
 
     fn failure(&self) -> Option<Failure> {
