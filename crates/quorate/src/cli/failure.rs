@@ -142,6 +142,8 @@ fn hint(error: &Error) -> Option<&'static str> {
         Error::NoAnswer { .. } if error.kind() == Some(ErrorKind::UnreadableValue) => {
             Some(LOST_VALUES_HINT)
         }
+        // The member has ended the call itself, and has named the remedy.
+        Error::NoAnswer { code: Code::Aborted, .. } => None,
         Error::NoAnswer { .. } => Some(
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",

@@ -70,6 +70,12 @@ pub(crate) enum Error {
          more history than the quota allows; retry over a faster connection"
     )]
     SnapshotAborted,
+    /// Go's client would retry a stream with the store's own error for ever.
+    #[error(
+        "quorate: snapshot download aborted: a value is unreadable on this member's disk; use \
+         another member. If there is none, the member's log names the lost keys"
+    )]
+    SnapshotUnreadable,
     #[error("the reply type does not match the request; please report this bug")]
     Mismatch,
 

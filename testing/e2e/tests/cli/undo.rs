@@ -100,7 +100,9 @@ fn the_history_has_deletions_and_survives_a_compaction() {
     assert_eq!(json[2], json!({"revision": 5, "type": "PUT", "value_base64": "/w=="}));
     store.succeeds("compact 3");
     assert_eq!(history("k"), all, "the version at revision 3 is retained");
-    store.succeeds("compact 7");
+    for _ in 0..2 {
+        assert_eq!(store.succeeds("compact --all"), "compacted revision 7\n");
+    }
     store.fails("history k", 0, "before revision 7 is compacted");
     assert_eq!([history("k"), history("k2")], ["", "7 T PUT later\n"]);
 }

@@ -9,7 +9,8 @@ use quorate_client::{
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, SnapshotRequest};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -168,6 +169,11 @@ async fn a_sole_member_names_its_lost_key_and_serves_the_rest() {
     for number in [0, 2, KEYS - 1] {
         get(member, number).await.unwrap();
     }
+
+    let mut backups = MaintenanceClient::new(member.channel());
+    let mut chunks = backups.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let failure = chunks.message().await.unwrap_err();
+    assert!(failure.code() == Code::Aborted && failure.message().contains("unreadable"));
 
     let deleted = client.delete(key(1), DeleteOptions::new()).await.unwrap();
     client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();

@@ -213,7 +213,7 @@ fn responses(
 /// Returns the error for a backup that has ended early. A failed read marks its file as damaged.
 fn cause_of_abort(reader: &Reader) -> Error {
     let has_damage = 0 < reader.files_status().damaged_files;
-    if has_damage { quorate_store::Error::Unreadable.into() } else { Error::SnapshotAborted }
+    if has_damage { Error::SnapshotUnreadable } else { Error::SnapshotAborted }
 }
 
 /// The task between the writer and the client. Unlike the response's stream, it also runs while the
