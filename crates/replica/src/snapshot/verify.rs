@@ -34,7 +34,7 @@ const REPAIR_TIMEOUTS: u32 = 10;
 /// Its references to files are weak, because an open file keeps its disk space after pruning.
 #[derive(Debug)]
 pub(crate) struct Verification<D: Disk> {
-    /// The time of the next step. It is `None` before the first checkpoint, and never during a
+    /// The time of the next step. It is `None` without a checkpoint, and never during a
     /// step.
     due: Option<Instant>,
     /// The files that remain in this pass. The last one is being verified.
@@ -75,8 +75,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn poll_verification(&mut self, now: Instant) {
         let snapshots = &mut self.snapshots;
         let needs_repair = snapshots.needs_repair() && snapshots.writing.is_none();
-        let Some(newest) = &snapshots.newest else { return };
         let verification = &mut snapshots.verification;
+        let Some(newest) = &snapshots.newest else {
+            // The state has given way to a peer's snapshot, so nothing can become due.
+            verification.due = None;
+            return;
+        };
 
         if needs_repair && verification.repair.is_due(now) {
             verification.repair.start(now);
