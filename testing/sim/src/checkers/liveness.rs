@@ -203,8 +203,12 @@ impl<W: Workload> World<W> {
         };
         let mut healed: Vec<usize> = (0..self.members.len()).filter(is_member).collect();
 
+        // A member that has given way keeps its vote, and any quorum with it must have a state.
+        let has_given_way =
+            |id| self.members.iter().any(|here| here.id == id && here.has_only_given_way);
+        let can_vote = |id| self.keeps_disk(id) || has_given_way(id);
         let suffice = |chosen: &[usize]| {
-            let is_included = |id| self.keeps_disk(id) && chosen.contains(&slot_of(id.value()));
+            let is_included = |id| can_vote(id) && chosen.contains(&slot_of(id.value()));
             open.iter().all(|all| is_quorum(all, is_included))
         };
         // A founding may have lost its quorum before any follower stored its entry. It is repeated.

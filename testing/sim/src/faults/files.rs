@@ -130,6 +130,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         here.lacks_only_a_file |= here.health == Health::Healthy;
         here.health = Health::Damaged;
+        here.has_only_given_way = false;
         here.was_damaged = true;
 
         // A removal can only fail on a disk that has another fault.

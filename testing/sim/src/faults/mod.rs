@@ -361,6 +361,7 @@ impl<W: Workload> World<W> {
             here.health = Health::Damaged;
             here.was_damaged = true;
             here.lacks_only_a_file = false;
+            here.has_only_given_way = false;
             here.damages += count;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));
         }

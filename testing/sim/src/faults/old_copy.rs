@@ -150,6 +150,7 @@ impl<W: Workload> World<W> {
         here.health = Health::Damaged;
         here.damages = 1;
         here.lacks_only_a_file = false;
+        here.has_only_given_way = false;
     }
 }
 

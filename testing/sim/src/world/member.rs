@@ -46,6 +46,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) was_damaged: bool,
     /// True if the only damage is a lost file, or concerns value files.
     pub(crate) lacks_only_a_file: bool,
+    /// True if no fault has damaged the disk, but the member has removed its own checkpoints.
+    pub(crate) has_only_given_way: bool,
     /// The checkpoints of which a fault has removed a delta.
     pub(crate) broken_checkpoints: Vec<EntryId>,
     pub(crate) clock: Clock,
@@ -180,6 +182,7 @@ impl<M: Tested> Member<M> {
             damages: 0,
             was_damaged: false,
             lacks_only_a_file: false,
+            has_only_given_way: false,
             broken_checkpoints: Vec::new(),
             snapshots: SnapshotRecord::default(),
             write_delay: 0,
@@ -254,6 +257,7 @@ impl<M: Tested> Member<M> {
         self.health = Health::Healthy;
         self.damages = 0;
         self.lacks_only_a_file = false;
+        self.has_only_given_way = false;
     }
 
     /// Switches to a new, empty data directory.

@@ -340,8 +340,11 @@ impl<W: Workload> World<W> {
         );
 
         let here = &mut self.members[member];
-        here.lacks_only_a_file |= here.health == Health::Healthy;
-        here.health = Health::Damaged;
+        if here.health == Health::Healthy {
+            here.health = Health::Damaged;
+            here.lacks_only_a_file = true;
+            here.has_only_given_way = true;
+        }
         here.was_damaged = true;
         here.snapshots.on_disturbed();
     }
