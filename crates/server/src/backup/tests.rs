@@ -430,7 +430,7 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     fs::create_dir_all(options.data_dir.join(PARTIAL).join("part")).unwrap();
     let full = |_: &_, _, _, _| Err(io::ErrorKind::StorageFull.into());
     let error = write_member(load_valid(&path), &options, true, full).unwrap_err();
-    assert!(matches!(error, RestoreError::Write { .. }), "{error}");
+    assert!(matches!(error, RestoreError::NoSpace { .. }), "{error}");
     assert_eq!(fs::read_dir(options.data_dir.join(SNAP)).unwrap().count(), 0, "something is left");
 
     fs::remove_dir_all(&options.data_dir).unwrap();
