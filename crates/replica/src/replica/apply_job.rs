@@ -124,14 +124,14 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
         let apply = |machine: &mut M, blocks| apply(machine, blocks, awaited, loads_values);
 
         let mut outcome = match task {
-            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks))),
+            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut machine, blocks))),
             Task::Replay(read) => {
-                Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks)))
+                Outcome::Applied(read.run().map(|blocks| apply(&mut machine, blocks)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(&stored)),
             Task::Adopt { files, spares } => {
                 machine.adopt(files, spares);
-                Outcome::Applied(Ok(apply(&mut *machine, Vec::new())))
+                Outcome::Applied(Ok(apply(&mut machine, Vec::new())))
             }
             Task::Discard => {
                 is_discarded = is_discarded || machine.discard();
@@ -139,7 +139,7 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
             }
             Task::Backup(applied, version, BackupRequest(receive)) => {
                 receive(applied, version, machine.snapshot());
-                Outcome::Applied(Ok(apply(&mut *machine, Vec::new())))
+                Outcome::Applied(Ok(apply(&mut machine, Vec::new())))
             }
             Task::Restore(checkpoint, version) => {
                 is_discarded |= machine.discard();
