@@ -167,7 +167,7 @@ async fn measure_cost(server: &Server, pki: &Arc<Pki>) -> Outcome<()> {
     ))
 }
 
-/// Returns the highest tried rate whose p99 is below [`P99_MS_MAX`], or 0 if there is none.
+/// Returns the highest tried rate whose p99 is below [`P99_MS_MAX`], or 0 if all fail.
 async fn find_highest_rate(server: &Server, pki: &Arc<Pki>) -> Outcome<u64> {
     let mut rates = RATES;
     let mut highest = 0;

@@ -296,7 +296,7 @@ impl Watch {
                 let compacted = self.call.member.data.reader.compacted();
                 Ok(Notification::Compacted { id, compacted })
             }
-            // A client would resume at the same event for ever. After a compaction, it reads anew.
+            // A client would resume at the same event for ever. A compaction makes it list again.
             Ok(None) => {
                 self.cancel(id);
                 Ok(Notification::Compacted { id, compacted: revision + 1 })

@@ -56,7 +56,7 @@ impl Compact {
 }
 
 async fn current_revision(client: &Client) -> Result<i64, Failure> {
-    // Any read has the revision in its header. A count needs no value.
+    // Any read has the revision in its header. This one loads no value.
     let response = client.get("\0", RangeOptions::new().count_only()).await?;
     Ok(response.header.unwrap_or_default().revision)
 }
