@@ -77,7 +77,9 @@ async fn measure_large_store(server: &Server, table: &mut Table) -> Outcome<()> 
     let mut cluster = Cluster::start_members(server, 1, &[]).await?;
     let mut add = |what: &str, figure: f64| table.add(what, server, &[figure]);
 
-    Fill::ascending(keys).with_value_bytes(LARGE_VALUE_BYTES).run(&cluster, &[0]).await?;
+    // etcd keeps thousands of entries in memory. With large transactions, that would be all data.
+    let fill = Fill::ascending(keys).with_revision_per_key().with_value_bytes(LARGE_VALUE_BYTES);
+    fill.run(&cluster, &[0]).await?;
     sleep(SETTLE_TIME).await;
     add("anonymous memory after the puts, MB", cluster.anonymous_memory()? as f64 / 1e6);
     add("data directory, MB", cluster.disk()? as f64 / 1e6);
