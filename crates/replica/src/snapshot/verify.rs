@@ -34,8 +34,8 @@ const REPAIR_TIMEOUTS: u32 = 10;
 /// Its references to files are weak, because an open file keeps its disk space after pruning.
 #[derive(Debug)]
 pub(crate) struct Verification<D: Disk> {
-    /// The time of the next step. It is `None` without a checkpoint, and never during a
-    /// step.
+    /// The time of the next step. It is `None` without a checkpoint, and [`Instant::NEVER`] while
+    /// a step runs.
     due: Option<Instant>,
     /// The files that remain in this pass. The last one is being verified.
     files: Vec<Weak<SnapshotFile<D>>>,

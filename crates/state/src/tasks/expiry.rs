@@ -93,7 +93,7 @@ impl LeaseExpiry {
             return Step::AnswerRenewals;
         }
 
-        // The idle checks find the changes that have no signal, such as a new cluster version.
+        // The idle check bounds the delay of any work that arrives without a signal.
         let now = clock();
         let deadline = lessor.deadline().unwrap_or(Duration::MAX).min(next_idle_check(now));
         self.paused_until = now + TICK;
