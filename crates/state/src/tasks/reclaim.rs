@@ -27,7 +27,7 @@ const FINAL_CHECKPOINTS: u32 = 2;
 pub(super) struct Reclaim {
     due_at: Duration,
     interval: Duration,
-    /// The length of all values in the files at the previous request.
+    /// The length of all values in the files at the previous look.
     value_bytes: u64,
     /// The number of checkpoints that must follow, even without further garbage.
     checkpoints_left: u32,
@@ -63,6 +63,12 @@ impl Reclaim {
         // A damaged file whose lost values are all compacted needs only a rewrite.
         let is_repairable = 0 < files.damaged_files && context.store.lost_values().is_empty();
         let has_garbage = garbage_max < files.reclaimable_bytes || is_repairable;
+
+        // Another checkpoint may have rewritten the files since the last look. Its predecessor
+        // still has the old ones.
+        if garbage_max < self.value_bytes.saturating_sub(files.value_bytes) {
+            self.checkpoints_left = FINAL_CHECKPOINTS;
+        }
 
         let has_changed = self.value_bytes != files.value_bytes;
         let is_stuck = has_garbage && !has_changed && 0 < self.checkpoints_left;
