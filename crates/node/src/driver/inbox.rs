@@ -93,6 +93,8 @@ pub(crate) enum Event<M: RawStateMachine> {
     ReadLog(Range<Index>, oneshot::Sender<Result<ReadJob<Storage>, ReadError>>),
     /// The application requests a snapshot.
     TakeSnapshot,
+    /// The application stops or resumes the automatic finalization of upgrades.
+    HoldUpgrade(bool),
     /// The application reports that this member cannot serve.
     Impair(Impairment),
     /// The application requests a shutdown.

@@ -264,6 +264,7 @@ impl<M: Machine> Driver<M> {
             Event::Change(change, waiter) => self.on_change(now, &change, waiter),
             Event::TransferLeadership(to, waiter) => self.on_transfer(now, to, waiter),
             Event::TakeSnapshot => self.replica.take_snapshot(),
+            Event::HoldUpgrade(is_held) => self.replica.hold_upgrade(is_held),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.on_stop(now),
             Event::Failed(reason) => return Err(reason.into()),

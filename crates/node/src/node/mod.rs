@@ -492,6 +492,12 @@ where
         Ok(self.status().cluster_version)
     }
 
+    /// Sets whether this member, while it leads, waits for [`Self::finalize_upgrade`] even after
+    /// the delay. Hold an upgrade while the next cluster version would harm the application.
+    pub fn hold_upgrade(&self, is_held: bool) {
+        self.inner.inbox.push(Event::HoldUpgrade(is_held));
+    }
+
     /// Returns the state of an upgrade, without waiting for the driver thread.
     #[must_use]
     pub fn upgrade(&self) -> Upgrade {

@@ -200,6 +200,8 @@ pub(crate) struct Versions {
     peers: BTreeMap<NodeId, Support>,
     /// The highest cluster version that a peer has announced.
     announced: Version,
+    /// True while this member, as a leader, leaves the finalization to the operator.
+    is_held: bool,
     retry: Retry,
 }
 
@@ -214,6 +216,7 @@ impl Versions {
             own: Support::new(supported, delay, now),
             peers: BTreeMap::new(),
             announced: Version::FIRST,
+            is_held: false,
             retry: Retry::new(election_timeout),
         }
     }
@@ -301,7 +304,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
 
         let last = known().max_by_key(|support| support.ready_at);
-        Upgrade::Ready { target, delay: last.and_then(|support| support.delay(now)) }
+        let delay = last.and_then(|support| support.delay(now));
+        Upgrade::Ready { target, delay: delay.filter(|_| !self.versions.is_held) }
+    }
+
+    /// Sets whether this member, while it leads, waits for [`Self::finalize_upgrade`] even after
+    /// all delays have ended.
+    pub fn hold_upgrade(&mut self, is_held: bool) {
+        self.versions.is_held = is_held;
     }
 
     /// Raises the cluster version to the highest one that all members support, without a delay.

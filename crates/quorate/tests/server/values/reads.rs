@@ -2,6 +2,7 @@
 
 use std::io::Cursor;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_client::{
     CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, SnapshotFormat,
@@ -210,4 +211,30 @@ async fn values_leave_the_memory_once_an_upgrade_is_finalized() {
     let found = member.client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
     assert!(found.kvs[0].value == value(0));
     assert_eq!(file_reads(member).await, 1.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_waits_until_the_volume_fits_the_new_quota() {
+    let mut cluster = Cluster::new(1).with_flags(&["--upgrade-delay=10s"]);
+    cluster.members[0].volume.bytes = 32 << 20;
+    cluster.members[0].is_first_release = true;
+    cluster.start_all().await;
+
+    let client = cluster.members[0].client(WAIT_MAX);
+    for number in 0..KEYS {
+        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
+    }
+
+    let member = &mut cluster.members[0];
+    member.stop().await;
+    member.is_first_release = false;
+    member.start().await;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let upgrade = member.status().await.unwrap().quorate_upgrade;
+    assert!(upgrade.contains("waits for") && upgrade.contains("needs a volume of"), "{upgrade}");
+
+    member.volume.bytes = 256 << 20;
+    member.resize();
+    let is_finalized = async || member.status().await.unwrap().quorate_upgrade.is_empty();
+    wait_for("the finalization", async || is_finalized().await.then_some(())).await;
 }

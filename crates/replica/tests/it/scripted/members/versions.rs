@@ -88,6 +88,20 @@ fn the_leader_waits_for_the_longest_delay() {
 }
 
 #[test]
+fn a_held_upgrade_waits_beyond_its_delay() {
+    let mut member = Member::leader(with(NEW, Some(millis(1))));
+    member.replica.hold_upgrade(true);
+    member.greet(2, NEW, Some(Duration::ZERO));
+    member.greet(3, NEW, Some(Duration::ZERO));
+    member.wait(200);
+    assert_eq!(member.upgrade(), Upgrade::Ready { target: NEW, delay: None });
+
+    member.replica.hold_upgrade(false);
+    member.wait(200);
+    assert_eq!(member.replica.members().version, NEW);
+}
+
+#[test]
 fn a_cluster_is_founded_with_the_version_of_its_oldest_founder() {
     for oldest in [OLD, NEW] {
         let founders = Membership::of_voters([1, 2, 3].map(node)).into();
