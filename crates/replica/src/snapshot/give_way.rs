@@ -5,8 +5,13 @@
 //! removes all deltas and value files. It is then like a member whose checkpoints are damaged: it
 //! keeps its log, its vote and its snapshot files, which have the membership.
 //!
+//! The member keeps its state unless the removal frees enough. A member that lags only a little
+//! reuses most of its files, and would lose them whenever another program fills the volume.
+//!
 //! **Invariant.** The log of such a member lacks a committed entry. A majority without this member
 //! has therefore stored that entry, and with it everything that is removed here.
+
+use std::collections::BTreeMap;
 
 use quorate_log::Disk;
 use quorate_raft::Index;
@@ -14,8 +19,23 @@ use quorate_raft::Index;
 use crate::effects::Notice;
 use crate::replica::Replica;
 use crate::replica::apply_job::Task;
+use crate::snapshot::Snapshots;
+use crate::snapshot::fetch::assembly::Assembly;
 use crate::snapshot::job::SnapshotJob;
 use crate::state_machine::RawStateMachine;
+
+impl<D: Disk> Snapshots<D> {
+    /// Returns whether a peer's checkpoint is no larger than the files that this member has now.
+    /// These are the files of its own checkpoints, and those that the transfer has added.
+    pub(crate) fn fits_alone(&self, assembly: &Assembly<D>) -> bool {
+        let own = self.retained().flat_map(|kept| kept.checkpoint.infos());
+        let files = own.chain(assembly.chosen());
+
+        // The checkpoints and the transfer share files, which must count only once.
+        let sizes: BTreeMap<_, _> = files.map(|info| (info.id().name(), info.file_bytes)).collect();
+        assembly.listed_bytes() <= sizes.into_values().fold(0, u64::saturating_add)
+    }
+}
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Handles a full disk during the transfer of a snapshot that must reach the index `committed`.

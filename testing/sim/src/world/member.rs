@@ -46,7 +46,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) was_damaged: bool,
     /// True if the only damage is a lost file, or concerns value files.
     pub(crate) lacks_only_a_file: bool,
-    /// True if no fault has damaged the disk, but the member has removed its own checkpoints.
+    /// True if no fault has damaged the disk, but the member has removed its own checkpoints. It is
+    /// healthy again once it installs a peer's.
     pub(crate) has_only_given_way: bool,
     /// The checkpoints of which a fault has removed a delta.
     pub(crate) broken_checkpoints: Vec<EntryId>,

@@ -1,28 +1,52 @@
-//! A member that has missed many writes.
+//! A member that has missed many writes, and whose volume is nearly full.
 
-use quorate_client::{PutOptions, RangeOptions};
+use quorate_client::{Client, CompactOptions, DeleteOptions, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 
-use super::{KEYS, key, start_filled, value};
-use crate::cluster::logs;
+use super::{KEYS, VALUE_BYTES, key, start_filled, value};
+use crate::cluster::{Cluster, Member, logs};
 
 /// The number of times that each key is overwritten. That is more than the log keeps.
 const ROUNDS: u64 = 20;
 
-#[tokio::test(start_paused = true)]
-async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() {
+/// The space that the returning member has. It is less than a file.
+const FREE_BYTES: u64 = 5 * VALUE_BYTES as u64;
+
+/// Starts three members, stops the last one, and overwrites all keys many times.
+async fn start_with_outdated_member() -> (Cluster, Client) {
     let (mut cluster, client) = start_filled(3).await;
     cluster.members[2].stop().await;
-    let old_files = cluster.members[2].value_files();
 
     for number in KEYS..=ROUNDS * KEYS {
         client.put(key(number % KEYS), value(number), PutOptions::new()).await.unwrap();
     }
+    (cluster, client)
+}
+
+async fn check_caught_up(member: &Member) {
+    member.wait_until_ready().await;
+    let found = member.client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
+    assert!(found.kvs[0].value == value(ROUNDS * KEYS));
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() {
+    let (mut cluster, client) = start_with_outdated_member().await;
+    let old_files = cluster.members[2].value_files();
+
+    // Only ten values remain, so the snapshot is smaller than the outdated files.
+    let deleted = client.delete(key(10), DeleteOptions::new().from_key()).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
+    for peer in &cluster.members[..2] {
+        let file_bytes = || peer.value_files().iter().map(|(_, bytes)| bytes).sum::<u64>();
+        let is_small = || file_bytes() < 25 * VALUE_BYTES as u64;
+        wait_for("the rewrites", async || is_small().then_some(())).await;
+    }
 
     let member = &mut cluster.members[2];
     member.start().await;
-    member.limit_space(Some(2 << 20));
+    member.limit_space(Some(FREE_BYTES));
     logs::wait_for("removed this member's outdated data").await;
     let is_removed = || !member.value_files().contains(&old_files[0]);
     wait_for("the removal", async || is_removed().then_some(())).await;
@@ -31,8 +55,20 @@ async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() 
     member.stop().await;
     member.limit_space(None);
     member.start().await;
-    member.wait_until_ready().await;
+    check_caught_up(member).await;
+}
 
-    let found = member.client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
-    assert!(found.kvs[0].value == value(ROUNDS * KEYS));
+#[tokio::test(start_paused = true)]
+async fn a_member_keeps_its_values_if_their_removal_would_free_too_little() {
+    let (mut cluster, _) = start_with_outdated_member().await;
+    let member = &mut cluster.members[2];
+
+    // The snapshot has the whole history, and so includes the member's own values.
+    member.start().await;
+    member.limit_space(Some(FREE_BYTES));
+    logs::wait_for("failed to receive a peer's snapshot").await;
+
+    member.limit_space(None);
+    check_caught_up(member).await;
+    assert!(!logs::text().contains("outdated data"));
 }

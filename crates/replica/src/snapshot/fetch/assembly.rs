@@ -114,6 +114,16 @@ impl<D: Disk> Assembly<D> {
         self.file.last_included()
     }
 
+    /// Returns the size of the deltas and value files that the peer's checkpoint lists.
+    pub(crate) fn listed_bytes(&self) -> u64 {
+        self.meta.deltas.iter().map(|info| info.file_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Returns the files that this member has reused or received so far.
+    pub(crate) fn chosen(&self) -> Vec<DeltaInfo> {
+        self.chosen.infos()
+    }
+
     /// Returns the number of the peer's delta that is needed next, or `None` if none is needed.
     #[must_use]
     pub fn missing_number(&self) -> Option<u32> {

@@ -39,6 +39,8 @@ pub(crate) struct Fetch<D: Disk> {
     state: State<D>,
     /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
+    /// True if that checkpoint is known to fit into the space of this member's files.
+    fits_alone: bool,
     /// The response timeout. Each request and each response restarts it.
     retry: Retry,
     /// The number of consecutive timeouts.
@@ -72,8 +74,16 @@ struct Transfer<D: Disk> {
 
 impl<D: Disk> Fetch<D> {
     fn new(from: NodeId, index_min: Index, retry: Retry) -> Self {
-        let state = State::Requesting;
-        Self { from, index_min, repair: None, state, assembly: None, retry, timeouts: 0 }
+        Self {
+            from,
+            index_min,
+            repair: None,
+            state: State::Requesting,
+            assembly: None,
+            fits_alone: false,
+            retry,
+            timeouts: 0,
+        }
     }
 
     /// Returns whether the member has a current state, and only repairs a value file.
@@ -316,6 +326,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         fetch.state = State::Requesting;
         fetch.assembly = None;
+        fetch.fits_alone = false;
         fetch.retry.start(now);
         self.snapshots.begun = None;
     }
@@ -436,7 +447,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
             // The deltas of abandoned transfers may have filled the disk.
             self.snapshots.prune();
-            if let Some(fetch) = fetch.filter(|fetch| !fetch.is_repair()) {
+            if let Some(fetch) = fetch.filter(|fetch| fetch.fits_alone && !fetch.is_repair()) {
                 self.on_no_space_for(fetch.index_min);
             }
         }
@@ -451,7 +462,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
             Ok(Fetched::Spares(Spares(files))) => self.on_spares(now, files),
             Ok(Fetched::Incomplete(assembly)) => {
+                let fits_alone = self.snapshots.fits_alone(&assembly);
                 let Some(fetch) = &mut self.snapshots.fetch else { return };
+                fetch.fits_alone = fits_alone;
+
                 let (_, info) = assembly.missing().expect("a delta is missing");
                 fetch.assembly = Some(assembly);
                 self.begin(info.id(), info.file_bytes, self.snapshots.policy.part_bytes);
