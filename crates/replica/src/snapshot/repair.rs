@@ -151,6 +151,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     fn fetch_spares(&mut self, now: Instant, damaged: &[Arc<StoredValueFile<D>>]) {
         let peers: Vec<NodeId> = self.raft.peers().collect();
         if peers.is_empty() {
+            // The last peer may be gone since an entry began to wait. That entry must now fail.
+            self.awaits_values = false;
             return;
         }
 
