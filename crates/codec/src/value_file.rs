@@ -32,6 +32,12 @@ pub trait ValueFileBody: Debug + Send + Sync {
     /// Fails if the disk fails, or if the content ends before the buffer is full.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
+    /// Works like [`Self::read_at`] if the bytes are in memory, for example in the page cache.
+    /// Returns false instead of blocking or failing.
+    fn try_read_at(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
     /// Records that a part of the file is unreadable or wrong, so that the replica repairs it.
     fn mark_damaged(&self, cause: &str);
 

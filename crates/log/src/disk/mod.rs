@@ -56,6 +56,12 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Fills `buffer` if that needs no wait for the device. Returns false for any other outcome,
+    /// including an error. The caller then uses [`Self::read_at`] on a thread that may block.
+    fn try_read_at(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
     /// Writes all of `bytes`. After an error, any part of them may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
@@ -73,6 +79,10 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
 impl DiskFile for Box<dyn DiskFile> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         (**self).read_at(buffer, offset)
+    }
+
+    fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        (**self).try_read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -128,6 +128,17 @@ impl DiskFile for RealFile {
         Ok(read)
     }
 
+    /// With `RWF_NOWAIT`, Linux copies only what its page cache has (`preadv2(2)`). Old kernels and
+    /// some file systems reject that flag.
+    #[cfg(target_os = "linux")]
+    fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        use rustix::io::{ReadWriteFlags, preadv2};
+
+        let length = buffer.len();
+        let buffers = &mut [io::IoSliceMut::new(buffer)];
+        preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
+    }
+
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
     }
@@ -206,6 +217,18 @@ mod tests {
         assert_eq!(read_only.list().unwrap(), ["file"]);
         let _held = writable.lock().unwrap();
         assert_eq!(read_only.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[test]
+    fn a_read_that_must_not_wait_is_complete_or_fails() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = RealDisk::at(directory.path()).unwrap().create("file").unwrap();
+        file.write_at(b"some data", 0).unwrap();
+
+        // The file system may not support such reads.
+        let mut buffer = [0; 4];
+        assert!(!file.try_read_at(&mut buffer, 5) || buffer == *b"data");
+        assert!(!file.try_read_at(&mut buffer, 6));
     }
 
     #[test]

@@ -147,25 +147,51 @@ impl<D: Disk> SnapshotFile<D> {
     ///
     /// # Errors
     /// If the disk fails, or if the body or the file ends too early.
-    pub fn read_body_at(
-        &self,
-        mut buffer: &mut [u8],
-        mut offset: u64,
-    ) -> Result<(), SnapshotError> {
-        if self.body_bytes() < offset.saturating_add(wide(buffer.len())) {
+    pub fn read_body_at(&self, buffer: &mut [u8], offset: u64) -> Result<(), SnapshotError> {
+        if !self.body_has(buffer, offset) {
             let end = self.layout.footer_start;
             return Err(SnapshotError::damaged(&self.path, end, SnapshotDamage::Truncated));
         }
 
-        while !buffer.is_empty() {
-            let chunk_rest = PAYLOAD_BYTES - narrow(offset % wide(PAYLOAD_BYTES));
-            let (part, rest) = buffer.split_at_mut(chunk_rest.min(buffer.len()));
-            read_all(&*self.file, &self.path, part, self.layout.locate(offset))?;
-
-            offset += wide(part.len());
-            buffer = rest;
+        for (part, file_offset) in self.split_at_chunks(buffer, offset) {
+            read_all(&*self.file, &self.path, part, file_offset)?;
         }
         Ok(())
+    }
+
+    /// Works like [`Self::read_body_at`], but like [`DiskFile::try_read_at`], it never blocks.
+    pub fn try_read_body_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        if !self.body_has(buffer, offset) {
+            return false;
+        }
+
+        let mut parts = self.split_at_chunks(buffer, offset);
+        parts.all(|(part, file_offset)| self.file.try_read_at(part, file_offset))
+    }
+
+    /// Returns whether the body has enough bytes at `offset` to fill `buffer`.
+    fn body_has(&self, buffer: &[u8], offset: u64) -> bool {
+        offset.saturating_add(wide(buffer.len())) <= self.body_bytes()
+    }
+
+    /// Divides a buffer for the body's bytes at `offset` where the header of a chunk interrupts
+    /// them. Returns each part with its offset in the file.
+    fn split_at_chunks<'b>(
+        &self,
+        mut buffer: &'b mut [u8],
+        mut offset: u64,
+    ) -> impl Iterator<Item = (&'b mut [u8], u64)> {
+        std::iter::from_fn(move || {
+            if buffer.is_empty() {
+                return None;
+            }
+
+            let chunk_rest = PAYLOAD_BYTES - narrow(offset % wide(PAYLOAD_BYTES));
+            let part = buffer.split_off_mut(..chunk_rest.min(buffer.len()))?;
+            let file_offset = self.layout.locate(offset);
+            offset += wide(part.len());
+            Some((part, file_offset))
+        })
     }
 
     /// Reads and verifies the whole body.

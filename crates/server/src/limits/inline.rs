@@ -15,6 +15,9 @@ pub const INLINE_STEPS_MAX: u64 = 16 * 1024;
 /// The size of the values that a client thread looks up in the cache for one response.
 pub(crate) const INLINE_VALUE_BYTES_MAX: usize = 512 * 1024;
 
+/// The size of the blocks from the page cache that a client thread decompresses for one response.
+pub(crate) const INLINE_BLOCK_BYTES_MAX: usize = 64 * 1024;
+
 /// The number of steps after which such a read is interrupted. It still ends its current part.
 pub(crate) const INTERRUPT_STEPS: u64 = INLINE_STEPS_MAX / 2;
 

@@ -28,7 +28,9 @@ use super::measurements::Measurements;
 use super::quota::until_delaying_writes;
 use super::{Call, LocalMember};
 use crate::common::Error;
-use crate::limits::inline::{INLINE_VALUE_BYTES_MAX, INTERRUPT_STEPS, ThreadWork, spend_steps};
+use crate::limits::inline::{
+    INLINE_BLOCK_BYTES_MAX, INLINE_VALUE_BYTES_MAX, INTERRUPT_STEPS, ThreadWork, spend_steps,
+};
 use crate::limits::responses::bytes_of_pairs;
 use crate::metrics::slow::Part;
 
@@ -293,15 +295,15 @@ impl Call {
 }
 
 impl LocalMember {
-    /// Reads the values of a response in the owner's turn, unless the cache has them. `delivery`
-    /// must have their charge. The inner error is the store's.
+    /// Reads the values of a response in the owner's turn, unless a few are all in memory.
+    /// `delivery` must have their charge. The inner error is the store's.
     pub(crate) async fn load<T: HasPairs + Send + 'static>(
         &self,
         owner: Owner,
         delivery: Delivery,
         mut unloaded: Unloaded<T>,
     ) -> Result<Result<T, quorate_store::Error>, Error> {
-        if unloaded.bytes() <= INLINE_VALUE_BYTES_MAX && unloaded.load_cached() {
+        if unloaded.bytes() <= INLINE_VALUE_BYTES_MAX && unloaded.try_load(INLINE_BLOCK_BYTES_MAX) {
             return Ok(unloaded.load());
         }
 

@@ -100,12 +100,34 @@ impl Table {
     /// Reads, verifies and decompresses the block with this number.
     pub(super) fn read_block(&self, body: &dyn ValueFileBody, number: usize) -> io::Result<Block> {
         let info = self.blocks[number];
-        let start = number.checked_sub(1).map_or(0, |previous| self.blocks[previous].end);
+        let start = self.start_of(number);
         let compressed = read_verified(body, start..info.end, info.checksum)?;
 
-        let plain = lz4_flex::block::decompress(&compressed, info.plain_bytes as usize).ok();
-        let block = plain.and_then(Block::decode);
+        let block = Block::decompress(&compressed, info.plain_bytes);
         block.ok_or_else(|| invalid(format!("the block at offset {start} is invalid")))
+    }
+
+    /// Works like [`Self::read_block`], but returns `None` instead of blocking or failing.
+    pub(super) fn try_read_block(&self, body: &dyn ValueFileBody, number: usize) -> Option<Block> {
+        let info = self.blocks[number];
+        let start = self.start_of(number);
+        let mut compressed = vec![0; usize::try_from(info.end - start).ok()?];
+
+        let is_read = body.try_read_at(&mut compressed, start);
+        if !is_read || crc32c::crc32c(&compressed) != info.checksum {
+            return None;
+        }
+        Block::decompress(&compressed, info.plain_bytes)
+    }
+
+    /// Returns the size of the block with this number, before its compression.
+    pub(super) fn plain_bytes(&self, number: usize) -> usize {
+        self.blocks[number].plain_bytes as usize
+    }
+
+    /// Returns the offset of the block with this number.
+    fn start_of(&self, number: usize) -> u64 {
+        number.checked_sub(1).map_or(0, |previous| self.blocks[previous].end)
     }
 
     /// Returns the offset after the last block.
@@ -160,7 +182,15 @@ impl Block {
         })
     }
 
-    fn decode(plain: Vec<u8>) -> Option<Self> {
+    /// Returns the whole version for a stub, unless the block lacks it or has another value there.
+    pub(super) fn load(&self, stub: &Version) -> Option<Version> {
+        let position = stub.position();
+        let record = self.records().find(|record| record.position == position)?;
+        stub.with_value(record.value)
+    }
+
+    fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
+        let plain = lz4_flex::block::decompress(compressed, plain_bytes as usize).ok()?;
         let mut records = Vec::new();
         let mut unread = &plain[..];
 

@@ -150,8 +150,7 @@ impl Loader {
 
     /// Reads the value of a stub. Returns `None` if the file lacks it, or has another one there.
     pub(super) fn read(&mut self, file: &Arc<File>, stub: &Version) -> io::Result<Option<Version>> {
-        let position = stub.position();
-        let Some(number) = file.table.find(position) else { return Ok(None) };
+        let Some(number) = file.table.find(stub.position()) else { return Ok(None) };
 
         let is_last = |last: &LastBlock| Arc::ptr_eq(&last.file, file) && last.number == number;
         let last = match self.last.take().filter(is_last) {
@@ -162,10 +161,33 @@ impl Loader {
             }
         };
 
-        let block = &self.last.insert(last).block;
-        let record = block.records().find(|record| record.position == position);
-        Ok(record.and_then(|record| stub.with_value(record.value)))
+        Ok(self.last.insert(last).block.load(stub))
     }
+}
+
+/// Loads a stub from the cache, or from a block that the operating system has in memory. The
+/// block's plain size is subtracted from `budget_bytes`.
+///
+/// Returns `None` if a [`Loader`] must do it. Only that one diagnoses a failure.
+pub(super) fn try_load(
+    shared: &Shared,
+    files: &ValueFiles,
+    stub: &Version,
+    budget_bytes: &mut usize,
+) -> Option<Version> {
+    if let Some(cached) = shared.cache.get(stub) {
+        shared.activity.cache_hits.add(1);
+        return Some(cached);
+    }
+
+    let file = files.find(stub.revision())?;
+    let number = file.table.find(stub.position())?;
+    *budget_bytes = budget_bytes.checked_sub(file.table.plain_bytes(number))?;
+    let loaded = file.table.try_read_block(&*file.body, number)?.load(stub)?;
+
+    shared.activity.file_reads.add(1);
+    shared.cache.insert(loaded.clone());
+    Some(loaded)
 }
 
 /// Returns the error for a value that its file lacks.

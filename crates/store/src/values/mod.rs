@@ -59,7 +59,7 @@ impl ValueLimits {
     /// The limits of a server with at least 4 GiB of memory.
     pub const STANDARD: Self = Self {
         inline_bytes_max: 512,
-        block_bytes: 32 << 10,
+        block_bytes: 16 << 10,
         file_bytes: 64 << 20,
         unflushed_bytes_max: 64 << 20,
         cache_bytes: 256 << 20,

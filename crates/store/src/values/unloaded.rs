@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{RangeResponse, TxnResponse};
 use quorate_proto::mvccpb::KeyValue;
 
 use super::files::ValueFiles;
-use super::load::Loader;
+use super::load::{Loader, try_load};
 use crate::Error;
 use crate::mvcc::Shared;
 use crate::mvcc::version::Version;
@@ -121,14 +121,18 @@ impl<T: HasPairs> Unloaded<T> {
         stubs.map(|stub| stub.version.record_bytes()).sum()
     }
 
-    /// Takes values from the cache. Returns true if [`Self::load`] now needs no file.
-    pub fn load_cached(&mut self) -> bool {
+    /// Loads the values that need no wait for the disk, from the cache and from the page cache.
+    /// Decompresses at most `block_bytes_max`. Returns true if [`Self::load`] now needs no file.
+    pub fn try_load(&mut self, block_bytes_max: usize) -> bool {
         let Some(missing) = &mut self.missing else { return true };
+        let Missing { stubs, shared, files } = &mut **missing;
+        let mut budget_bytes = block_bytes_max;
 
-        for Stub { version, .. } in missing.stubs.iter_mut().filter(|stub| stub.version.is_stub()) {
-            let Some(cached) = missing.shared.cache.get(version) else { return false };
-            missing.shared.activity.cache_hits.add(1);
-            *version = cached;
+        for Stub { version, .. } in stubs.iter_mut().filter(|stub| stub.version.is_stub()) {
+            let Some(loaded) = try_load(shared, files, version, &mut budget_bytes) else {
+                return false;
+            };
+            *version = loaded;
         }
         true
     }

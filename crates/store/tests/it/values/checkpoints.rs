@@ -114,6 +114,10 @@ impl ValueFileBody for Body {
         bytes.get(usize::try_from(offset).unwrap()..).unwrap_or_default().read_exact(buffer)
     }
 
+    fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.read_at(buffer, offset).is_ok()
+    }
+
     fn mark_damaged(&self, _cause: &str) {
         self.is_damaged.store(true, Ordering::Relaxed);
     }

@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::range_request::SortOrder;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use quorate_store::{Error, LostValue, ReplyMode, Write};
 
-use super::{LIMITS, Member, key, value};
+use super::{LIMITS, Member, VALUE_BYTES, key, value};
 use crate::fixture::{compare, op, put, range, txn};
 
 impl Member {
@@ -45,6 +45,22 @@ fn no_flipped_bit_and_no_truncation_yields_a_wrong_value() {
         let reader = member.checkpoints.restore(LIMITS).reader();
         assert_eq!(reader.range(&range("k", "l")), Err(Error::Unreadable));
     }
+}
+
+#[test]
+fn a_read_that_must_not_block_leaves_large_or_damaged_blocks_to_a_blocking_one() {
+    let member = Member::with_keys(4);
+    let find = |number| member.fixture.reader.range_unloaded(&range(&key(number), "")).unwrap();
+    member.damage(0);
+
+    let mut intact = find(2);
+    assert!(!intact.try_load(VALUE_BYTES) && intact.try_load(3 * VALUE_BYTES));
+    assert_eq!(intact.load().unwrap().kvs[0].value, value(2));
+    assert_eq!(member.file_reads(), 1);
+
+    let mut damaged = find(0);
+    assert!(!damaged.try_load(usize::MAX));
+    assert_eq!((damaged.load(), member.damaged_files()), (Err(Error::Unreadable), 1));
 }
 
 #[test]
