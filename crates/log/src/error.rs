@@ -216,6 +216,16 @@ pub enum CloseError {
     },
 }
 
+/// The error codes for too many open files, in the system and in the process. They are equal on all
+/// Unix systems, and have no [`io::ErrorKind`].
+const ENFILE: i32 = 23;
+pub(crate) const EMFILE: i32 = 24;
+
+/// Returns true if the error means that no further file can be opened.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+}
+
 /// Returns true if the error means that the disk or the quota is full.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {

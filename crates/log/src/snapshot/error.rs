@@ -108,6 +108,12 @@ pub enum SnapshotDamage {
 }
 
 impl SnapshotError {
+    /// Returns whether too many files were open. Such an error says nothing about this file.
+    #[must_use]
+    pub fn is_out_of_descriptors(&self) -> bool {
+        matches!(self, Self::Io { error, .. } if crate::error::is_out_of_descriptors(error))
+    }
+
     pub(crate) fn io(file: &str, offset: u64, error: io::Error) -> Self {
         Self::Io { file: file.to_owned(), offset, error }
     }

@@ -52,6 +52,9 @@ const HELD_INTERVALS: u64 = 6;
 /// The fraction of an interval's bytes or work above which a clean stop takes a snapshot.
 const STOP_DIVISOR: u32 = 32;
 
+/// The divisor of [`SnapshotPolicy::entry_age`] after a failed snapshot.
+const RETRY_DIVISOR: u32 = 20;
+
 /// The divisor of the first chain's size that yields the least bytes between two snapshots.
 const HISTORY_DIVISOR: u64 = 16;
 
@@ -68,7 +71,7 @@ pub struct SnapshotPolicy {
     /// a restart. The default is 5 seconds. It grows with the size of the snapshot file.
     pub apply_time: Duration,
     /// The time after which an applied entry is included in a snapshot. The default is 10 minutes.
-    /// It grows like `apply_time`.
+    /// It grows like `apply_time`. After a failed snapshot, a 20th of it applies.
     pub entry_age: Duration,
     /// The minimum bytes of entries kept before a snapshot, so that a slightly lagging member needs
     /// no snapshot. The default is 16 MiB. Compaction removes whole deltas (32 MiB), so up to one
@@ -302,7 +305,10 @@ impl<D: Disk> Snapshots<D> {
 
     fn update_age(&mut self, now: Instant) {
         if self.age == Age::NoEntry && self.taken_bytes < self.applied_bytes {
-            self.age = Age::YoungUntil(now.after(self.scaled(self.policy.entry_age)));
+            // On a full disk, the entry may be the delete after which a snapshot frees space.
+            let has_failed = self.verified_bytes.is_none();
+            let divisor = if has_failed { RETRY_DIVISOR } else { 1 };
+            self.age = Age::YoungUntil(now.after(self.scaled(self.policy.entry_age) / divisor));
         }
         if self.deadline().is_some_and(|deadline| deadline <= now) {
             self.age = Age::Old;
@@ -608,7 +614,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Written { checkpoint, damage, rewrite_error } = match written {
             Ok(written) => written,
             Err(error) => {
-                // The snapshot is retried after another interval.
+                // The snapshot is retried after another interval, or soon after another entry.
                 self.snapshots.reuses &= is_full(&error);
                 self.snapshots.verified_bytes = None;
                 self.snapshots.prune();

@@ -64,9 +64,10 @@ impl<D: Disk> StoredCheckpoint<D> {
                 continue;
             }
 
-            let shared = already_open.iter().find(|open| open.info == info).cloned();
-            values
-                .push(shared.unwrap_or_else(|| StoredValueFile::open(disk, identity, info).into()));
+            match already_open.iter().find(|open| open.info == info) {
+                Some(shared) => values.push(shared.clone()),
+                None => values.push(StoredValueFile::open(disk, identity, info)?.into()),
+            }
         }
 
         Ok(Self { file: Arc::new(file), chains, values })

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_codec::{ValueFile, ValueFileBody};
-use quorate_log::{Disk, Identity, SnapshotFile};
+use quorate_log::{Disk, Identity, SnapshotError, SnapshotFile};
 
 use crate::snapshot::meta::DeltaInfo;
 use crate::snapshot::stored::Delta;
@@ -35,16 +35,21 @@ impl<D: Disk> From<Delta<D>> for StoredValueFile<D> {
 }
 
 impl<D: Disk> StoredValueFile<D> {
-    /// Opens a listed file. If that fails, the result is a damaged file without content.
-    pub(crate) fn open(disk: &D, identity: Identity, listed: DeltaInfo) -> Self {
+    /// Opens a listed file. If the file is unusable, the result is damaged and has no content.
+    pub(crate) fn open(
+        disk: &D,
+        identity: Identity,
+        listed: DeltaInfo,
+    ) -> Result<Self, SnapshotError> {
         let cause = match Delta::open(disk, identity, listed.id()) {
-            Ok(delta) => return delta.into(),
+            Ok(delta) => return Ok(delta.into()),
+            Err(error) if error.is_out_of_descriptors() => return Err(error),
             Err(error) => error.to_string(),
         };
 
         let lost = Self::new(listed, None);
         lost.mark_damaged(&cause);
-        lost
+        Ok(lost)
     }
 
     /// Returns the handle for the state machine.
@@ -72,6 +77,10 @@ impl<D: Disk> ValueFileBody for StoredValueFile<D> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
         Ok(file.read_body_at(buffer, offset)?)
+    }
+
+    fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.file.as_ref().is_some_and(|file| file.try_read_body_at(buffer, offset))
     }
 
     fn mark_damaged(&self, cause: &str) {

@@ -21,8 +21,8 @@ pub(crate) mod survivor;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, FoundSnapshot, Identity, Log, Options, Recovered, partial_snapshot, prune_deltas,
-    snapshots, sweep_snapshots,
+    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotError, partial_snapshot,
+    prune_deltas, snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
 
@@ -234,7 +234,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let needs_pruning = found.len() > 2;
         let damage = replace_log::damage(&found, recovered.base.index);
 
-        let mut start = self.restore_newest(found, recovered.base.index, machine);
+        let mut start = self.restore_newest(found, recovered.base.index, machine)?;
         // A log that has all its entries needs no snapshot.
         start = start.filter(|b| b.restored.is_some() || recovered.base != EntryId::ZERO);
 
@@ -243,7 +243,7 @@ impl<D: Disk> LogOpener<'_, D> {
             // The new log is empty, so even a snapshot that was too old for the previous log is
             // useful.
             let found = snapshots(self.disk, self.setup.identity)?;
-            start = self.restore_newest(found, Index::ZERO, machine);
+            start = self.restore_newest(found, Index::ZERO, machine)?;
         }
 
         Ok(Found { log, recovered, start, needs_pruning })
@@ -256,7 +256,7 @@ impl<D: Disk> LogOpener<'_, D> {
         found: Vec<FoundSnapshot<D>>,
         base: Index,
         machine: &mut M,
-    ) -> Option<StartSnapshot<D>> {
+    ) -> Result<Option<StartSnapshot<D>>, OpenError> {
         let disk = self.disk;
         let identity = self.setup.identity;
         let notices = &mut *self.notices;
@@ -269,7 +269,7 @@ impl<D: Disk> LogOpener<'_, D> {
                 break;
             }
 
-            let file = match file {
+            let file = match check_descriptors(file)? {
                 Ok(file) => file,
                 Err(error) => {
                     notices.push(Notice::SnapshotUnusable { error: error.to_string() });
@@ -290,7 +290,7 @@ impl<D: Disk> LogOpener<'_, D> {
                 continue;
             }
 
-            let opened = open(file).map_err(std::io::Error::from);
+            let opened = check_descriptors(open(file))?.map_err(std::io::Error::from);
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
                     machine.set_version(meta.membership.1.version);
@@ -298,12 +298,8 @@ impl<D: Disk> LogOpener<'_, D> {
                     let values = &checkpoint.values;
                     let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, values);
                     let older = found.find_map(|found| found.file.and_then(open).ok());
-                    return Some(StartSnapshot {
-                        last_included,
-                        meta,
-                        restored: Some(checkpoint),
-                        older,
-                    });
+                    let restored = Some(checkpoint);
+                    return Ok(Some(StartSnapshot { last_included, meta, restored, older }));
                 }
                 Err(error) => {
                     notices.push(Notice::SnapshotUnusable { error: error.to_string() });
@@ -313,7 +309,18 @@ impl<D: Disk> LogOpener<'_, D> {
             }
         }
 
-        damaged
+        Ok(damaged)
+    }
+}
+
+/// Ends the start if a file was not opened because too many are open. Treating it as damaged would
+/// discard intact data.
+fn check_descriptors<T>(
+    opened: Result<T, SnapshotError>,
+) -> Result<Result<T, SnapshotError>, OpenError> {
+    match opened {
+        Err(error) if error.is_out_of_descriptors() => Err(OpenError::Descriptors(error)),
+        opened => Ok(opened),
     }
 }
 

@@ -25,6 +25,8 @@ pub struct Operation {
 pub enum OperationKind {
     /// [`crate::DiskFile::read_at`]; not recorded.
     Read,
+    /// [`crate::Disk::open`]; not recorded.
+    Open,
     /// [`crate::Disk::create`] of a new file.
     Create,
     /// [`crate::DiskFile::write_at`].
@@ -50,6 +52,8 @@ pub enum Fault {
     Full,
     /// The quota is used up (EDQUOT).
     Quota,
+    /// The process has too many open files (EMFILE).
+    Descriptors,
     /// The power fails before the operation, and all later operations fail too.
     Power,
 }
@@ -60,6 +64,7 @@ impl Fault {
             Self::Io => io::Error::other("input/output error"),
             Self::Full => io::Error::from(io::ErrorKind::StorageFull),
             Self::Quota => io::Error::from(io::ErrorKind::QuotaExceeded),
+            Self::Descriptors => io::Error::from_raw_os_error(crate::error::EMFILE),
             Self::Power => io::Error::other("the power is cut"),
         }
     }
@@ -137,7 +142,7 @@ impl Faults {
 
     /// Advances the countdowns by one operation, and fails if a fault is due. The power must be on.
     pub(crate) fn on_operation(&mut self, kind: OperationKind) -> Result<(), Fault> {
-        if kind != OperationKind::Read {
+        if !matches!(kind, OperationKind::Read | OperationKind::Open) {
             self.power_left = self.power_left.map(|left| left - 1);
         }
 

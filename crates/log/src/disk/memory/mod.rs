@@ -230,7 +230,12 @@ impl Disk for MemDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<MemFile> {
-        let file = self.state().names.find(name).ok_or(io::ErrorKind::NotFound)?;
+        let mut state = self.state();
+        if let Some(faults) = &mut state.faults {
+            faults.on_operation(OperationKind::Open).map_err(Fault::error)?;
+        }
+
+        let file = state.names.find(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(MemFile::new(&self.state, file, name))
     }
 

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Fault, OperationKind};
-use quorate_raft::EntryId;
-use quorate_replica::{Body, Notice, Setup, SnapshotJob, SnapshotPolicy};
+use quorate_raft::{EntryId, Instant};
+use quorate_replica::{Body, Notice, Replica, Setup, SnapshotJob, SnapshotPolicy};
 
 use super::{FULL, Journal, Member, internal, millis, three};
 
@@ -360,6 +360,38 @@ fn an_old_entry_makes_a_snapshot_due_and_an_idle_member_takes_none() {
     assert_eq!(member.snapshots_during(20, wait), [5]);
     member.commit("a");
     assert_eq!(member.snapshots_during(20, wait), [5]);
+}
+
+#[test]
+fn an_entry_after_a_failed_snapshot_soon_makes_another_one_due() {
+    let mut member = Member::follower(with(|policy| policy.entry_age = millis(10_000)));
+    member.disk.fail(OperationKind::Create, 0, Fault::Full);
+    member.replica.take_snapshot();
+    member.settle();
+
+    let wait = |member: &mut Member| member.wait(100);
+    assert_eq!(member.snapshots_during(8, wait), [0; 0]);
+    member.commit("a");
+    assert_eq!(member.snapshots_during(8, wait), [5]);
+}
+
+#[test]
+fn a_start_without_enough_file_descriptors_fails_and_reports_no_damage() {
+    let mut member = Member::follower(frequent());
+    for _ in 0..3 {
+        member.commit(&large());
+    }
+
+    // The last files may belong to the older checkpoint, which a start does not need.
+    for descriptors in 0..30 {
+        let disk = member.disk.fork();
+        disk.fail(OperationKind::Open, descriptors, Fault::Descriptors);
+
+        match Replica::open(frequent(), disk, Journal::default(), Instant::default()) {
+            Ok((_, notices)) => assert!(notices.is_empty(), "{notices:?}"),
+            Err(error) => assert!(error.to_string().contains("open files"), "{error}"),
+        }
+    }
 }
 
 #[test]
