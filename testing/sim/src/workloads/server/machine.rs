@@ -149,6 +149,11 @@ impl RawStateMachine for CheckedState {
     }
 
     fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        // A file may also fail after this step, in the middle of the entry. No simulated fault
+        // falls between the two, so half of the commands skip the step.
+        if command.len().is_multiple_of(2) {
+            return Ok(());
+        }
         self.state.load_values(command)
     }
 
