@@ -1,5 +1,8 @@
 //! A member that has missed many writes, and whose volume is nearly full.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use quorate_client::{Client, CompactOptions, DeleteOptions, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
@@ -24,6 +27,14 @@ async fn start_with_outdated_member() -> (Cluster, Client) {
     (cluster, client)
 }
 
+/// Waits until the value files of each running member have a total size in this range.
+async fn wait_for_peers(cluster: &Cluster, bytes: Range<u64>) {
+    for peer in &cluster.members[..2] {
+        let file_bytes = || peer.value_files().iter().map(|(_, bytes)| bytes).sum::<u64>();
+        wait_for("the files", async || bytes.contains(&file_bytes()).then_some(())).await;
+    }
+}
+
 async fn check_caught_up(member: &Member) {
     member.wait_until_ready().await;
     let found = member.client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
@@ -35,14 +46,18 @@ async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() 
     let (mut cluster, client) = start_with_outdated_member().await;
     let old_files = cluster.members[2].value_files();
 
-    // Only ten values remain, so the snapshot is smaller than the outdated files.
-    let deleted = client.delete(key(10), DeleteOptions::new().from_key()).await.unwrap();
+    // The puts need no time on the paused clock, but members measure their files each second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    let deleted = client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
     client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
-    for peer in &cluster.members[..2] {
-        let file_bytes = || peer.value_files().iter().map(|(_, bytes)| bytes).sum::<u64>();
-        let is_small = || file_bytes() < 25 * VALUE_BYTES as u64;
-        wait_for("the rewrites", async || is_small().then_some(())).await;
+    wait_for_peers(&cluster, 0..FREE_BYTES).await;
+
+    // The snapshot needs more than the free space, but less than the outdated files have.
+    for number in 0..KEYS / 2 {
+        client.put(key(number), value(ROUNDS * KEYS), PutOptions::new()).await.unwrap();
     }
+    wait_for_peers(&cluster, FREE_BYTES..u64::MAX).await;
 
     let member = &mut cluster.members[2];
     member.start().await;

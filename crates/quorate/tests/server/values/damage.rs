@@ -132,6 +132,26 @@ async fn members_that_each_lack_another_value_of_a_committed_entry_heal_each_oth
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sole_member_stops_at_a_committed_entry_that_needs_a_lost_value() {
+    let (mut cluster, client) = start_filled(1).await;
+
+    // A stop after many writes takes a checkpoint, so the next one has no reason for it.
+    cluster.members[0].stop().await;
+    cluster.start_all().await;
+
+    let differs = Condition::new(key(0), Relation::NotEqual, Operand::Value("x".into()));
+    let write = Txn::new().when([differs]);
+    let write = write.and_then([Operation::put("done", "", PutOptions::new())]);
+    assert!(client.txn(write).await.unwrap().succeeded);
+
+    let member = &mut cluster.members[0];
+    member.stop().await;
+    rot_value(member, 0);
+    member.start().await;
+    assert!(logs::wait_for("cannot apply the committed entry").await.contains("snapshot salvage"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sole_member_ends_a_watcher_that_needs_a_lost_value() {
     let (cluster, client) = start_filled(1).await;
     rot_value(&cluster.members[0], 1);
