@@ -1,5 +1,5 @@
-//! The task that answers the calls of other members about the status, clocks, users, locks and
-//! leases.
+//! The task that answers the calls of other members about the status, clocks, volumes, users, locks
+//! and leases.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use crate::member::auth::barrier::NO_USERS_CALL;
 use crate::member::clock::CLOCK_CALL;
 use crate::member::{Call, LocalMember};
 use crate::status::cluster::{STATUS_CALL, own_status};
+use crate::tasks::upgrade::{self, SMALL_VOLUME_CALL};
 
 /// Answers the calls of other members, each in its own task, until the node stops.
 pub(crate) async fn run(member: Arc<LocalMember>) {
@@ -41,6 +42,9 @@ async fn answer(member: &Arc<LocalMember>, request: Bytes) -> Option<Bytes> {
     }
     if request == CLOCK_CALL {
         return Some(member.clock.answer());
+    }
+    if request == SMALL_VOLUME_CALL {
+        return Some(upgrade::answer(member));
     }
     if request == NO_USERS_CALL {
         return Call::of_member(member).confirm_no_users().await;

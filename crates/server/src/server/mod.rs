@@ -341,6 +341,7 @@ impl Server {
         let measured = host.clone();
         let measure = move |directory: &Path, last| measured.measure(directory, last);
         self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure));
+        self.tasks.spawn(tasks::upgrade::run(self.member.clone()));
 
         let resident_bytes = move || host.resident_bytes();
         self.tasks.spawn(tasks::memory::run(self.member.clone(), resident_bytes));

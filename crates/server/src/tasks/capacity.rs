@@ -35,7 +35,6 @@ pub(crate) async fn run(
     measure_host: impl Fn(&Path, Capacity) -> Capacity + Clone + Send + 'static,
 ) {
     let mut reported_losses = Vec::new();
-    let mut holds_upgrade = false;
 
     loop {
         // A file system may hang, which must not block a thread that serves clients.
@@ -60,12 +59,6 @@ pub(crate) async fn run(
         }
         let voters = members.iter().filter(|info| info.is_voter).count();
         update_ceiling(&member, voters);
-
-        // A cluster that accepts writes must not begin to reject them by itself.
-        let would_be_short = member.future_volume_bytes().is_some();
-        if std::mem::replace(&mut holds_upgrade, would_be_short) != would_be_short {
-            member.node.hold_upgrade(would_be_short);
-        }
 
         report_losses(&member, &mut reported_losses);
         for _ in 0..INTERVAL_SECONDS {

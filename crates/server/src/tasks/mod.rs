@@ -6,3 +6,4 @@ pub(crate) mod memory;
 pub(crate) mod quota;
 pub(crate) mod root_reset;
 pub(crate) mod runner;
+pub(crate) mod upgrade;

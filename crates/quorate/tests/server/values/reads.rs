@@ -214,10 +214,11 @@ async fn values_leave_the_memory_once_an_upgrade_is_finalized() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upgrade_waits_until_the_volume_fits_the_new_quota() {
-    let mut cluster = Cluster::new(1).with_flags(&["--upgrade-delay=10s"]);
-    cluster.members[0].volume.bytes = 32 << 20;
-    cluster.members[0].is_first_release = true;
+async fn an_upgrade_waits_until_each_volume_fits_the_new_quota() {
+    let mut cluster = Cluster::new(2).with_flags(&["--upgrade-delay=10s"]);
+    for member in &mut cluster.members {
+        member.is_first_release = true;
+    }
     cluster.start_all().await;
 
     let client = cluster.members[0].client(WAIT_MAX);
@@ -225,16 +226,25 @@ async fn an_upgrade_waits_until_the_volume_fits_the_new_quota() {
         client.put(key(number), value(number), PutOptions::new()).await.unwrap();
     }
 
-    let member = &mut cluster.members[0];
-    member.stop().await;
-    member.is_first_release = false;
-    member.start().await;
+    for member in &mut cluster.members {
+        member.stop().await;
+        member.is_first_release = false;
+    }
+    cluster.start_all().await;
+
+    // The leader must learn of the follower's volume.
+    let status = cluster.members[0].status().await.unwrap();
+    let is_first_leader = status.leader == status.header.unwrap().member_id;
+    let follower = &mut cluster.members[usize::from(is_first_leader)];
+    follower.volume.bytes = 32 << 20;
+    follower.resize();
+
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let upgrade = member.status().await.unwrap().quorate_upgrade;
+    let upgrade = follower.status().await.unwrap().quorate_upgrade;
     assert!(upgrade.contains("waits for") && upgrade.contains("needs a volume of"), "{upgrade}");
 
-    member.volume.bytes = 256 << 20;
-    member.resize();
-    let is_finalized = async || member.status().await.unwrap().quorate_upgrade.is_empty();
+    follower.volume.bytes = 256 << 20;
+    follower.resize();
+    let is_finalized = async || follower.status().await.unwrap().quorate_upgrade.is_empty();
     wait_for("the finalization", async || is_finalized().await.then_some(())).await;
 }
