@@ -589,8 +589,8 @@ pub enum OpenError {
     #[error("the snapshots cannot be used: {0}; check the disk")]
     Snapshots(#[from] io::Error),
     /// The process cannot open all files of its checkpoint.
-    #[error("{0}; the file is not damaged, so raise the limit of open files ('ulimit -n')")]
-    Descriptors(SnapshotError),
+    #[error("the checkpoint needs too many open files; raise their limit, which 'ulimit -n' shows")]
+    Descriptors,
     /// The directory to bootstrap already contains data.
     #[error("{path} already contains a member's data; choose an empty directory")]
     NotEmpty {

@@ -5,8 +5,7 @@
 //! removes all deltas and value files. It is then like a member whose checkpoints are damaged: it
 //! keeps its log, its vote and its snapshot files, which have the membership.
 //!
-//! The member keeps its state unless the removal frees enough. A member that lags only a little
-//! reuses most of its files, and would lose them whenever another program fills the volume.
+//! The member keeps its state if the snapshot would not fit even without it.
 //!
 //! **Invariant.** The log of such a member lacks a committed entry. A majority without this member
 //! has therefore stored that entry, and with it everything that is removed here.
@@ -25,11 +24,14 @@ use crate::snapshot::job::SnapshotJob;
 use crate::state_machine::RawStateMachine;
 
 impl<D: Disk> Snapshots<D> {
-    /// Returns whether a peer's checkpoint is no larger than the files that this member has now.
-    /// These are the files of its own checkpoints, and those that the transfer has added.
+    /// Returns whether a peer's checkpoint may fit once this member's own files are gone.
+    ///
+    /// If the next file fills the disk, the space is known within the size of that file. It is that
+    /// of the own checkpoints, and of the files that the transfer has added.
     pub(crate) fn fits_alone(&self, assembly: &Assembly<D>) -> bool {
         let own = self.retained().flat_map(|kept| kept.checkpoint.infos());
-        let files = own.chain(assembly.chosen());
+        let next = assembly.missing().map(|(_, info)| info);
+        let files = own.chain(assembly.chosen()).chain(next);
 
         // The checkpoints and the transfer share files, which must count only once.
         let sizes: BTreeMap<_, _> = files.map(|info| (info.id().name(), info.file_bytes)).collect();

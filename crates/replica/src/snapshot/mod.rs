@@ -615,6 +615,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Ok(written) => written,
             Err(error) => {
                 // The snapshot is retried after another interval, or soon after another entry.
+                // One may have arrived during the write.
+                self.snapshots.age = Age::NoEntry;
                 self.snapshots.reuses &= is_full(&error);
                 self.snapshots.verified_bytes = None;
                 self.snapshots.prune();

@@ -319,7 +319,7 @@ fn check_descriptors<T>(
     opened: Result<T, SnapshotError>,
 ) -> Result<Result<T, SnapshotError>, OpenError> {
     match opened {
-        Err(error) if error.is_out_of_descriptors() => Err(OpenError::Descriptors(error)),
+        Err(error) if error.is_out_of_descriptors() => Err(OpenError::Descriptors),
         opened => Ok(opened),
     }
 }

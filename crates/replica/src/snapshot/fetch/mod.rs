@@ -39,7 +39,7 @@ pub(crate) struct Fetch<D: Disk> {
     state: State<D>,
     /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
-    /// True if that checkpoint is known to fit into the space of this member's files.
+    /// True if that checkpoint may fit once this member's own files are gone.
     fits_alone: bool,
     /// The response timeout. Each request and each response restarts it.
     retry: Retry,

@@ -376,6 +376,19 @@ fn an_entry_after_a_failed_snapshot_soon_makes_another_one_due() {
 }
 
 #[test]
+fn an_entry_during_a_failing_snapshot_soon_makes_another_one_due() {
+    let mut member = Member::follower(with(|policy| policy.entry_age = millis(10_000)));
+    member.holds_snapshot_jobs = true;
+    member.replica.take_snapshot();
+    member.settle();
+    member.commit("a");
+
+    member.disk.fail(OperationKind::Create, 0, Fault::Full);
+    member.release_snapshot_jobs();
+    assert_eq!(member.snapshots_during(8, |member| member.wait(100)), [5]);
+}
+
+#[test]
 fn a_start_without_enough_file_descriptors_fails_and_reports_no_damage() {
     let mut member = Member::follower(frequent());
     for _ in 0..3 {
