@@ -108,7 +108,7 @@ pub enum SnapshotDamage {
 }
 
 impl SnapshotError {
-    /// Returns whether too many files were open. Such an error says nothing about this file.
+    /// Returns whether too many files were open. The file itself may then be intact.
     #[must_use]
     pub fn is_out_of_descriptors(&self) -> bool {
         matches!(self, Self::Io { error, .. } if crate::error::is_out_of_descriptors(error))

@@ -28,12 +28,12 @@ impl<D: Disk> Snapshots<D> {
     ///
     /// If the next file fills the disk, the space is known within the size of that file. It is that
     /// of the own checkpoints, and of the files that the transfer has added.
-    pub(crate) fn fits_alone(&self, assembly: &Assembly<D>) -> bool {
+    pub(crate) fn fits_after_removal(&self, assembly: &Assembly<D>) -> bool {
         let own = self.retained().flat_map(|kept| kept.checkpoint.infos());
         let next = assembly.missing().map(|(_, info)| info);
         let files = own.chain(assembly.chosen()).chain(next);
 
-        // The checkpoints and the transfer share files, which must count only once.
+        // The checkpoints and the transfer share files. The map has each file only once.
         let sizes: BTreeMap<_, _> = files.map(|info| (info.id().name(), info.file_bytes)).collect();
         assembly.listed_bytes() <= sizes.into_values().fold(0, u64::saturating_add)
     }

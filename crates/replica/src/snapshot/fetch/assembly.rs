@@ -119,7 +119,7 @@ impl<D: Disk> Assembly<D> {
         self.meta.deltas.iter().map(|info| info.file_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Returns the files that this member has reused or received so far.
+    /// Returns the files that this member has already reused or received.
     pub(crate) fn chosen(&self) -> Vec<DeltaInfo> {
         self.chosen.infos()
     }

@@ -40,7 +40,7 @@ pub(crate) struct Fetch<D: Disk> {
     /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
     /// True if that checkpoint may fit once this member's own files are gone.
-    fits_alone: bool,
+    fits_after_removal: bool,
     /// The response timeout. Each request and each response restarts it.
     retry: Retry,
     /// The number of consecutive timeouts.
@@ -80,7 +80,7 @@ impl<D: Disk> Fetch<D> {
             repair: None,
             state: State::Requesting,
             assembly: None,
-            fits_alone: false,
+            fits_after_removal: false,
             retry,
             timeouts: 0,
         }
@@ -326,7 +326,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         fetch.state = State::Requesting;
         fetch.assembly = None;
-        fetch.fits_alone = false;
+        fetch.fits_after_removal = false;
         fetch.retry.start(now);
         self.snapshots.begun = None;
     }
@@ -447,7 +447,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
             // The deltas of abandoned transfers may have filled the disk.
             self.snapshots.prune();
-            if let Some(fetch) = fetch.filter(|fetch| fetch.fits_alone && !fetch.is_repair()) {
+            if let Some(fetch) =
+                fetch.filter(|fetch| fetch.fits_after_removal && !fetch.is_repair())
+            {
                 self.on_no_space_for(fetch.index_min);
             }
         }
@@ -462,9 +464,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
             Ok(Fetched::Spares(Spares(files))) => self.on_spares(now, files),
             Ok(Fetched::Incomplete(assembly)) => {
-                let fits_alone = self.snapshots.fits_alone(&assembly);
+                let fits_after_removal = self.snapshots.fits_after_removal(&assembly);
                 let Some(fetch) = &mut self.snapshots.fetch else { return };
-                fetch.fits_alone = fits_alone;
+                fetch.fits_after_removal = fits_after_removal;
 
                 let (_, info) = assembly.missing().expect("a delta is missing");
                 fetch.assembly = Some(assembly);

@@ -88,7 +88,7 @@ fn the_leader_waits_for_the_longest_delay() {
 }
 
 #[test]
-fn a_held_upgrade_waits_beyond_its_delay() {
+fn a_held_upgrade_waits_after_its_delay() {
     let mut member = Member::leader(with(NEW, Some(millis(1))));
     member.replica.hold_upgrade(true);
     member.greet(2, NEW, Some(Duration::ZERO));
