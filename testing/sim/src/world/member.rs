@@ -261,6 +261,15 @@ impl<M: Tested> Member<M> {
         self.has_only_given_way = false;
     }
 
+    /// Records that the member has installed a peer's snapshot.
+    pub(crate) fn on_installed(&mut self) {
+        self.snapshots.on_disturbed();
+        if std::mem::take(&mut self.has_only_given_way) {
+            self.health = Health::Healthy;
+            self.lacks_only_a_file = false;
+        }
+    }
+
     /// Switches to a new, empty data directory.
     pub(crate) fn replace_disk(&mut self) {
         self.on_quarantined();

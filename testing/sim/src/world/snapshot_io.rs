@@ -229,12 +229,7 @@ impl<W: Workload> World<W> {
             }
             Notice::Installed { last_included } => {
                 let here = &mut self.members[member];
-                here.snapshots.on_disturbed();
-                if std::mem::take(&mut here.has_only_given_way) {
-                    here.health = Health::Healthy;
-                    here.lacks_only_a_file = false;
-                }
-
+                here.on_installed();
                 if here.snapshot_jobs.iter().any(|job| job.is_long) {
                     self.marks.hit(Mark::SnapshotOverlapped);
                 }
