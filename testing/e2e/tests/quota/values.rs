@@ -4,7 +4,7 @@ use std::fs;
 
 use quorate_client::{Client, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{Cluster, Member, Timing};
+use quorate_cluster::{Cluster, Member, Timing, wait_for};
 
 const VALUE_BYTES: usize = 10_000;
 
@@ -130,6 +130,13 @@ async fn verify_batch(client: &Client, batch: u64) {
     assert!(page.kvs.into_iter().map(|pair| pair.value).eq(expected), "batch {batch}");
 }
 
+/// Returns the size of a member's log and checkpoints.
+fn stored_bytes(member: &Member) -> u64 {
+    let Ok(entries) = fs::read_dir(member.files()) else { return 0 };
+    let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
+    files.map(|file| file.len()).sum()
+}
+
 /// The size of the nightly runs: 1.5 GB under a limit of 512 MiB.
 const NIGHTLY: Scale = Scale { keys: 150_000, memory: 512 << 20 };
 
@@ -155,6 +162,13 @@ async fn three_times_the_memory_reaches_a_member_that_has_lost_its_disk() {
     member.kill();
     fs::remove_dir_all(&member.data_dir).unwrap();
     NIGHTLY.start(member);
+
+    // The transfer may need minutes, so each tenth of it has its own time limit.
+    let tenth_bytes = NIGHTLY.keys * VALUE_BYTES as u64 / 10;
+    for tenths in 1..10 {
+        let has_arrived = || tenths * tenth_bytes <= stored_bytes(member);
+        wait_for("the transfer", async || has_arrived().then_some(())).await;
+    }
 
     NIGHTLY.verify(member).await;
     NIGHTLY.check_members(&cluster.members);
