@@ -70,7 +70,7 @@ pub enum OpenError {
         error: io::Error,
     },
     /// The disk failed.
-    #[error("{file} cannot be used ({error}); check the disk and its permissions")]
+    #[error("{file} cannot be used ({error}); {}", remedy(error))]
     Io {
         /// The path of the file.
         file: String,
@@ -156,7 +156,7 @@ pub enum ReadError {
         what: FormatError,
     },
     /// The disk failed.
-    #[error("{file} cannot be read at offset {offset} ({error}); check the disk")]
+    #[error("{file} cannot be read at offset {offset} ({error}); {}", remedy(error))]
     Io {
         /// The path of the file.
         file: String,
@@ -224,6 +224,17 @@ pub(crate) const EMFILE: i32 = 24;
 /// Returns true if the error means that no further file can be opened.
 pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+}
+
+/// Returns the advice for an I/O error.
+pub(crate) fn remedy(error: &io::Error) -> &'static str {
+    if is_out_of_descriptors(error) {
+        "raise the limit of open files ('ulimit -n')"
+    } else if error.kind() == io::ErrorKind::PermissionDenied {
+        "check the disk and its permissions"
+    } else {
+        "check the disk"
+    }
 }
 
 /// Returns true if the error means that the disk or the quota is full.

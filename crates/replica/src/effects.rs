@@ -589,7 +589,7 @@ pub enum OpenError {
     #[error("the snapshots cannot be used: {0}; check the disk")]
     Snapshots(#[from] io::Error),
     /// The process cannot open all files of its checkpoint.
-    #[error("the checkpoint needs too many open files; raise their limit, which 'ulimit -n' shows")]
+    #[error("the checkpoint has too many files; raise the limit of open files ('ulimit -n')")]
     Descriptors,
     /// The directory to bootstrap already contains data.
     #[error("{path} already contains a member's data; choose an empty directory")]

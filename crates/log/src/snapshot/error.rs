@@ -8,7 +8,7 @@ use quorate_raft::EntryId;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The disk failed, or it is full.
-    #[error("{file} cannot be used at offset {offset} ({error}); check the disk")]
+    #[error("{file} cannot be used at offset {offset} ({error}); {}", crate::error::remedy(error))]
     Io {
         /// The path of the file.
         file: String,

@@ -201,8 +201,13 @@ impl<D: Disk> SnapshotJob<D> {
             }
             Self::Verify { disk, identity, file, offset } => {
                 // Open the file again, because the open file would hide that it was deleted.
-                let opened = SnapshotFile::open(&disk, identity, file.name());
-                let result = opened.and_then(|opened| opened.verify_part(offset, STEP_BYTES));
+                let result = match SnapshotFile::open(&disk, identity, file.name()) {
+                    Ok(opened) => opened.verify_part(offset, STEP_BYTES),
+                    Err(error) if error.is_out_of_descriptors() => {
+                        file.verify_part(offset, STEP_BYTES)
+                    }
+                    Err(error) => Err(error),
+                };
                 SnapshotDone::Verified { file, result }
             }
             Self::RemoveDeltas { disk } => SnapshotDone::Pruned(prune_deltas(&disk, |_| true)),

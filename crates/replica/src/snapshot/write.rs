@@ -171,7 +171,7 @@ impl<D: Disk> CheckpointWrite<D> {
     pub(crate) fn step(&mut self) -> io::Result<bool> {
         match std::mem::replace(&mut self.stage, Stage::NextChain) {
             Stage::Check(at, history) if at < self.deltas.0.len() => {
-                if let Err(error) = self.check(self.deltas.0[at].info.id()) {
+                if let Err(error) = self.check(&self.deltas.0[at]) {
                     self.damage = Some(error);
                     self.deltas.0.clear();
                 }
@@ -278,9 +278,12 @@ impl<D: Disk> CheckpointWrite<D> {
     }
 
     /// Opens a delta again, because an open file would hide that it was deleted.
-    fn check(&self, id: FileId) -> Result<(), SnapshotError> {
-        let delta = Delta::open(&self.disk, self.identity, id)?;
-        if self.verifies { delta.file.verify() } else { Ok(()) }
+    fn check(&self, delta: &Delta<D>) -> Result<(), SnapshotError> {
+        let opened = match Delta::open(&self.disk, self.identity, delta.info.id()) {
+            Err(error) if error.is_out_of_descriptors() => delta.clone(),
+            opened => opened?,
+        };
+        if self.verifies { opened.file.verify() } else { Ok(()) }
     }
 
     /// Returns whether the deltas are mostly obsolete.

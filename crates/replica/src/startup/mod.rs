@@ -295,9 +295,7 @@ impl<D: Disk> LogOpener<'_, D> {
                 Ok(checkpoint) => {
                     machine.set_version(meta.membership.1.version);
 
-                    let values = &checkpoint.values;
-                    let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, values);
-                    let older = found.find_map(|found| found.file.and_then(open).ok());
+                    let older = open_older(disk, identity, found, &checkpoint)?;
                     let restored = Some(checkpoint);
                     return Ok(Some(StartSnapshot { last_included, meta, restored, older }));
                 }
@@ -311,6 +309,22 @@ impl<D: Disk> LogOpener<'_, D> {
 
         Ok(damaged)
     }
+}
+
+/// Opens the first usable checkpoint of those that were `found` before the `newest` one.
+fn open_older<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    found: impl Iterator<Item = FoundSnapshot<D>>,
+    newest: &StoredCheckpoint<D>,
+) -> Result<Option<StoredCheckpoint<D>>, OpenError> {
+    for FoundSnapshot { file, .. } in found {
+        let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, &newest.values);
+        if let Ok(older) = check_descriptors(file.and_then(open))? {
+            return Ok(Some(older));
+        }
+    }
+    Ok(None)
 }
 
 /// Ends the start if a file was not opened because too many are open. Treating it as damaged would
