@@ -219,15 +219,26 @@ mod tests {
         assert_eq!(read_only.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 
+    #[cfg(target_os = "linux")]
+    fn supports_reads_without_wait(file: &RealFile) -> bool {
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        rustix::io::preadv2(&file.0, &mut [io::IoSliceMut::new(&mut [0])], 0, flags).is_ok()
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn supports_reads_without_wait(_: &RealFile) -> bool {
+        false
+    }
+
     #[test]
     fn a_read_that_must_not_wait_is_complete_or_fails() {
         let directory = tempfile::tempdir().unwrap();
         let file = RealDisk::at(directory.path()).unwrap().create("file").unwrap();
         file.write_at(b"some data", 0).unwrap();
 
-        // The file system may not support such reads.
         let mut buffer = [0; 4];
-        assert!(!file.try_read_at(&mut buffer, 5) || buffer == *b"data");
+        assert_eq!(file.try_read_at(&mut buffer, 5), supports_reads_without_wait(&file));
+        assert!(buffer == *b"data" || buffer == [0; 4]);
         assert!(!file.try_read_at(&mut buffer, 6));
     }
 

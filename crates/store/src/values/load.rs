@@ -90,6 +90,12 @@ struct LastBlock {
     block: Block,
 }
 
+impl LastBlock {
+    fn is(&self, file: &Arc<File>, number: usize) -> bool {
+        Arc::ptr_eq(&self.file, file) && self.number == number
+    }
+}
+
 impl Loader {
     /// Returns a loader for a client's request, whose values may soon be needed again.
     pub(crate) fn for_request() -> Self {
@@ -152,8 +158,7 @@ impl Loader {
     pub(super) fn read(&mut self, file: &Arc<File>, stub: &Version) -> io::Result<Option<Version>> {
         let Some(number) = file.table.find(stub.position()) else { return Ok(None) };
 
-        let is_last = |last: &LastBlock| Arc::ptr_eq(&last.file, file) && last.number == number;
-        let last = match self.last.take().filter(is_last) {
+        let last = match self.last.take().filter(|last| last.is(file, number)) {
             Some(last) => last,
             None => {
                 let block = file.table.read_block(&*file.body, number)?;
@@ -165,15 +170,27 @@ impl Loader {
     }
 }
 
-/// Loads a stub from the cache, or from a block that the operating system has in memory. The
-/// block's plain size is subtracted from `budget_bytes`.
+/// The state between the calls of [`try_load`] for one response.
+pub(super) struct TryLoad {
+    /// The plain size of the blocks that may still be decompressed.
+    budget_bytes: usize,
+    last: Option<LastBlock>,
+}
+
+impl TryLoad {
+    pub(super) fn new(budget_bytes: usize) -> Self {
+        Self { budget_bytes, last: None }
+    }
+}
+
+/// Loads a stub from the cache, or from a block that the operating system has in memory.
 ///
 /// Returns `None` if a [`Loader`] must do it. Only that one diagnoses a failure.
 pub(super) fn try_load(
     shared: &Shared,
     files: &ValueFiles,
     stub: &Version,
-    budget_bytes: &mut usize,
+    progress: &mut TryLoad,
 ) -> Option<Version> {
     if let Some(cached) = shared.cache.get(stub) {
         shared.activity.cache_hits.add(1);
@@ -182,8 +199,13 @@ pub(super) fn try_load(
 
     let file = files.find(stub.revision())?;
     let number = file.table.find(stub.position())?;
-    *budget_bytes = budget_bytes.checked_sub(file.table.plain_bytes(number))?;
-    let loaded = file.table.try_read_block(&*file.body, number)?.load(stub)?;
+    if !progress.last.as_ref().is_some_and(|last| last.is(file, number)) {
+        progress.budget_bytes =
+            progress.budget_bytes.checked_sub(file.table.plain_bytes(number))?;
+        let block = file.table.try_read_block(&*file.body, number)?;
+        progress.last = Some(LastBlock { file: Arc::clone(file), number, block });
+    }
+    let loaded = progress.last.as_mut()?.block.load(stub)?;
 
     shared.activity.file_reads.add(1);
     shared.cache.insert(loaded.clone());

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{RangeResponse, TxnResponse};
 use quorate_proto::mvccpb::KeyValue;
 
 use super::files::ValueFiles;
-use super::load::{Loader, try_load};
+use super::load::{Loader, TryLoad, try_load};
 use crate::Error;
 use crate::mvcc::Shared;
 use crate::mvcc::version::Version;
@@ -126,10 +126,10 @@ impl<T: HasPairs> Unloaded<T> {
     pub fn try_load(&mut self, block_bytes_max: usize) -> bool {
         let Some(missing) = &mut self.missing else { return true };
         let Missing { stubs, shared, files } = &mut **missing;
-        let mut budget_bytes = block_bytes_max;
+        let mut progress = TryLoad::new(block_bytes_max);
 
         for Stub { version, .. } in stubs.iter_mut().filter(|stub| stub.version.is_stub()) {
-            let Some(loaded) = try_load(shared, files, version, &mut budget_bytes) else {
+            let Some(loaded) = try_load(shared, files, version, &mut progress) else {
                 return false;
             };
             *version = loaded;
