@@ -47,6 +47,8 @@ pub struct NodeStatus {
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
     /// of a majority.
     pub rejects_writes: bool,
+    /// True if a further snapshot would free much space, which only the previous one still uses.
+    pub has_replaced_files: bool,
     /// The cluster version as of the applied index.
     pub cluster_version: Version,
 }
@@ -94,6 +96,7 @@ pub(crate) struct SharedStatus {
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
+    has_replaced_files: AtomicBool,
     cluster_version: AtomicU64,
     upgrade: Mutex<Upgrade>,
     /// The members whose disks are full, as far as this one knows.
@@ -109,6 +112,8 @@ pub(crate) struct Space {
     pub(crate) disk_full: bool,
     /// This member rejects proposals because a disk is full.
     pub(crate) rejects_writes: bool,
+    /// A further snapshot would free much space.
+    pub(crate) has_replaced_files: bool,
     /// The members whose disks are full.
     pub(crate) full: Vec<NodeId>,
 }
@@ -148,6 +153,7 @@ impl SharedStatus {
     pub(crate) fn publish_space(&self, space: &Space) {
         self.disk_full.store(space.disk_full, Ordering::Relaxed);
         self.rejects_writes.store(space.rejects_writes, Ordering::Relaxed);
+        self.has_replaced_files.store(space.has_replaced_files, Ordering::Relaxed);
         self.full.lock().clone_from(&space.full);
     }
 
@@ -190,6 +196,7 @@ impl SharedStatus {
             awaits_vote: member_kind & AWAITS_VOTE != 0,
             disk_full: self.disk_full.load(Ordering::Relaxed),
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
+            has_replaced_files: self.has_replaced_files.load(Ordering::Relaxed),
             cluster_version: Version::from_number(self.cluster_version.load(Ordering::Relaxed)),
         }
     }

@@ -606,6 +606,7 @@ impl<M: Machine> Driver<M> {
         let space = Space {
             disk_full: self.replica.log().disk_space() == DiskSpace::Full,
             rejects_writes: !self.replica.has_disk_space(now),
+            has_replaced_files: self.replica.has_replaced_files(now),
             full: self.replica.members_with_full_disk(now).map(member_number).collect(),
         };
         if space == self.space {

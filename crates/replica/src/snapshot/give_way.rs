@@ -72,6 +72,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // An open file would keep its space.
         snapshots.newest = None;
         snapshots.older = None;
+        snapshots.replaced_bytes = 0;
         snapshots.held.clear();
         snapshots.repair.spares.clear();
         snapshots.needs_adoption = false;

@@ -58,6 +58,10 @@ const RETRY_DIVISOR: u32 = 20;
 /// The divisor of the first chain's size that yields the least bytes between two snapshots.
 const HISTORY_DIVISOR: u64 = 16;
 
+/// The divisor of [`SnapshotPolicy::log_bytes`] that yields the size of replaced files which
+/// justifies a further snapshot.
+const REPLACED_DIVISOR: u64 = 8;
+
 /// The policy for snapshots and log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
@@ -134,6 +138,8 @@ pub(crate) struct Snapshots<D: Disk> {
     newest: Option<Retained<D>>,
     /// The previous snapshot. The log still has all entries after it.
     older: Option<Retained<D>>,
+    /// The size of the deltas and value files that `older` lists, but `newest` does not.
+    replaced_bytes: u64,
     /// Even older snapshots that a peer still needs, oldest first. The log continues them too.
     held: Vec<Retained<D>>,
     /// The index up to which the log may be compacted once no snapshot is held.
@@ -152,9 +158,10 @@ pub(crate) struct Snapshots<D: Disk> {
     age: Age,
     /// Samples of the applied index and `applied_bytes`, oldest first.
     samples: VecDeque<(Index, u64)>,
-    /// The value of `applied_bytes` when the deltas were last verified. It is `None` after a
-    /// failed checkpoint, which may have found damage without repairing it.
-    verified_bytes: Option<u64>,
+    /// The value of `applied_bytes` when the deltas were last verified.
+    verified_bytes: u64,
+    /// True from a failed checkpoint until the next one begins.
+    has_failed: bool,
     pub(crate) verification: Verification<D>,
     /// False after a failure that a local delta may have caused. The next checkpoint or transfer
     /// then uses no existing delta.
@@ -192,6 +199,8 @@ impl<D: Disk> Snapshots<D> {
         election_timeout: Duration,
     ) -> Self {
         let has_value_files = newest.as_ref().is_some_and(|newest| !newest.values.is_empty());
+        let both = older.as_ref().zip(newest.as_ref());
+        let replaced_bytes = both.map_or(0, |(older, newest)| older.bytes_not_in(newest));
 
         Self {
             disk,
@@ -199,6 +208,7 @@ impl<D: Disk> Snapshots<D> {
             policy,
             newest: newest.map(|one| Retained::new(one, 0)),
             older: older.map(|one| Retained::new(one, 0)),
+            replaced_bytes,
             held: Vec::new(),
             held_cut: Index::ZERO,
             needs_adoption: false,
@@ -209,7 +219,8 @@ impl<D: Disk> Snapshots<D> {
             job_began: Instant::default(),
             age: Age::NoEntry,
             samples: VecDeque::new(),
-            verified_bytes: Some(0),
+            verified_bytes: 0,
+            has_failed: false,
             verification: Verification::new(election_timeout, has_value_files),
             is_pruning: false,
             reuses: true,
@@ -306,8 +317,7 @@ impl<D: Disk> Snapshots<D> {
     fn update_age(&mut self, now: Instant) {
         if self.age == Age::NoEntry && self.taken_bytes < self.applied_bytes {
             // On a full disk, the entry may be the delete after which a snapshot frees space.
-            let has_failed = self.verified_bytes.is_none();
-            let divisor = if has_failed { RETRY_DIVISOR } else { 1 };
+            let divisor = if self.has_failed { RETRY_DIVISOR } else { 1 };
             self.age = Age::YoungUntil(now.after(self.scaled(self.policy.entry_age) / divisor));
         }
         if self.deadline().is_some_and(|deadline| deadline <= now) {
@@ -375,6 +385,8 @@ impl<D: Disk> Snapshots<D> {
 
     /// Exchanges the newest snapshot for one at the same entry, whose file has replaced its file.
     fn replace_newest(&mut self, checkpoint: StoredCheckpoint<D>) {
+        let older = self.older.as_ref();
+        self.replaced_bytes = older.map_or(0, |kept| kept.checkpoint.bytes_not_in(&checkpoint));
         self.needs_adoption |= !checkpoint.values.is_empty();
         self.newest = Some(Retained::new(checkpoint, self.taken_bytes));
         self.prune();
@@ -411,6 +423,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     #[must_use]
     pub fn is_taking_snapshot(&self) -> bool {
         self.snapshots.is_requested || self.snapshots.writing.is_some()
+    }
+
+    /// Returns whether a further snapshot would free much space, and no peer would miss it.
+    ///
+    /// Deltas and value files that the newest snapshot has replaced still belong to the previous
+    /// one. To remove them, apply any entry, and call [`Self::take_snapshot`].
+    #[must_use]
+    pub fn has_replaced_files(&self, now: Instant) -> bool {
+        let bytes_max = self.snapshots.policy.log_bytes / REPLACED_DIVISOR;
+        bytes_max < self.snapshots.replaced_bytes && !self.must_wait_for_peers(now)
     }
 
     /// Returns the deltas in chain 0 of the newest checkpoint.
@@ -476,11 +498,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let snapshots = &mut self.snapshots;
 
         // Deltas can stay for a long time, and only the state in memory can repair them.
-        let is_old = |verified| snapshots.long_interval() <= snapshots.applied_bytes - verified;
-        let verifies = snapshots.verified_bytes.is_none_or(is_old);
+        // A failed checkpoint may have found damage without repairing it.
+        let unverified_bytes = snapshots.applied_bytes - snapshots.verified_bytes;
+        let verifies = snapshots.has_failed || snapshots.long_interval() <= unverified_bytes;
         if verifies {
-            snapshots.verified_bytes = Some(snapshots.applied_bytes);
+            snapshots.verified_bytes = snapshots.applied_bytes;
         }
+        snapshots.has_failed = false;
 
         let previous = snapshots.newest.as_ref().map(|kept| &kept.checkpoint);
         let reusable = previous.filter(|_| snapshots.reuses && !snapshots.needs_repair());
@@ -618,7 +642,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 // One may have arrived during the write.
                 self.snapshots.age = Age::NoEntry;
                 self.snapshots.reuses &= is_full(&error);
-                self.snapshots.verified_bytes = None;
+                self.snapshots.has_failed = true;
                 self.snapshots.prune();
                 self.effects.notices.push(Notice::NotTaken { error });
                 return;

@@ -96,6 +96,13 @@ impl<D: Disk> StoredCheckpoint<D> {
         deltas.chain(self.values.iter().map(|values| values.info))
     }
 
+    /// Returns the size of the deltas and value files that `other` does not list.
+    pub(crate) fn bytes_not_in(&self, other: &Self) -> u64 {
+        let shared: BTreeSet<_> = other.infos().map(|info| info.id().name()).collect();
+        let own = self.infos().filter(|info| !shared.contains(&info.id().name()));
+        own.map(|info| info.file_bytes).fold(0, u64::saturating_add)
+    }
+
     /// Returns the value file whose content is `file`.
     pub(crate) fn value_file(&self, file: &Arc<SnapshotFile<D>>) -> Option<&StoredValueFile<D>> {
         let is_own = |own: &Arc<SnapshotFile<D>>| Arc::ptr_eq(own, file);
@@ -298,8 +305,13 @@ pub(crate) fn prune_checkpoints<D: Disk>(
 
     // A large store has thousands of value files, so a search through a list would be slow.
     let mut in_use: BTreeSet<_> = in_use.into_iter().map(FileId::name).collect();
-    for file in snapshots(disk, identity)?.into_iter().filter_map(|found| found.file.ok()) {
-        in_use.extend(listed(&file).iter().map(|info| info.id().name()));
+    for found in snapshots(disk, identity)? {
+        match found.file {
+            Ok(file) => in_use.extend(listed(&file).iter().map(|info| info.id().name())),
+            // The file may be intact, and its deltas are unknown.
+            Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
+            Err(_) => {}
+        }
     }
 
     prune_deltas(disk, |id| {

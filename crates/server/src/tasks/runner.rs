@@ -100,6 +100,7 @@ fn next_step(
     let clock = || timers.now();
     let quotas = member.data.quota.meter(resource).published.borrow().clone();
     let alarms = member.data.quota.alarms();
+    let status = member.node.status();
 
     let context = Context {
         clock: &clock,
@@ -110,7 +111,8 @@ fn next_step(
         alarms: &alarms,
         usage: member.data.quota.usage_of(resource),
         quotas: &quotas,
-        is_learner: member.node.status().member_kind != MemberKind::Voter,
+        is_learner: status.member_kind != MemberKind::Voter,
+        has_replaced_files: status.has_replaced_files,
     };
     task.step(event, &context)
 }

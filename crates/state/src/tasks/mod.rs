@@ -60,6 +60,8 @@ pub struct Context<'a> {
     pub quotas: &'a [u64],
     /// True if this member is a learner, whose quota must not affect the cluster.
     pub is_learner: bool,
+    /// True if a further checkpoint would free much space, which only the previous one still uses.
+    pub has_replaced_files: bool,
 }
 
 impl fmt::Debug for Context<'_> {
@@ -125,6 +127,7 @@ mod fixture {
         pub(super) usage: Usage,
         pub(super) quotas: Vec<u64>,
         pub(super) is_learner: bool,
+        pub(super) has_replaced_files: bool,
     }
 
     impl Member {
@@ -137,6 +140,7 @@ mod fixture {
                 usage: Usage { limit: u64::MAX, ..Usage::default() },
                 quotas: Vec::new(),
                 is_learner: false,
+                has_replaced_files: false,
             }
         }
 
@@ -155,6 +159,7 @@ mod fixture {
                 usage: self.usage,
                 quotas: &self.quotas,
                 is_learner: self.is_learner,
+                has_replaced_files: self.has_replaced_files,
             };
             task.step(event, &context)
         }

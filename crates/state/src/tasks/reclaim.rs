@@ -1,7 +1,7 @@
 //! The checkpoints that free the space of compacted values, even if the cluster is idle.
 //!
-//! Only a checkpoint rewrites value files, and it copies a bounded amount. The replaced files then
-//! still belong to the previous checkpoint, so one more must follow. Each needs a new entry.
+//! Only a checkpoint rewrites value files, and it copies a bounded amount. Replaced value files and
+//! deltas still belong to the previous checkpoint, so one more must follow. Each needs a new entry.
 
 use std::time::Duration;
 
@@ -19,9 +19,6 @@ const INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The divisor of a full file's size that yields the garbage which justifies a checkpoint.
 const GARBAGE_DIVISOR: u64 = 8;
 
-/// The checkpoints after the last garbage. A request is ignored while another one is written.
-const FINAL_CHECKPOINTS: u32 = 2;
-
 /// The progress of one member towards files without much garbage.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
@@ -29,8 +26,8 @@ pub(super) struct Reclaim {
     interval: Duration,
     /// The length of all values in the files at the previous look.
     value_bytes: u64,
-    /// The number of checkpoints that must follow, even without further garbage.
-    checkpoints_left: u32,
+    /// True if the previous look requested a checkpoint.
+    was_needed: bool,
     /// True between the entry and the request for its checkpoint.
     has_proposed: bool,
 }
@@ -63,26 +60,54 @@ impl Reclaim {
         // A damaged file whose lost values are all compacted needs only a rewrite.
         let is_repairable = 0 < files.damaged_files && context.store.lost_values().is_empty();
         let has_garbage = garbage_max < files.reclaimable_bytes || is_repairable;
-
-        // Another checkpoint may have rewritten the files since the last look. Its predecessor
-        // still has the old ones.
-        if garbage_max < self.value_bytes.saturating_sub(files.value_bytes) {
-            self.checkpoints_left = FINAL_CHECKPOINTS;
-        }
+        let is_needed = has_garbage || context.has_replaced_files;
 
         let has_changed = self.value_bytes != files.value_bytes;
-        let is_stuck = has_garbage && !has_changed && 0 < self.checkpoints_left;
-        self.value_bytes = files.value_bytes;
+        let is_stuck = is_needed && self.was_needed && !has_changed;
         self.interval = if is_stuck { INTERVAL_MAX.min(2 * self.interval) } else { INTERVAL_MIN };
         self.due_at = now + self.interval;
 
-        if has_garbage {
-            self.checkpoints_left = FINAL_CHECKPOINTS;
-            return true;
-        }
-
-        let is_needed = 0 < self.checkpoints_left;
-        self.checkpoints_left = self.checkpoints_left.saturating_sub(1);
+        self.value_bytes = files.value_bytes;
+        self.was_needed = is_needed;
         is_needed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::fixture::Member;
+    use crate::tasks::{Event, Task};
+
+    impl Task for Reclaim {
+        fn step(&mut self, _: Event, context: &Context<'_>) -> Step {
+            Self::step(self, context, (context.clock)()).unwrap_or(Step::Sleep(None))
+        }
+    }
+
+    /// Returns the seconds of the next ten at which the task requests a checkpoint.
+    fn checkpoints(member: &mut Member, task: &mut Reclaim) -> Vec<u64> {
+        let mut seconds = Vec::new();
+        for second in 0..10 {
+            if let Step::Propose(_) = member.step(task, Event::Woken) {
+                assert_eq!(member.step(task, Event::Applied), Step::TakeSnapshot);
+                seconds.push(second);
+            }
+            member.now += Duration::from_secs(1);
+        }
+        seconds
+    }
+
+    #[test]
+    fn checkpoints_follow_ever_more_slowly_while_replaced_files_remain() {
+        let mut member = Member::leader();
+        let mut task = Reclaim::default();
+        assert!(checkpoints(&mut member, &mut task).is_empty());
+
+        member.has_replaced_files = true;
+        assert_eq!(checkpoints(&mut member, &mut task), [0, 1, 3, 7]);
+
+        member.has_replaced_files = false;
+        assert!(checkpoints(&mut member, &mut task).is_empty());
     }
 }

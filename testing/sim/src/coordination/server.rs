@@ -28,6 +28,7 @@ pub(crate) struct Process {
     /// The member's term, if it considers itself the leader.
     pub(crate) leader_term: Option<u64>,
     pub(crate) applied: u64,
+    pub(crate) has_replaced_files: bool,
 }
 
 /// The tasks of a member's current incarnation.
@@ -267,6 +268,7 @@ impl Tasks<'_> {
             let quotas = &[];
             let context = Context {
                 is_learner: false,
+                has_replaced_files: self.process.has_replaced_files,
                 clock,
                 leader_term,
                 store,

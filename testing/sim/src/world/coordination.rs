@@ -48,6 +48,7 @@ impl<W: Workload> World<W> {
                 is_paused: self.now < here.paused_until,
                 leader_term: here.is_leader().then(|| replica.raft().term().value()),
                 applied: replica.applied().index.value(),
+                has_replaced_files: replica.has_replaced_files(here.clock.now(self.now)),
             });
             if let Some(machine) = here.machine() {
                 cluster.servers[member].measure((access.state)(machine.inner()));

@@ -1,7 +1,6 @@
 //! A member that has missed many writes, and whose volume is nearly full.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
@@ -45,9 +44,6 @@ async fn check_caught_up(member: &Member) {
 async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() {
     let (mut cluster, client) = start_with_outdated_member().await;
     let old_files = cluster.members[2].value_files();
-
-    // The puts need no time on the paused clock, but members measure their files each second.
-    tokio::time::sleep(Duration::from_secs(2)).await;
 
     let deleted = client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
     client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();

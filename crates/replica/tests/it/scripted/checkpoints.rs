@@ -390,21 +390,60 @@ fn an_entry_during_a_failing_snapshot_soon_makes_another_one_due() {
 
 #[test]
 fn a_start_without_enough_file_descriptors_fails_and_reports_no_damage() {
-    let mut member = Member::follower(frequent());
-    for _ in 0..3 {
-        member.commit(&large());
-    }
+    let member = with_replaced_delta();
 
-    // The last files may belong to the older checkpoint, which a start does not need.
     for descriptors in 0..30 {
         let disk = member.disk.fork();
         disk.fail(OperationKind::Open, descriptors, Fault::Descriptors);
 
-        match Replica::open(frequent(), disk, Journal::default(), Instant::default()) {
-            Ok((_, notices)) => assert!(notices.is_empty(), "{notices:?}"),
-            Err(error) => assert!(error.to_string().contains("open files"), "{error}"),
+        match Replica::open(with_small_log(), disk, Journal::default(), member.now) {
+            Ok((replica, notices)) => {
+                assert!(notices.is_empty(), "{notices:?}");
+                assert!(replica.has_replaced_files(member.now), "the older checkpoint is open");
+            }
+            Err(error) => assert!(error.to_string().contains("limit of open files"), "{error}"),
         }
     }
+}
+
+#[test]
+fn a_lack_of_file_descriptors_is_no_damage_for_a_running_member() {
+    let mut member = Member::follower(with(|policy| policy.verify_interval = millis(1000)));
+    member.checkpoint(&large());
+
+    member.disk.fail(OperationKind::Open, 0, Fault::Descriptors);
+    assert_eq!(member.times(3000, |member| 0 < member.damage_notices()), []);
+
+    member.commit("a");
+    member.disk.fail(OperationKind::Open, 0, Fault::Descriptors);
+    member.snapshot();
+    assert!(!member.has_replaced_delta());
+    member.assert_restorable();
+}
+
+/// Returns settings under which even a small delta justifies a further checkpoint.
+fn with_small_log() -> Setup {
+    with(|policy| policy.log_bytes = 1000)
+}
+
+/// Returns a member whose older checkpoint has a delta that the newest one has replaced.
+fn with_replaced_delta() -> Member {
+    let mut member = Member::follower(with_small_log());
+    member.checkpoint("a");
+    member.checkpoint("b");
+    assert!(!member.replica.has_replaced_files(member.now));
+
+    member.checkpoint("forget");
+    member
+}
+
+#[test]
+fn replaced_files_are_reported_until_a_further_checkpoint_removes_them() {
+    let mut member = with_replaced_delta();
+    assert!(member.replica.has_replaced_files(member.now));
+
+    member.checkpoint("c");
+    assert!(!member.replica.has_replaced_files(member.now));
 }
 
 #[test]
