@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Fault, OperationKind};
-use quorate_raft::{EntryId, Instant};
+use quorate_raft::EntryId;
 use quorate_replica::{Body, Notice, Replica, Setup, SnapshotJob, SnapshotPolicy};
 
 use super::{FULL, Journal, Member, internal, millis, three};
