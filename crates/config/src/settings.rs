@@ -72,6 +72,39 @@ pub struct Settings {
     #[arg(long, value_enum, env = "QUORATE_INITIAL_CLUSTER_STATE")]
     pub initial_cluster_state: Option<ClusterState>,
 
+    /// Client URLs of a running cluster, comma-separated. A member without data adds itself to it,
+    /// and votes once it has caught up. Needs the credentials of 'quorate member add', as variables
+    #[arg(long, value_name = "URLS", env = "QUORATE_JOIN")]
+    pub join: Option<String>,
+
+    /// Backup file, or URL of a continuous backup, from which the founders start. A member with
+    /// data ignores it, and an empty member of a running cluster joins
+    #[arg(long, value_name = "FILE|URL", env = "QUORATE_INITIAL_RESTORE")]
+    pub initial_restore: Option<String>,
+
+    /// The point of a continuous backup in --initial-restore: a revision, or a time such as
+    /// 2027-01-15T08:00:00Z; must be the same on each founder [default: the end]
+    #[arg(long, value_name = "TIME|REVISION", env = "QUORATE_INITIAL_RESTORE_AT")]
+    pub initial_restore_at: Option<String>,
+
+    /// If the cluster has removed this member, keep its data and wait. Once its peer URL has been
+    /// added again, delete the data and join
+    #[arg(long, value_name = "BOOL", env = "QUORATE_WAIT_IF_REMOVED", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    pub wait_if_removed: Option<bool>,
+
+    /// Time for which a member that is asked to remove itself first fails /readyz and still serves,
+    /// so that a load balancer stops routing to it [default: none]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_REMOVAL_DELAY",
+          value_parser = duration::parse_go)]
+    pub removal_delay: Option<Duration>,
+
+    /// Refuse to start if the member's data lists it with http and it advertises https, or the
+    /// reverse. A rolling restart with the wrong scheme then ends at its first member
+    #[arg(long, value_name = "BOOL", env = "QUORATE_STRICT_PEER_SCHEME", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    pub strict_peer_scheme: Option<bool>,
+
     /// Disaster recovery: keep this member's data and remove all other members, which must be
     /// permanently lost. Remove the flag before the next start
     #[arg(long, value_name = "BOOL", env = "QUORATE_FORCE_NEW_CLUSTER", num_args = 0..=1,
@@ -97,6 +130,12 @@ pub struct Settings {
     /// Token that distinguishes clusters with the same URLs [default: etcd-cluster]
     #[arg(long, value_name = "TOKEN", env = "QUORATE_INITIAL_CLUSTER_TOKEN")]
     pub initial_cluster_token: Option<String>,
+
+    /// Preference for this member as the leader. The leadership moves to the healthy voter with the
+    /// highest priority; elections ignore it [default: 0]
+    #[arg(long, value_name = "NUMBER", env = "QUORATE_LEADER_PRIORITY",
+          value_parser = units::parse_priority)]
+    pub leader_priority: Option<u32>,
 
     /// Time between the leader's heartbeats; durations without a unit are in milliseconds [default:
     /// 100ms]
@@ -206,7 +245,7 @@ pub struct Settings {
     pub enable_lease_checkpoint: Option<bool>,
 
     /// Time for which this member runs a new release before the cluster may finalize the upgrade;
-    /// 'never' waits for 'quorate upgrade finalize' [default: 24h]
+    /// a clean restart keeps it. 'never' waits for 'quorate upgrade finalize' [default: 24h]
     #[arg(long, value_name = "DURATION", env = "QUORATE_UPGRADE_DELAY")]
     pub upgrade_delay: Option<String>,
 

@@ -38,6 +38,11 @@ pub(crate) fn parse_cost(text: &str) -> Result<u32, &'static str> {
     text.parse().map_err(|_| "use a whole number from 4 to 31")
 }
 
+/// Parses a leader priority.
+pub(crate) fn parse_priority(text: &str) -> Result<u32, &'static str> {
+    text.parse().map_err(|_| "use a whole number from 0 to 4294967295")
+}
+
 /// Returns a parser for a whole number of `things`, such as seconds.
 pub(crate) fn number_of<T: FromStr<Err = ParseIntError>>(
     things: &'static str,

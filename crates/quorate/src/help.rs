@@ -29,7 +29,10 @@ const GROUPS: [Group; 9] = [
         heading: "Topics",
         commands: &["topic", "send", "take", "ack", "extend", "nack", "peek"],
     },
-    Group { heading: "Inspection", commands: &["status", "doctor", "du", "top", "probe"] },
+    Group {
+        heading: "Inspection",
+        commands: &["status", "doctor", "events", "du", "top", "probe", "endpoint"],
+    },
     Group {
         heading: "Cluster",
         commands: &["alarm", "member", "move-leader", "upgrade", "compact"],
@@ -41,6 +44,18 @@ const GROUPS: [Group; 9] = [
 
 /// The sentence that replaces the shared options in a command's help.
 const POINTER: &str = "'quorate options' lists the options that all client commands share.";
+
+/// The variables that no flag declares, and that a member may have. The client's serve `--join`.
+const OTHER_VARIABLES: [&str; 8] = [
+    "QUORATE_DEFAULTS",
+    "QUORATE_ENDPOINTS",
+    "QUORATE_CLIENT_CERTS",
+    "QUORATE_CACERT",
+    "QUORATE_CERT",
+    "QUORATE_KEY",
+    "QUORATE_USER",
+    "QUORATE_PASSWORD",
+];
 
 /// The highest number of typing errors in a variable that still resembles a known one.
 const TYPOS_MAX: usize = 2;
@@ -125,7 +140,6 @@ pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
 fn advice_for(command: &str) -> Option<&'static str> {
     match command {
         "version" => Some("use 'quorate --version', or 'quorate status' for the members' versions"),
-        "endpoint" => Some("use 'quorate status', or 'quorate doctor' for the members' health"),
         "defrag" => Some("members return unused memory by themselves; see also 'quorate compact'"),
         "check" => Some("use 'quorate doctor'"),
         "make-mirror" => Some("use 'quorate mirror'"),
@@ -149,6 +163,7 @@ pub(crate) fn warn_of_misspelled_variables(program: &Command) {
     let known: Vec<_> = commands
         .flat_map(Command::get_arguments)
         .filter_map(|argument| argument.get_env()?.to_str())
+        .chain(OTHER_VARIABLES)
         .collect();
 
     for (name, _) in std::env::vars_os() {

@@ -85,7 +85,7 @@ enum Command {
 /// Scripts answer the level `fatal` in the log by deleting the data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Severity {
-    /// An invalid setting, as in etcd, or a refused import or restore.
+    /// An invalid setting, as in etcd, or a refused import, restore or join.
     Error,
     /// Any other failure.
     Fatal,
@@ -94,10 +94,11 @@ enum Severity {
 impl Severity {
     /// Returns the severity of a failure that occurred although the settings were valid.
     fn of_failure(error: &anyhow::Error) -> Self {
-        let is_refusal = matches!(
-            error.downcast_ref(),
-            Some(ServerError::Import(_) | ServerError::FirstStart(_))
-        );
+        let is_refusal = error.is::<serve::Refusal>()
+            || matches!(
+                error.downcast_ref(),
+                Some(ServerError::Import(_) | ServerError::FirstStart(_))
+            );
         if is_refusal { Self::Error } else { Self::Fatal }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate_server::Cluster;
 
-use super::listen::{checked_urls, is_same_address};
+use super::listen::{checked_urls, is_same_address, required_urls};
 use crate::{ClusterState, Problem, Settings};
 
 /// The settings by which the other members know this one.
@@ -75,16 +75,44 @@ pub(super) fn check_first_start(
     }
 
     let joins = settings.initial_cluster_state == Some(ClusterState::Existing);
-    if joins && identity.is_some_and(|identity| !identity.has_other_members()) {
+    let needs_list = joins && settings.join.is_none();
+    if needs_list && identity.is_some_and(|identity| !identity.has_other_members()) {
         let cause = format!(
             "--initial-cluster-state is existing, but --initial-cluster lists no other member and \
              {data_dir} is empty"
         );
-        let remedy = "list running members, as printed by 'quorate member add', or use 'new' to \
-                      start a new cluster";
+        let remedy = "list running members, as printed by 'quorate member add', or set --join, or \
+                      use 'new' to start a new cluster";
         return Err(Problem::new("initial-cluster-state", cause, remedy));
     }
 
+    Ok(())
+}
+
+/// Returns the URLs of `--join`, unless a setting that founds a cluster contradicts that flag.
+pub(super) fn join_urls(settings: &Settings) -> Result<Vec<String>, Problem> {
+    let Some(list) = &settings.join else { return Ok(Vec::new()) };
+
+    for (founding, is_set) in [
+        ("initial-cluster-state", settings.initial_cluster_state == Some(ClusterState::New)),
+        ("initial-restore", settings.initial_restore.is_some()),
+    ] {
+        if is_set {
+            let cause =
+                format!("--join needs a running cluster, but --{founding} starts a new one");
+            return Err(Problem::new("join", cause, "remove one of them").involving(founding));
+        }
+    }
+
+    required_urls("join", list)
+}
+
+/// Rejects a point of a backup without the backup.
+pub(super) fn check_restore(settings: &Settings) -> Result<(), Problem> {
+    if settings.initial_restore_at.is_some() && settings.initial_restore.is_none() {
+        let cause = "--initial-restore-at has no effect";
+        return Err(Problem::new("initial-restore-at", cause, "set --initial-restore too"));
+    }
     Ok(())
 }
 

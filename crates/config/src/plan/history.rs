@@ -84,10 +84,11 @@ pub(super) fn auto_compaction(settings: &Settings) -> Result<Option<AutoCompacti
 pub(super) fn backup(settings: &Settings, problems: &mut Problems) -> Option<BackupConfig> {
     let Settings { backup_url, backup_key_file, backup_retention, .. } = settings;
 
+    let has_unused_key = backup_key_file.is_some() && settings.initial_restore.is_none();
     let url = match backup_url.as_deref() {
         Some("none") => return Some(BackupConfig::Off),
         Some(url) => url,
-        None if backup_key_file.is_none() && backup_retention.is_none() => {
+        None if !has_unused_key && backup_retention.is_none() => {
             return Some(BackupConfig::Unset);
         }
         None => {

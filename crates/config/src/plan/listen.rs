@@ -106,6 +106,7 @@ pub(super) fn expects_peers(settings: &Settings) -> bool {
     settings.listen_peer_urls.is_some()
         || settings.initial_advertise_peer_urls.is_some()
         || settings.initial_cluster.is_some()
+        || settings.join.is_some()
 }
 
 /// Splits and validates a comma-separated list. Removes trailing slashes and duplicates.
@@ -130,7 +131,7 @@ pub(super) fn checked_urls(setting: &str, list: &str) -> Result<Vec<String>, Pro
 }
 
 /// Validates a list like [`checked_urls`], and rejects an empty one.
-fn required_urls(setting: &str, list: &str) -> Result<Vec<String>, Problem> {
+pub(super) fn required_urls(setting: &str, list: &str) -> Result<Vec<String>, Problem> {
     let urls = checked_urls(setting, list)?;
     if urls.is_empty() {
         return Err(Problem::new(setting, format!("--{setting} is empty"), "set at least one URL"));

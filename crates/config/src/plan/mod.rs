@@ -22,7 +22,7 @@ use quorate_server::data_dir::is_vacant;
 use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
 use quorate_tls::TlsConfig;
 
-use self::cluster::{Identity, check_first_start};
+use self::cluster::{Identity, check_first_start, check_restore, join_urls};
 use self::data_dir::Directories;
 pub use self::history::{CompactionMode, Retention};
 pub(crate) use self::limits::REQUEST_BYTES;
@@ -42,6 +42,8 @@ pub struct Plan {
     pub client_urls: Vec<String>,
     /// The URLs to listen on for peers.
     pub peer_urls: Vec<String>,
+    /// The client URLs of the cluster to join.
+    pub join_urls: Vec<String>,
     http_urls: Vec<String>,
     metrics_urls: Vec<String>,
     security: Security,
@@ -86,6 +88,8 @@ impl Plan {
             problems.check(check_first_start(settings, identity.as_ref(), &directories.data));
         }
 
+        let join_urls = problems.check(join_urls(settings)).unwrap_or_default();
+        problems.check(check_restore(settings));
         let tuning = Tuning::check(settings, problems);
 
         // The URLs decide which TLS settings apply.
@@ -98,6 +102,7 @@ impl Plan {
             config,
             client_urls: urls.client,
             peer_urls: urls.peer,
+            join_urls,
             http_urls: urls.http,
             metrics_urls: urls.metrics,
             security: security?,
@@ -128,7 +133,6 @@ impl Plan {
         for (setting, urls, scope) in [
             ("listen-client-urls", &self.client_urls, client_scope),
             ("listen-client-http-urls", &self.http_urls, Scope::Http),
-            ("listen-metrics-urls", &self.metrics_urls, Scope::Probes),
         ] {
             let label = self.origins.label(setting);
             config.client_listeners.extend(bind_clients(&label, urls, scope)?);
@@ -141,6 +145,16 @@ impl Plan {
             } else {
                 config.peer_listeners.push(socket);
             }
+        }
+
+        // A default gives way to the user's own ports, and to other members on the host's network.
+        let label = self.origins.label("listen-metrics-urls");
+        match bind_clients(&label, &self.metrics_urls, Scope::Probes) {
+            Ok(listeners) => config.client_listeners.extend(listeners),
+            Err(error) if self.origins.is_default("listen-metrics-urls") => {
+                tracing::warn!("{} is not served: {}", error.url, error.cause);
+            }
+            Err(error) => return Err(error),
         }
 
         Ok(())
@@ -226,7 +240,8 @@ fn server_config(
         listens_without_peers: expects_peers(settings),
         advertise_peer_urls: identity.peer_urls,
         advertise_client_urls: urls.advertised_client.clone(),
-        joins: settings.initial_cluster_state == Some(ClusterState::Existing),
+        joins: settings.join.is_some()
+            || settings.initial_cluster_state == Some(ClusterState::Existing),
         force_new_cluster: settings.force_new_cluster.unwrap_or(false),
         accept_data_loss: settings.accept_data_loss.unwrap_or(false),
         keep_restored_members: settings.keep_restored_members.unwrap_or(false),
@@ -243,8 +258,10 @@ fn server_config(
         slow_request_threshold: limits::slow_threshold(settings.warning_unary_request_duration),
         web_access,
         strict_reconfig_check: settings.strict_reconfig_check.unwrap_or(true),
+        removal_delay: settings.removal_delay.unwrap_or_default(),
         enable_lease_checkpoints: settings.enable_lease_checkpoint.unwrap_or(false),
         upgrade_delay: tuning.upgrade_delay,
+        leader_priority: settings.leader_priority.unwrap_or(0),
         enable_gateway: settings.enable_grpc_gateway.unwrap_or(true),
         peer_skip_client_san_verification: settings.peer_skip_client_san_verification == Some(true),
         audit_log: settings.audit_log.clone(),

@@ -10,6 +10,9 @@ use super::setting::{Origin, Setting};
 use super::{own_flag, serve_command};
 use crate::Problem;
 
+/// The names that this program has in its image.
+const PROGRAMS: [&str; 4] = ["quorate", "etcd", "etcdctl", "etcdutl"];
+
 /// The action that a command line requests.
 #[derive(Debug)]
 pub enum Invocation {
@@ -27,7 +30,14 @@ impl Invocation {
     ///
     /// # Errors
     /// Fails for the proxies of etcd, and if the last flag of a member lacks its value.
-    pub fn of(arguments: Vec<OsString>) -> Result<Self, Problem> {
+    pub fn of(mut arguments: Vec<OsString>) -> Result<Self, Problem> {
+        // etcd's images have no entry point, so a container's command begins with a program.
+        let first_word = arguments.get(1).filter(|first| !first.as_bytes().starts_with(b"-"));
+        let first_name = first_word.and_then(|word| Path::new(word).file_name());
+        if first_name.is_some_and(|name| PROGRAMS.iter().any(|program| name == *program)) {
+            arguments.remove(0);
+        }
+
         let program = arguments.first().cloned().unwrap_or_default();
         let line = CommandLine::read(arguments.get(1..).unwrap_or_default());
 

@@ -1,9 +1,11 @@
 //! The sources of a member's settings, and their precedence.
 //!
-//! In ascending order of precedence, the sources are quorate's file, the `QUORATE_…` variables, the
-//! `ETCD_…` variables, the flags, and etcd's file. The last three first pass through etcd's table.
+//! In ascending order of precedence, the sources are the defaults of an image, quorate's file, the
+//! `QUORATE_…` variables, the `ETCD_…` variables, the flags, and etcd's file. The last three first
+//! pass through etcd's table.
 
 mod command_line;
+mod defaults;
 mod etcd;
 mod file;
 mod inspection;
@@ -11,7 +13,7 @@ mod setting;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -54,7 +56,7 @@ pub struct ServeFlags {
     pub settings: Settings,
 }
 
-/// The settings of all sources. The methods are in this file and in `inspection.rs`.
+/// The settings of all sources. The methods are here, in `defaults.rs` and in `inspection.rs`.
 #[derive(Debug, Default)]
 pub struct Configuration {
     /// The values that could be parsed.
@@ -68,6 +70,8 @@ pub struct Configuration {
     /// True if there is a problem in a source that can configure the log, which is any but
     /// quorate's file.
     has_early_problem: bool,
+    /// The names of the settings that any source has set.
+    given: BTreeSet<String>,
     origins: Origins,
     extent: Extent,
 }
@@ -91,6 +95,21 @@ impl Configuration {
     /// Fails if etcd's file is unusable as a whole. The result lists all other problems.
     pub fn read(line: CommandLine, environment: &Environment) -> Result<Self, Problem> {
         Self::read_with(line, environment, None)
+    }
+
+    /// Reads the sources as `quorate serve` would with these flags, whose names have no dashes.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn of_flags(
+        flags: Vec<(&str, OsString)>,
+        environment: &Environment,
+    ) -> Result<Self, Problem> {
+        let mut line = CommandLine::read(&["serve".into()]);
+        for (name, value) in flags {
+            line.settings.push(Setting::new(name, value, Origin::Flag(name.to_owned())));
+        }
+        Self::read(line, environment)
     }
 
     /// Returns the configuration of each member in one of quorate's files, without other sources.
@@ -187,13 +206,15 @@ impl Configuration {
         // quorate's file cannot configure the log, so its problems are not early problems.
         configuration.has_early_problem = !configuration.problems.is_empty();
 
-        let Some(path) = configuration.flags.config.clone() else { return Ok(configuration) };
-        let added = configuration.add_file(&path, &given);
-        if let Err(problem) = added {
-            configuration.problems.push(problem);
-            configuration.extent = Extent::WithoutFile;
+        if let Some(path) = configuration.flags.config.clone() {
+            let added = configuration.add_file(&path, &given);
+            if let Err(problem) = added {
+                configuration.problems.push(problem);
+                configuration.extent = Extent::WithoutFile;
+            }
         }
 
+        configuration.add_defaults(environment);
         Ok(configuration)
     }
 
@@ -202,6 +223,7 @@ impl Configuration {
         let mut parser = value_parser();
 
         for setting in settings {
+            self.given.insert(setting.name.clone());
             self.origins.record(setting);
             if let Err(error) = self.parse_value(&mut parser, setting) {
                 self.problems.push(self.origins.locate(invalid_value(setting, &error)));

@@ -33,6 +33,8 @@ impl Setting {
 pub(super) enum Origin {
     /// The default of a member that is started as etcd.
     EtcdDefault,
+    /// A flag in the variable with the defaults of an image.
+    Defaults,
     /// A flag, by its name without dashes.
     Flag(String),
     /// A `QUORATE_…` variable.
@@ -51,6 +53,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::EtcdDefault => f.write_str("the default"),
+            Self::Defaults => f.write_str(super::defaults::VARIABLE),
             Self::Flag(name) => write!(f, "--{name}"),
             Self::Variable(name) | Self::EtcdVariable(name) => f.write_str(name),
             Self::Line { file, line } => write!(f, "{}, line {line}", file.display()),
@@ -66,7 +69,11 @@ impl Origin {
         match self {
             Self::Line { .. } | Self::EtcdKey { .. } => true,
             Self::Gate { list, .. } => list.is_in_file(),
-            Self::EtcdDefault | Self::Flag(_) | Self::Variable(_) | Self::EtcdVariable(_) => false,
+            Self::EtcdDefault
+            | Self::Defaults
+            | Self::Flag(_)
+            | Self::Variable(_)
+            | Self::EtcdVariable(_) => false,
         }
     }
 }
@@ -82,6 +89,11 @@ impl Origins {
         if !matches!(setting.origin, Origin::Flag(_) | Origin::EtcdDefault) {
             self.0.insert(setting.name.clone(), setting.origin.clone());
         }
+    }
+
+    /// Returns whether a setting has its value from the defaults of an image.
+    pub(crate) fn is_default(&self, name: &str) -> bool {
+        matches!(self.0.get(name), Some(Origin::Defaults))
     }
 
     /// Returns a setting's flag, or else its origin and its name.

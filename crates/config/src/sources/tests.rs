@@ -88,6 +88,9 @@ fn command_lines_and_variables_become_settings() {
     for (line, expected) in [
         ("etcd --auth-token=", "--auth-token= --log-format=json"),
         ("/bin/etcd", "--log-format=json"),
+        ("quorate /usr/local/bin/etcd", "--log-format=json"),
+        ("quorate --data-dir=/var/lib/etcd", "--log-format=json --data-dir=/var/lib/etcd"),
+        ("quorate etcd -name=a", "--log-format=json --name=a"),
         ("etcd --log-level debug", "--log-format=json --log-level=info,quorate=debug"),
         ("quorate -name a -name=b --data-dir= --", "--log-format=json --name=b"),
         ("QUORATE_LOG_FORMAT=text etcd -force-new-cluster", "--force-new-cluster=true"),
@@ -141,6 +144,25 @@ fn other_lines_are_left_to_clap() {
         let (_, arguments) = split(line);
         let Ok(Invocation::Other(arguments)) = Invocation::of(arguments) else { panic!("{line}") };
         assert_eq!(arguments[1..].join(" ".as_ref()), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_join_contradicts_a_founding() {
+    let plan = |flags: &str| run(&format!("quorate serve {flags}")).unwrap().plan();
+
+    let joining = plan("--join http://a:1/,http://b:1 --initial-cluster-state existing").unwrap();
+    assert_eq!(joining.join_urls, ["http://a:1", "http://b:1"]);
+    assert!(joining.config.joins && joining.config.listens_without_peers);
+
+    for (flags, expected) in [
+        ("--join a:1", "--join: 'a:1' is not a URL"),
+        ("--join http://a:1 --initial-cluster-state new", "starts a new one"),
+        ("--join http://a:1 --initial-restore file", "starts a new one"),
+        ("--initial-restore-at 7", "set --initial-restore too"),
+    ] {
+        let error = plan(flags).unwrap_err().to_string();
+        assert!(error.contains(expected), "{flags}: {error}");
     }
 }
 

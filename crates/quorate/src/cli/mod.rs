@@ -19,11 +19,13 @@ mod security;
 mod snapshot;
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use clap::Subcommand;
 use quorate_client::{Client, Options};
 
-use cluster::{alarm, doctor, member, move_leader, probe, status, upgrade, usage};
+pub(crate) use cluster::join::join;
+use cluster::{alarm, doctor, events, member, move_leader, probe, status, upgrade, usage};
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock, locks};
 use failure::Failure;
@@ -32,6 +34,7 @@ use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
 use options::{WithOptions, WithSubcommand};
 use output::{Printer, Report};
+pub(crate) use snapshot::restore::restore_founder;
 
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]
@@ -84,6 +87,8 @@ pub(crate) enum ClientCommand {
     Status(WithOptions<status::Status>),
     /// Check a cluster, and suggest a fix for each finding
     Doctor(WithOptions<doctor::Doctor>),
+    /// Show the recent elections, outages, alarms and changes
+    Events(WithOptions<events::ShowEvents>),
     /// Show the sizes of the largest prefixes and topics
     Du(WithOptions<usage::Du>),
     /// Show the busiest prefixes, clients and users, and the slowest watchers
@@ -92,6 +97,8 @@ pub(crate) enum ClientCommand {
     Alarm(WithSubcommand<alarm::Alarm>),
     /// Check that the local member is ready, without credentials
     Probe(probe::Probe),
+    /// Check each endpoint, as etcdctl does
+    Endpoint(WithSubcommand<probe::EndpointCommand>),
     /// List, add and remove members
     Member(WithSubcommand<member::Member>),
     /// Transfer leadership to another member
@@ -120,15 +127,27 @@ pub(crate) enum ClientCommand {
 ///
 /// `before` holds the options that precede the command name.
 pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCode {
-    match try_run(before, command).await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
+    let client = OnceLock::new();
+    let Err(failure) = try_run(before, command, &client).await else { return ExitCode::SUCCESS };
+
+    match client.get() {
+        Some(client) => failure.diagnose(client).await.report(),
+        None => failure.report(),
     }
 }
 
 /// Combines the options before and after the command name, and runs the command with them.
-async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Failure> {
-    let connect = |options: ClientOptions| options.or(before.clone()).connect();
+/// Stores the command's `client`, through which the cause of a failure can be found.
+async fn try_run(
+    before: ClientOptions,
+    command: ClientCommand,
+    client: &OnceLock<Client>,
+) -> Result<(), Failure> {
+    let connect = |options: ClientOptions| {
+        let session = options.or(before.clone()).connect()?;
+        client.get_or_init(|| session.client.clone());
+        Ok::<_, Failure>(session)
+    };
 
     match command {
         // Keys and their history.
@@ -162,8 +181,10 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         // Administration.
         ClientCommand::Status(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Doctor(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Events(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Du(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Top(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Endpoint(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Alarm(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Member(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::MoveLeader(args) => args.command.run(&connect(args.options)?).await,

@@ -92,6 +92,11 @@ impl ClientOptions {
         self.credentials.certs.is_some()
     }
 
+    /// Returns the folder of `--certs`.
+    pub(super) fn certs(&self) -> Option<std::path::PathBuf> {
+        self.credentials.certs.clone()
+    }
+
     /// Applies a command's own flag `--json`.
     pub(super) fn with_json(self, is_json: bool) -> Self {
         Self { json: self.json || is_json, ..self }

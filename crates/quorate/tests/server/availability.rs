@@ -140,3 +140,26 @@ async fn a_deletion_or_a_lock_does_not_outlive_its_caller() {
         assert_eq!(kv.range(range).await.unwrap().into_inner().count, 2);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_fails_its_probe_and_serves_before_it_removes_itself() {
+    let cluster = Cluster::start_with(3, &["--removal-delay=20s"]).await;
+    let member = &cluster.members[2];
+    let client = member.client(Duration::from_secs(60));
+    let probe = quorate_cluster::clients::http::Request::new("GET", "/readyz");
+    assert_eq!(member.send(&probe).await.status, 200);
+
+    // A caller that leaves cancels the removal.
+    assert!(timeout(Duration::from_secs(5), client.member_remove(member.id)).await.is_err());
+    let is_ready = async || (member.send(&probe).await.status == 200).then_some(());
+    wait_for("the member is ready again", is_ready).await;
+
+    let requested = Instant::now();
+    let (removed, ()) = tokio::join!(client.member_remove(member.id), async {
+        sleep(Duration::from_secs(19)).await;
+        assert_eq!(member.send(&probe).await.status, 503);
+        client.put("key", "value", quorate_client::PutOptions::new()).await.unwrap();
+    });
+    assert_eq!(removed.unwrap().members.len(), 2);
+    assert!(requested.elapsed() >= Duration::from_secs(20));
+}

@@ -20,6 +20,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v1::{FinalizeRequest, FinalizeResponse};
 use quorate_raft::VOTERS_MAX;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::common::Error;
@@ -52,8 +53,32 @@ pub(crate) async fn remove(
     request: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Error> {
     let id = NodeId::new(request.id);
+
+    // The member is ready again if the caller leaves, or if the removal is refused.
+    let _notice = announce_own_removal(call, id).await?;
+
     let members = change(call, id, Change::Remove { id }).await?;
     Ok(MemberRemoveResponse { header: Some(call.member.header(0)), members })
+}
+
+/// If `id` is this member, gives load balancers the time of `--removal-delay` to route its clients
+/// elsewhere. `/readyz` fails until the result is dropped.
+async fn announce_own_removal(
+    call: &Call,
+    id: NodeId,
+) -> Result<Option<watch::Receiver<()>>, Error> {
+    let delay = call.member.settings.removal_delay;
+    if id.value() != call.member.identity.id || delay.is_zero() {
+        return Ok(None);
+    }
+
+    call.await_permissions().await?;
+    call.authorize_read(Access::Admin).await?;
+
+    tracing::info!("this member fails /readyz, and removes itself in {delay:?}");
+    let notice = call.member.lifecycle.own_removals.subscribe();
+    sleep(delay).await;
+    Ok(Some(notice))
 }
 
 /// Replaces the peer URLs of a member.

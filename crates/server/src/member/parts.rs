@@ -1,8 +1,10 @@
 //! The parts of the local member. Each one owns the state for one concern.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_http::budget::Budgets;
 use quorate_http::delivery::Deliveries;
 use quorate_node::{Availability, Names};
@@ -10,7 +12,8 @@ use quorate_proto::entry::Publish;
 use quorate_state::Attributes;
 use quorate_store::Reader;
 use quorate_store::check::Limits;
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::{OnceCell, SetOnce, watch};
+use tokio::time::Instant;
 
 use super::admission::Admission;
 use super::hashes::RecentHashes;
@@ -21,9 +24,12 @@ use crate::limits::scans::Scans;
 use crate::limits::workers::{Readers, Workers};
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
+use crate::metrics::events::EventLog;
+use crate::metrics::figures::Figures;
 use crate::metrics::load::LoadMeter;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
+use crate::metrics::syncs::RecentSyncs;
 
 /// The ids and the name of this member.
 #[derive(Debug)]
@@ -41,6 +47,7 @@ pub(crate) struct Settings {
     pub(crate) election_timeout: Duration,
     pub(crate) watch_progress_interval: Duration,
     pub(crate) strict_reconfig_check: bool,
+    pub(crate) removal_delay: Duration,
     /// The peer URLs in the settings. The other members use those in the membership instead.
     pub(crate) advertise_peer_urls: Vec<String>,
     /// The maximum size of a request.
@@ -117,17 +124,36 @@ pub(crate) struct Telemetry {
     pub(crate) probes: Probes,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) load: LoadMeter,
+    pub(crate) started_at: Instant,
+    pub(crate) events: Arc<EventLog>,
+    /// The signal that `events` has the end of this run.
+    pub(crate) has_recorded_stop: OnceCell<()>,
+    pub(crate) figures: Figures,
+    pub(crate) recent_syncs: RecentSyncs,
+    /// The ids of the voters, for `figures`. They are up to a second old.
+    pub(crate) voters: Mutex<Vec<u64>>,
 }
 
 impl Telemetry {
-    /// Creates the measurements around `metrics`, which the state machine also updates.
-    pub(crate) fn new(metrics: Arc<ServerMetrics>, slow_request_threshold: Duration) -> Self {
+    /// Creates the measurements around `metrics`, which the state machine also updates. `directory`
+    /// has the member's files.
+    pub(crate) fn new(
+        metrics: Arc<ServerMetrics>,
+        slow_request_threshold: Duration,
+        directory: &Path,
+    ) -> Self {
         Self {
             metrics,
             calls: Calls::new(),
             probes: Probes::default(),
             slow_log: SlowLog::new(slow_request_threshold),
             load: LoadMeter::new(),
+            started_at: Instant::now(),
+            events: Arc::new(EventLog::load(directory)),
+            has_recorded_stop: OnceCell::new(),
+            figures: Figures::default(),
+            recent_syncs: RecentSyncs::default(),
+            voters: Mutex::default(),
         }
     }
 }
@@ -141,11 +167,19 @@ pub(crate) struct Lifecycle {
     pub(crate) caught_up: SetOnce<()>,
     /// The ability to serve clients, which all probes, tools and listeners use.
     pub(crate) availability: watch::Sender<Availability>,
+    /// The signal of which each delayed removal of this member holds a receiver.
+    pub(crate) own_removals: watch::Sender<()>,
     /// True once a shutdown has begun. Each listener and connection holds a receiver.
     pub(crate) is_stopping: watch::Sender<bool>,
 }
 
 impl Lifecycle {
+    /// Returns the reason why load balancers must send no further clients, if a removal is near.
+    pub(crate) fn removal_notice(&self) -> Option<String> {
+        let is_near = self.own_removals.receiver_count() > 0;
+        is_near.then(|| "the member is about to be removed".to_owned())
+    }
+
     /// Returns true once [`Self::caught_up`] is set.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.caught_up.initialized()

@@ -82,6 +82,7 @@ pub(super) async fn start_member(
     tasks.spawn(watches::dispatch(data.reader.clone(), applied));
     let lease_timers = LeaseTimers::start(node.clone(), lessor, timers_changed, tasks);
 
+    let directory = files(&config.data_dir);
     let member = Arc::new(LocalMember {
         identity: MemberIdentity { cluster: node.cluster(), id, name: config.name.clone() },
         node,
@@ -90,11 +91,11 @@ pub(super) async fn start_member(
         access,
         security,
         resources: Resources::new(memory),
-        telemetry: Telemetry::new(compaction_metrics, config.slow_request_threshold),
+        telemetry: Telemetry::new(compaction_metrics, config.slow_request_threshold, &directory),
         lifecycle: Lifecycle::default(),
         lease_timers,
         backup,
-        clock: SharedClock::new(&files(&config.data_dir)),
+        clock: SharedClock::new(&directory),
     });
 
     tasks.spawn(member.clone().supervise_responses());
@@ -168,6 +169,7 @@ fn settings(config: &ServerConfig) -> Settings {
         election_timeout: config.timing.election_timeout,
         watch_progress_interval: config.watch_progress_interval,
         strict_reconfig_check: config.strict_reconfig_check,
+        removal_delay: config.removal_delay,
         advertise_peer_urls: config.advertise_peer_urls.clone(),
         request_bytes_max: config.request_bytes_max,
         limits: Limits { txn_ops_max: config.txn_ops_max },

@@ -47,6 +47,7 @@ use crate::net::cors::WebAccess;
 use crate::net::handler::ClientHandler;
 use crate::net::peer_calls;
 use crate::net::router::Router;
+use crate::status::recorder;
 use crate::{AuthConfig, tasks};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before
@@ -90,6 +91,8 @@ pub struct ServerConfig {
     pub peer_local_address: Option<IpAddr>,
     /// True to refuse a new member unless the connected voters would be a quorum with it.
     pub strict_reconfig_check: bool,
+    /// The time for which the member fails `/readyz`, and still serves, before it removes itself.
+    pub removal_delay: Duration,
     /// The Raft timeouts.
     pub timing: Timing,
     /// The policy for snapshots and log retention.
@@ -120,6 +123,8 @@ pub struct ServerConfig {
     pub enable_lease_checkpoints: bool,
     /// See [`quorate_node::UpgradePolicy::delay`].
     pub upgrade_delay: Option<Duration>,
+    /// See [`quorate_node::NodeBuilder::leader_priority`].
+    pub leader_priority: u32,
     /// True to serve etcd's JSON gateway under `/v3`.
     pub enable_gateway: bool,
     /// The TLS settings of the client listeners that use TLS.
@@ -273,6 +278,7 @@ impl Server {
 
         self.tasks.spawn(marker::maintain(member.clone(), directory.clone()));
         self.tasks.spawn(peer_calls::run(member.clone()));
+        self.tasks.spawn(recorder::run(member.clone()));
         self.tasks.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
         self.tasks.spawn(tasks::quota::run(member.clone()));
         self.tasks.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
@@ -388,10 +394,37 @@ impl Server {
         self.member.node.status().leader == Some(self.member.identity.id)
     }
 
+    /// Returns the index of the last entry in this member's log.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        self.member.node.status().last_index
+    }
+
+    /// Returns the peer URLs at which this member's own data lists it, if it does.
+    pub async fn listed_peer_urls(&self) -> Vec<String> {
+        let members = self.member.node.members().await.unwrap_or_default();
+        let own = members.into_iter().find(|listed| listed.id == self.id());
+        own.map(|listed| listed.urls).unwrap_or_default()
+    }
+
+    /// Returns a warning if the cluster has a continuous backup, and this member lacks its
+    /// settings. The member must be ready.
+    #[must_use]
+    pub fn missing_backup(&self) -> Option<String> {
+        let problem = quorate_backup::Problem::Unset;
+        let is_missing = self.member.backup.problems().contains(&problem);
+        is_missing.then(|| problem.describe(&self.member.identity.name))
+    }
+
     /// Waits until the member stops, and returns the reason.
     pub fn stopped(&self) -> impl Future<Output = Halted> + Send + use<> {
-        let node = self.member.node.clone();
-        async move { node.stopped().await }
+        let member = self.member.clone();
+        async move {
+            // The caller may exit at once, so the events are saved first.
+            let halted = member.node.stopped().await;
+            recorder::record_stop(&member, &halted).await;
+            halted
+        }
     }
 
     /// Sends the clients away, transfers the leadership if possible, and finishes the active calls.
@@ -449,6 +482,7 @@ impl Server {
     pub async fn stop(mut self) -> Halted {
         let halted = self.member.node.stop().await;
         self.tasks.shutdown().await;
+        recorder::record_stop(&self.member, &halted).await;
 
         if let Some(log) = &self.member.access.audit_log {
             log.flush(self.stop_step_timeout).await;

@@ -200,7 +200,9 @@ async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
         Condition::Quorum => quorum_failure(member).await,
         Condition::Voter => voter_failure(member),
         Condition::DiskSpace => disk_space_failure(member),
-        Condition::Serving => member.certain_problem(),
+        Condition::Serving => {
+            member.lifecycle.removal_notice().or_else(|| member.certain_problem())
+        }
     }
 }
 
@@ -215,7 +217,7 @@ fn running_failure(member: &LocalMember) -> Option<String> {
 }
 
 /// Returns the reason for a halt, as far as anyone may read it.
-fn public_reason(halted: &Halted) -> String {
+pub(super) fn public_reason(halted: &Halted) -> String {
     match halted {
         // The cause can quote paths, keys and the messages of peers.
         Halted::Failed(_) => "the member has failed; its log has the cause".to_owned(),

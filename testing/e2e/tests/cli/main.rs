@@ -6,6 +6,7 @@ mod configuration;
 mod coordination;
 mod disaster;
 mod doctor;
+mod first_start;
 mod hosts;
 mod jobs;
 mod membership;

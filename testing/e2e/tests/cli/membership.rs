@@ -353,7 +353,7 @@ fn a_member_removed_while_down_fails_to_start() {
     let mut cluster = Cluster::start(3);
     let mut removed = cluster.members.remove(2);
     assert!(removed.stop().success());
-    // The start script of the chart deletes a data directory that has this file.
+    // With --wait-if-removed, a later start looks for this file.
     let marker = removed.files().join("removed");
     assert!(!marker.exists());
     succeeds(&cluster.members, &["member", "remove", "n3"]);

@@ -171,8 +171,8 @@ fn the_help_is_grouped_and_names_the_shared_options_once() {
         assert!(!help.contains("--dial-timeout"), "{help}");
     }
     assert!(run("options").stdout.contains("--dial-timeout"));
-    let unknown = run("endpoint status");
-    assert!(unknown.code == Some(2) && unknown.stderr.contains("'quorate status'"), "{unknown:?}");
+    let unknown = run("check perf");
+    assert!(unknown.code == Some(2) && unknown.stderr.contains("'quorate doctor'"), "{unknown:?}");
 }
 
 #[test]

@@ -61,6 +61,7 @@ impl Address {
             client: format!("{host}:{}", self.port),
             data_dir: None,
             certs: None,
+            leader_priority: None,
             line,
         }
     }

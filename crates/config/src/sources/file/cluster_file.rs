@@ -9,6 +9,7 @@
 //! client = "10.0.0.1:2379"            # the address for clients
 //! data-dir = "/var/lib/quorate"       # optional
 //! certs = "/etc/quorate/n1"           # optional; makes the addresses https
+//! leader-priority = 1                 # optional
 //!
 //! [timing]                            # milliseconds, or "5s"; all optional
 //! heartbeat-interval = 100
@@ -37,7 +38,7 @@ const CLUSTER_KEYS: [&str; 4] = ["member", "members", "timing", "settings"];
 
 const TOP_LEVEL_KEYS: [&str; 4] = ["token", "member", "timing", "settings"];
 
-const MEMBER_KEYS: [&str; 5] = ["name", "peer", "client", "data-dir", "certs"];
+const MEMBER_KEYS: [&str; 6] = ["name", "peer", "client", "data-dir", "certs", "leader-priority"];
 
 const TIMING_KEYS: [&str; 5] = [
     "heartbeat-interval",
@@ -48,7 +49,7 @@ const TIMING_KEYS: [&str; 5] = [
 ];
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
-const RESERVED_KEYS: [&str; 17] = [
+const RESERVED_KEYS: [&str; 18] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
@@ -64,6 +65,7 @@ const RESERVED_KEYS: [&str; 17] = [
     "clock-drift-max",
     "client-timeout",
     "initial-cluster-state",
+    "join",
     "force-new-cluster",
     "accept-data-loss",
 ];
@@ -88,6 +90,7 @@ pub(in crate::sources) struct Listed {
     pub(super) client: String,
     pub(super) data_dir: Option<PathBuf>,
     pub(super) certs: Option<PathBuf>,
+    pub(super) leader_priority: Option<Setting>,
     /// The line at which the entry begins.
     pub(super) line: usize,
 }
@@ -140,8 +143,11 @@ fn read_member(text: Text<'_>, keys: Spanned<Keys>, problems: &mut Problems) -> 
 
     // A key whose value has the wrong type maps to `None`.
     let mut values = BTreeMap::new();
+    let mut leader_priority = None;
     for entry in text.entries(keys.into_inner()) {
-        if MEMBER_KEYS.contains(&entry.key.as_str()) {
+        if entry.key == "leader-priority" {
+            leader_priority = settings(vec![entry], problems).pop();
+        } else if MEMBER_KEYS.contains(&entry.key.as_str()) {
             let value = problems.check(entry.to_text());
             values.insert(entry.key, value);
         } else {
@@ -167,6 +173,7 @@ fn read_member(text: Text<'_>, keys: Spanned<Keys>, problems: &mut Problems) -> 
         client: take("client")?,
         data_dir: take("data-dir").map(PathBuf::from),
         certs: take("certs").map(PathBuf::from),
+        leader_priority,
         line,
     })
 }
@@ -325,6 +332,7 @@ impl ClusterFile {
         if let Some(data_dir) = &member.data_dir {
             own.push(Setting::new("data-dir", data_dir, origin));
         }
+        own.extend(member.leader_priority.clone());
 
         keep_last(self.common.iter().cloned().chain(own))
     }

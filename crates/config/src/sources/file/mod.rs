@@ -243,6 +243,17 @@ mod tests {
     }
 
     #[test]
+    fn each_member_of_a_cluster_file_has_its_own_leader_priority() {
+        let text = "[[member]]\nname = 'a'\npeer = 'h:1'\nclient = 'h:2'\nleader-priority = 2\n\
+                    [[member]]\nname = 'b'\npeer = 'h:3'\nclient = 'h:4'";
+        let priority = |name| settings("c.toml", text, Some(name)).unwrap().leader_priority;
+        assert_eq!([priority("a"), priority("b")], [Some(2), None]);
+
+        let error = load_error("c.toml", &text.replace("= 2", "= -2"), Some("a"));
+        assert!(error.starts_with("c.toml, line 5: ") && error.contains("from 0 to"), "{error}");
+    }
+
+    #[test]
     fn sizes_and_durations_may_have_units() {
         let text = "snapshot-log-bytes = '8MiB'\nclient-timeout = '1 min'\n\
                     quota-backend-bytes = '2GiB'\nmax-request-bytes = '2MB'\n\

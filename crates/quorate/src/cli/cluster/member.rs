@@ -23,6 +23,16 @@ Examples:
 On a terminal the output is a table. In a pipe or with -w simple, each line has these fields: id,
 status (started or unstarted), name, peer URLs, client URLs, is learner.";
 
+const SHOW_EXAMPLES: &str = "\
+Examples:
+  quorate member show n2
+  quorate member show http://10.0.0.4:2380 -w json
+
+Exit status: 0 if the cluster has this member, 3 if it has not, 1 if the cluster does not answer.";
+
+/// The exit status of `member show` for a member that does not exist.
+const NOT_A_MEMBER: u8 = 3;
+
 const ADD_EXAMPLES: &str = "\
 Examples:
   quorate member add n4 --peer-urls http://10.0.0.4:2380
@@ -30,7 +40,8 @@ Examples:
 
 Prints the settings for the new member, which must start with an empty data directory. The member
 becomes a voter automatically once it has caught up. With --learner it remains a learner until you
-run 'quorate member promote'. The member also needs its own listen URLs.
+run 'quorate member promote'. The member also needs its own listen URLs, and the settings that
+all members share, such as --backup-url. 'quorate serve --join' adds and starts a member at once.
 
 With TLS, use an https URL, create the member's folder with 'quorate certs add-member', and start
 the member with --certs.";
@@ -63,6 +74,13 @@ pub(crate) enum Member {
     /// List the members
     #[command(after_help = EXAMPLES)]
     List,
+    /// Show one member, or report that it does not exist
+    #[command(after_help = SHOW_EXAMPLES)]
+    Show {
+        /// The member's name, its peer URL, or its id in hexadecimal
+        #[arg(value_name = "MEMBER")]
+        target: String,
+    },
     /// Add a member
     #[command(after_help = ADD_EXAMPLES)]
     Add {
@@ -113,6 +131,13 @@ impl Member {
         let outcome = match self {
             Self::List => {
                 let list = client.member_list(MemberListOptions::new()).await?;
+                return session.print(&list);
+            }
+            Self::Show { target } => {
+                let mut list = client.member_list(MemberListOptions::new()).await?;
+                let found = find(&list.members, &target);
+                let id = found.map_err(|failure| failure.with_code(NOT_A_MEMBER))?;
+                list.members.retain(|member| member.id == id);
                 return session.print(&list);
             }
             Self::Add { name, peer_urls, learner } => {

@@ -212,6 +212,11 @@ pub(super) async fn check(
     if let Some(member) = member {
         check_settings(&backup, &estimate, member, report);
     }
+    if let Some(running) = running
+        && backup.auth.is_enabled()
+    {
+        check_status_login(&running.status.version, report);
+    }
 
     Ok(())
 }
@@ -302,6 +307,17 @@ fn check_limits(estimate: &Estimate, memory: Memory, etcd: Option<&Etcd>, report
     }
 }
 
+/// Reports that `Status` needs a login, unless this `version` of etcd is known to need one too.
+fn check_status_login(version: &str, report: &mut Report) {
+    let is_older = ["3.4.", "3.5.", "3.6."].iter().any(|prefix| version.starts_with(prefix));
+    if is_older {
+        let cause = "a request for a member's status needs a login, as in etcd 3.7";
+        let remedy = "test the clients that ask for it before they log in, such as RabbitMQ's peer \
+                      discovery; they may use a certificate instead of a password";
+        report.add(Differs, "users", cause, remedy);
+    }
+}
+
 /// Reports the settings that would behave differently with this data.
 fn check_settings(backup: &Backup, estimate: &Estimate, member: &Member, report: &mut Report) {
     let Member { config, has_jwt } = member;
@@ -322,5 +338,19 @@ fn check_settings(backup: &Backup, estimate: &Estimate, member: &Member, report:
     if backup.auth.is_enabled() && !has_jwt {
         let remedy = "restart clients that do not log in again by themselves";
         report.add(Differs, "users", "the switch ends all simple tokens", remedy);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_of_an_older_etcd_learn_that_the_status_needs_a_login() {
+        for (version, findings) in [("3.5.1", 1), ("3.7.5", 0)] {
+            let mut report = Report::default();
+            check_status_login(version, &mut report);
+            assert_eq!(report.findings.len(), findings, "{version}");
+        }
     }
 }

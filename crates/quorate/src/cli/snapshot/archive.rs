@@ -49,7 +49,7 @@ pub(in crate::cli) struct KeyFile {
     /// File with the key of an encrypted archive
     #[arg(long, visible_alias = "backup-key-file", value_name = "FILE")]
     #[arg(env = "QUORATE_BACKUP_KEY_FILE")]
-    key_file: Option<PathBuf>,
+    pub(super) key_file: Option<PathBuf>,
 }
 
 impl KeyFile {

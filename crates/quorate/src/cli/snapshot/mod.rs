@@ -2,7 +2,7 @@
 
 pub(super) mod archive;
 mod part;
-mod restore;
+pub(super) mod restore;
 mod salvage;
 pub(super) mod save;
 mod status;
@@ -128,8 +128,8 @@ impl Snapshot {
                 printer.print(&status::run(&args.command)?)
             }
             Self::Restore(args) => {
-                let printer = args.options.or(before).printer();
-                printer.print(&args.command.run().await?)
+                let options = args.options.or(before);
+                options.printer().print(&args.command.run(options.certs()).await?)
             }
             Self::Salvage(args) => {
                 let printer = args.options.or(before).printer();

@@ -1,14 +1,18 @@
 //! `snapshot restore`: creates the data directory of one member of a new cluster from a backup.
 
-use std::path::PathBuf;
+use std::env;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_server::Cluster;
+use quorate_config::{Configuration, Settings};
 use quorate_server::backup::archive::Point;
-use quorate_server::backup::{self, Backup, RestoreOptions, Scratch};
+use quorate_server::backup::{self, Backup, HashCheck, RestoreOptions, Scratch};
+use quorate_server::{Cluster, ServerConfig};
+use tokio::task::spawn_blocking;
 
 use super::archive::{self, KeyFile};
-use super::{BackupFile, with_spinner};
+use super::{BackupFile, load_file, with_spinner};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::Outcome;
@@ -22,6 +26,9 @@ Examples:
   The first of three members; run the same with n2 and n3, each with the same file:
     quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+
+  The same with the file of `quorate serve --config`:
+    quorate snapshot restore backup.snap --config cluster.toml --member n1
 
   From a continuous backup: its end, or the state before a mistake:
     quorate snapshot restore --from s3://backups/quorate --key-file backup.key --data-dir new
@@ -58,21 +65,31 @@ pub(crate) struct Restore {
     #[command(flatten)]
     key: KeyFile,
 
-    /// Name of this member, as listed in --initial-cluster
-    #[arg(long, default_value = "default")]
-    name: String,
+    /// The configuration file of `serve`, which has the name, the data directory and the members.
+    /// As for `serve`, the flags, --certs and the variables override it
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// The member of the cluster file to restore, by name or by zero-based index
+    #[arg(long, value_name = "NAME|INDEX", requires = "config")]
+    member: Option<String>,
+
+    /// Name of this member, as listed in --initial-cluster [default: default]
+    #[arg(long)]
+    name: Option<String>,
 
     /// Data directory; must hold no data of quorate [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// All members of the new cluster, as NAME=PEER-URL,…
-    #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
-    initial_cluster: String,
+    /// All members of the new cluster, as NAME=PEER-URL,… [default: default=http://localhost:2380]
+    #[arg(long, value_name = "MEMBERS")]
+    initial_cluster: Option<String>,
 
     /// Token from which the ids are derived; use that of `serve`, which may be the old one
-    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
-    initial_cluster_token: String,
+    /// [default: etcd-cluster]
+    #[arg(long, value_name = "TOKEN")]
+    initial_cluster_token: Option<String>,
 
     /// Peer URLs of this member; if set, they must match --initial-cluster
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
@@ -99,28 +116,20 @@ pub(crate) struct Restore {
 
 impl Restore {
     /// Checks the flags, loads the backup, and writes the data directory of one member of a new
-    /// cluster.
-    pub(super) async fn run(self) -> Result<Outcome, Failure> {
+    /// cluster. `certs` is the value of `--certs`.
+    pub(super) async fn run(mut self, certs: Option<PathBuf>) -> Result<Outcome, Failure> {
         // The flags are checked first, because loading the backup may take long.
         if self.mark_compacted == Some(true) && self.bump_revision == Some(0) {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
-        let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)
-            .map_err(Failure::new)?;
-        self.check_peer_urls(&cluster)?;
+        let options =
+            if self.config.is_some() { self.read_config(certs)? } else { self.read_flags()? };
+        self.check_peer_urls(&options)?;
 
-        let default_dir = || PathBuf::from(format!("{}.quorate", self.name));
-        let data_dir = self.data_dir.clone().unwrap_or_else(default_dir);
-        let Loaded { backup, point } = self.load(Scratch::near(&data_dir)).await?;
+        let Loaded { backup, point } = self.load(Scratch::near(&options.data_dir)).await?;
         let warnings = self.warnings(&backup);
 
-        let options = RestoreOptions {
-            name: self.name,
-            cluster,
-            data_dir,
-            revision_bump: self.bump_revision,
-        };
         let defers_bump = options.defers_bump(&backup);
         let status =
             with_spinner("writing the data directory", || backup::restore_member(backup, &options));
@@ -138,10 +147,44 @@ impl Restore {
         Ok(summary.into_outcome())
     }
 
+    /// Returns the member that the flags describe.
+    fn read_flags(&self) -> Result<RestoreOptions, Failure> {
+        let name = self.name.clone().unwrap_or("default".to_owned());
+        let members = self.initial_cluster.as_deref().unwrap_or("default=http://localhost:2380");
+        let token = self.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+
+        let cluster = Cluster::parse(members, token).map_err(Failure::new)?;
+        let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{name}.quorate").into());
+        Ok(RestoreOptions { name, cluster, data_dir, revision_bump: self.bump_revision })
+    }
+
+    /// Returns the member that `serve` would start with the same flags, and adopts its backup key.
+    fn read_config(&mut self, certs: Option<PathBuf>) -> Result<RestoreOptions, Failure> {
+        let given = [
+            ("config", self.config.clone().map(OsString::from)),
+            ("member", self.member.clone().map(OsString::from)),
+            ("name", self.name.clone().map(OsString::from)),
+            ("data-dir", self.data_dir.clone().map(OsString::from)),
+            ("initial-cluster", self.initial_cluster.clone().map(OsString::from)),
+            ("initial-cluster-token", self.initial_cluster_token.clone().map(OsString::from)),
+            ("certs", certs.map(OsString::from)),
+        ];
+        let flags = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+
+        let configuration = Configuration::of_flags(flags, &env::vars_os().collect());
+        let configuration = configuration.map_err(Failure::new)?;
+        if self.key.key_file.is_none() {
+            self.key.key_file.clone_from(&configuration.flags.settings.backup_key_file);
+        }
+
+        let plan = configuration.plan().map_err(Failure::new)?;
+        Ok(options_of(&plan.config, self.bump_revision))
+    }
+
     /// Fails if `--initial-advertise-peer-urls` is set and contradicts `--initial-cluster`.
-    fn check_peer_urls(&self, cluster: &Cluster) -> Result<(), Failure> {
+    fn check_peer_urls(&self, options: &RestoreOptions) -> Result<(), Failure> {
         // The restore itself reports a name that is not in the cluster.
-        let Some(member) = cluster.member(&self.name) else { return Ok(()) };
+        let Some(member) = options.cluster.member(&options.name) else { return Ok(()) };
 
         // The URLs of a parsed member are sorted, and do not end in a slash.
         let mut urls: Vec<&str> =
@@ -190,6 +233,62 @@ impl Restore {
         }
 
         warnings
+    }
+}
+
+/// Restores `source`, the value of `--initial-restore`, into the data directory of `config`.
+pub(crate) async fn restore_founder(
+    source: &str,
+    settings: &Settings,
+    config: &ServerConfig,
+) -> Result<(), String> {
+    let options = options_of(config, None);
+    let backup = load_initial(source, settings, Scratch::near(&options.data_dir)).await;
+    let backup = backup.map_err(|failure| failure.to_string())?;
+    for warning in &backup.warnings {
+        tracing::warn!("{warning}");
+    }
+
+    // The member's thread must stay free for a shutdown signal.
+    let writer = spawn_blocking(move || backup::restore_member(backup, &options));
+    let written = writer.await.map_err(|error| error.to_string())?;
+    let status = written.map_err(|error| error.to_string())?;
+
+    tracing::info!(keys = status.keys, revision = status.revision, "restored the backup");
+    Ok(())
+}
+
+/// Loads the file or the archive of `--initial-restore`.
+async fn load_initial(
+    source: &str,
+    settings: &Settings,
+    scratch: Scratch,
+) -> Result<Backup, Failure> {
+    let at = settings.initial_restore_at.as_deref().map(str::parse::<Moment>).transpose();
+    let at = at.map_err(|fix| Failure::new(format!("--initial-restore-at is invalid; {fix}")))?;
+
+    if archive::is_archive(source) {
+        let key = KeyFile { key_file: settings.backup_key_file.clone() };
+        return Ok(key.restore(source, at, scratch).await?.backup);
+    }
+
+    if at.is_some() {
+        let text = format!("{source} is not a continuous backup; remove --initial-restore-at");
+        return Err(Failure::new(text));
+    }
+
+    let path = source.to_owned();
+    let reader = spawn_blocking(move || load_file(Path::new(&path), HashCheck::Verify, &scratch));
+    reader.await.map_err(Failure::new)?
+}
+
+/// Returns the settings for restoring the member that `config` starts.
+fn options_of(config: &ServerConfig, revision_bump: Option<i64>) -> RestoreOptions {
+    RestoreOptions {
+        name: config.name.clone(),
+        cluster: config.cluster.clone(),
+        data_dir: config.data_dir.clone(),
+        revision_bump,
     }
 }
 

@@ -53,6 +53,14 @@ impl Default for AuthConfig {
 #[derive(Clone)]
 pub struct Password(pub(super) String);
 
+impl Password {
+    /// Returns the password in clear text.
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
 impl From<String> for Password {
     fn from(text: String) -> Self {
         Self(text)

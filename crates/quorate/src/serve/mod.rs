@@ -1,5 +1,7 @@
 //! `quorate serve`: one member of a cluster.
 
+mod preparation;
+
 use std::cell::Cell;
 use std::fs;
 use std::future::pending;
@@ -13,9 +15,11 @@ use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
 use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, data_dir};
 
+pub(crate) use self::preparation::Refusal;
+use self::preparation::{Peers, Preparation, check_writable, discard};
 use crate::supervisor::{self, ShutdownSignals};
 
-/// The file from which a start script learns that the cluster has removed this member.
+/// The file from which a later start learns that the cluster has removed this member.
 const REMOVED_FILE: &str = "removed";
 
 /// Run one member of a cluster.
@@ -33,11 +37,13 @@ Examples:
       --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
-  A fourth member, after 'quorate member add n4 --peer-urls …':
+  A fourth member, which adds itself:
     quorate serve --name n4 --data-dir /var/lib/quorate \\
       --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380 \\
-      --initial-cluster n1=http://10.0.0.1:2380,n4=http://10.0.0.4:2380 \\
-      --initial-cluster-state existing
+      --join http://10.0.0.1:2379,http://10.0.0.2:2379
+
+  The same with mutual TLS, as the client root (with a password: QUORATE_USER, QUORATE_PASSWORD):
+    QUORATE_CLIENT_CERTS=certs/root quorate serve --name n4 --certs certs/n4 … --join https://…
 
   After the permanent loss of all other members; keeps this member's data:
     quorate serve --name n1 --data-dir /var/lib/quorate --initial-cluster … --force-new-cluster
@@ -64,6 +70,7 @@ const PEERS: &str = "peers";
 /// A member with valid settings.
 pub(crate) struct Planned {
     plan: Plan,
+    preparation: Preparation,
     has_etcd_defaults: bool,
 }
 
@@ -74,13 +81,15 @@ impl Planned {
             tracing::warn!("{warning}");
         }
 
-        let has_etcd_defaults = configuration.flags.settings.has_etcd_defaults;
+        let settings = configuration.flags.settings.clone();
+        let has_etcd_defaults = settings.has_etcd_defaults;
         let plan = configuration.plan()?;
         for warning in plan.warnings() {
             tracing::warn!("{warning}");
         }
 
-        Ok(Self { plan, has_etcd_defaults })
+        let preparation = Preparation { settings, join_urls: plan.join_urls.clone() };
+        Ok(Self { plan, preparation, has_etcd_defaults })
     }
 
     /// Starts the member, announces its readiness, and runs it until it halts or a shutdown signal
@@ -88,13 +97,15 @@ impl Planned {
     pub(crate) async fn run(self) -> Result<()> {
         let mut signals = ShutdownSignals::catch()?;
 
-        let Self { mut plan, has_etcd_defaults } = self;
+        let Self { mut plan, preparation, has_etcd_defaults } = self;
+        check_writable(&plan.config.data_dir)?;
         plan.bind()?;
         let config = plan.load()?;
         warn_of_risky_settings(&config);
 
         let files_dir = data_dir::files(&config.data_dir);
         let summary = Summary::new(&config, has_etcd_defaults);
+        let peers = Peers::of(&config);
         let members_in_process = 1;
         let host = Host::detect(members_in_process)?;
 
@@ -102,7 +113,7 @@ impl Planned {
         // may end at any point.
         let server = tokio::select! {
             biased;
-            started = Server::start(config, host) => started?,
+            started = preparation.start(config, host) => started?,
             signal = signals.next() => {
                 tracing::info!(signal, "stopping before the start is complete");
                 return Ok(());
@@ -120,6 +131,9 @@ impl Planned {
             let is_ready = server.ready().await;
             if is_ready {
                 was_ready.set(true);
+                if let Some(warning) = server.missing_backup() {
+                    tracing::warn!("{warning}");
+                }
                 summary.log_ready();
                 supervisor::notify("READY=1");
             }
@@ -130,6 +144,12 @@ impl Planned {
             () = announce_readiness => {}
             halted = server.stopped() => return on_halted(&halted, &files_dir, was_ready.get()),
             signal = signals.next() => tracing::info!(signal, "stopping"),
+            () = preparation.until_restore_is_obsolete(&server, &peers) => {
+                server.stop().await;
+                discard(&files_dir)?;
+                restart("the cluster runs without the restored data; restarting to join it");
+                bail!("the member must start again");
+            }
         }
 
         stop(server).await

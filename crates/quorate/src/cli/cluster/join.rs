@@ -1,0 +1,238 @@
+//! The client's side of `serve --join`: `member add`, repeated until the cluster lists the member.
+//!
+//! The peer URL identifies the member, and a cluster accepts each URL once. A repeated or late
+//! request therefore adds no second member. The leader promotes the member once it has caught up.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use quorate_client::message::Member;
+use quorate_client::{Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options};
+use quorate_net::Url;
+use quorate_server::ServerConfig;
+use tokio::time::sleep;
+
+use crate::cli::security::credentials::Credentials;
+
+/// The pause after all URLs have failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The refusals that end by themselves, for example once another new member has caught up.
+const TEMPORARY: [ErrorKind; 4] = [
+    ErrorKind::PeerUrlExists,
+    ErrorKind::TooManyLearners,
+    ErrorKind::TooManyRequests,
+    ErrorKind::Unhealthy,
+];
+
+const CREDENTIALS_HINT: &str = "a join needs the role root; set QUORATE_USER and QUORATE_PASSWORD, \
+    or QUORATE_CLIENT_CERTS to a client's folder such as certs/root";
+
+/// Adds the member of `config` to the cluster at these client URLs, unless the cluster lists it.
+/// Returns all members in the format of `--initial-cluster`. Waits for an unavailable cluster.
+pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<String, String> {
+    let newcomer = Newcomer { name: &config.name, peer_urls: &config.advertise_peer_urls };
+
+    // All members may share one list, but this one does not answer before it has joined.
+    let urls: Vec<_> =
+        urls.iter().filter(|url| !config.advertise_client_urls.contains(url)).collect();
+    newcomer.check_reachable(&urls)?;
+
+    let options = Credentials::default().apply("", Options::new());
+    let mut options = options.map_err(|failure| failure.to_string())?;
+    let mut root_password = config.auth.root_password.as_ref();
+    let mut logged = vec![String::new(); urls.len()];
+
+    loop {
+        for (url, last_reason) in urls.iter().zip(&mut logged) {
+            let error = match newcomer.add(url, options.clone()).await {
+                Ok(members) => return Ok(newcomer.initial_cluster(&members)),
+                Err(Obstacle::Conflict(text)) => return Err(text),
+                Err(Obstacle::Call(error)) => error,
+            };
+
+            // Root's password is sent only if the cluster has users, and no other user is set.
+            if error.kind() == Some(ErrorKind::UserEmpty)
+                && let Some(password) = root_password.take()
+            {
+                options = options.user("root", password.expose());
+                continue;
+            }
+            check_temporary(&error)?;
+
+            let reason = error.to_string();
+            if reason != *last_reason {
+                tracing::warn!(reason, "cannot add this member yet; retrying");
+                *last_reason = reason;
+            }
+        }
+
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Fails unless a later attempt may succeed.
+fn check_temporary(error: &Error) -> Result<(), String> {
+    if error.is_access_denied() {
+        return Err(format!("{error}; {CREDENTIALS_HINT}"));
+    }
+
+    let is_unanswered = matches!(error, Error::NoAnswer { .. } | Error::OutcomeUnknown { .. });
+    let is_temporary = error.code() == Some(Code::Unavailable)
+        || error.kind().is_some_and(|kind| TEMPORARY.contains(&kind));
+    if is_unanswered || is_temporary { Ok(()) } else { Err(error.to_string()) }
+}
+
+/// The reason why one attempt has failed.
+enum Obstacle {
+    Call(Error),
+    /// The cluster contradicts this member's settings.
+    Conflict(String),
+}
+
+impl From<Error> for Obstacle {
+    fn from(error: Error) -> Self {
+        Self::Call(error)
+    }
+}
+
+/// The member that joins.
+#[derive(Clone, Copy)]
+struct Newcomer<'a> {
+    name: &'a str,
+    peer_urls: &'a [String],
+}
+
+impl Newcomer<'_> {
+    /// Fails if the members at `urls` could not dial this one. They would keep it as a learner.
+    fn check_reachable(self, urls: &[&String]) -> Result<(), String> {
+        if urls.is_empty() {
+            return Err("it names only this member; use the client URL of a running one".into());
+        }
+
+        let is_cluster_local = urls.iter().any(|url| is_local(url));
+        if !is_cluster_local && self.peer_urls.iter().all(|url| is_local(url)) {
+            return Err(format!(
+                "other hosts cannot reach this member at {}; set --listen-peer-urls or \
+                 --initial-advertise-peer-urls to an address that they can reach",
+                self.peer_urls.join(",")
+            ));
+        }
+
+        Ok(())
+    }
+
+    /// Adds the member through the one at `url`, unless it is listed. Returns all members.
+    async fn add(self, url: &str, options: Options) -> Result<Vec<Member>, Obstacle> {
+        let endpoint: Endpoint = url.parse().map_err(Error::from)?;
+        let client = Client::connect([url], options)?;
+
+        // etcd would count a voter that can never start, which may cost it its quorum.
+        let status = client.status(&endpoint).await?;
+        if status.quorate_version.is_empty() {
+            return Err(Obstacle::Conflict(format!(
+                "{url} runs etcd, which cannot form a cluster with quorate; see \
+                 docs/deploying/migration.md"
+            )));
+        }
+
+        let list = client.member_list(MemberListOptions::new()).await?;
+        let responder = list.header.unwrap_or_default().member_id;
+        if self.is_listed(&list.members, responder).map_err(Obstacle::Conflict)? {
+            tracing::info!("the cluster at {url} already lists this member");
+            return Ok(list.members);
+        }
+
+        let is_learner = false;
+        let added = client.member_add(self.peer_urls, is_learner).await?;
+        tracing::info!("added this member to the cluster at {url}; it votes once it has caught up");
+        Ok(added.members)
+    }
+
+    fn has_url_of(self, member: &Member) -> bool {
+        member.peer_ur_ls.iter().any(|url| self.peer_urls.contains(url))
+    }
+
+    /// Returns whether `members` has this one. Fails if another has its name or its URL.
+    /// `responder` is the id of the member that has sent the list.
+    fn is_listed(self, members: &[Member], responder: u64) -> Result<bool, String> {
+        for member in members {
+            let Member { id, name, .. } = member;
+            let urls = member.peer_ur_ls.join(",");
+
+            // A member has no name before it has caught up.
+            let is_other = *id == responder || !(name.is_empty() || name == self.name);
+            if self.has_url_of(member) && is_other {
+                return Err(format!(
+                    "{urls} is the peer URL of the member {name}; use another peer URL, or first \
+                     run 'quorate member remove {id:x}'"
+                ));
+            }
+
+            if name == self.name && !self.has_url_of(member) {
+                return Err(format!(
+                    "the cluster has a member {name} at {urls}; use another --name, or first run \
+                     'quorate member remove {id:x}'"
+                ));
+            }
+        }
+
+        Ok(members.iter().any(|member| self.has_url_of(member)))
+    }
+
+    /// Formats the members as `--initial-cluster`. The others get their ids as names, because a
+    /// name may be missing.
+    fn initial_cluster(self, members: &[Member]) -> String {
+        let mut pairs: Vec<_> =
+            self.peer_urls.iter().map(|url| format!("{}={url}", self.name)).collect();
+
+        for member in members.iter().filter(|member| !self.has_url_of(member)) {
+            pairs.extend(member.peer_ur_ls.iter().map(|url| format!("{:x}={url}", member.id)));
+        }
+
+        pairs.join(",")
+    }
+}
+
+/// Returns whether a URL leads each caller to its own host.
+fn is_local(url: &str) -> bool {
+    let Ok(parsed) = Url::parse(url) else { return false };
+
+    match parsed.host().parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || address.is_unspecified(),
+        Err(_) => parsed.host() == "localhost" || url.starts_with("unix"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newcomer_never_becomes_another_member() {
+        let peer_urls = ["http://own:1".to_owned()];
+        let newcomer = Newcomer { name: "own", peer_urls: &peer_urls };
+        let is_listed = |name: &str, url: &str, responder| {
+            let peer_ur_ls = vec![url.to_owned()];
+            let member = Member { id: 7, name: name.to_owned(), peer_ur_ls, ..Member::default() };
+            newcomer.is_listed(&[member], responder).ok()
+        };
+
+        assert_eq!(is_listed("other", "http://other:1", 7), Some(false));
+        assert_eq!(is_listed("", "http://own:1", 1), Some(true), "an interrupted join");
+        assert_eq!(is_listed("own", "http://own:1", 1), Some(true), "a lost disk");
+        assert_eq!(is_listed("own", "http://own:1", 7), None, "that member runs");
+        assert_eq!(is_listed("other", "http://own:1", 1), None);
+        assert_eq!(is_listed("own", "http://other:1", 1), None);
+    }
+
+    #[test]
+    fn a_local_peer_url_joins_only_a_local_cluster() {
+        let peer_urls = ["http://0.0.0.0:2380".to_owned()];
+        let newcomer = Newcomer { name: "own", peer_urls: &peer_urls };
+
+        assert!(newcomer.check_reachable(&[&"http://localhost:2379".to_owned()]).is_ok());
+        assert!(newcomer.check_reachable(&[&"http://n1:2379".to_owned()]).is_err());
+        assert!(newcomer.check_reachable(&[]).is_err());
+    }
+}

@@ -1,0 +1,319 @@
+//! The steps around a member's start that depend on its data and on its cluster: joining,
+//! restoring, and returning after a removal.
+//!
+//! **Invariant.** No step records its progress. Each derives it from the data directory and from
+//! the cluster's members, so a member may be killed at any point and started with the same flags.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::future::pending;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use quorate_config::{Settings, address_of};
+use quorate_node::{Joined, StoredIdentity, Timing, rejoin_urls};
+use quorate_server::data_dir::{files, is_vacant};
+use quorate_server::{Cluster, Host, Server, ServerConfig};
+use quorate_tls::Tls;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+use rustix::process::geteuid;
+use tokio::time::{sleep, timeout};
+
+use super::REMOVED_FILE;
+use crate::cli;
+
+/// The file with the members at the time of `--join`, as `--initial-cluster` would list them.
+const JOINED_FILE: &str = "joined";
+
+/// The index of a restored state. The founding entry follows it.
+const RESTORED_INDEX: u64 = 1;
+
+/// The time for which a member looks for a running cluster, and the pause until it looks again.
+const SEARCH_TIME: Duration = Duration::from_secs(3);
+
+/// A refused start. The member's data is intact, so the failure is not fatal.
+#[derive(Debug)]
+pub(crate) struct Refusal(String);
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// The validated settings that select the steps.
+pub(super) struct Preparation {
+    pub(super) settings: Settings,
+    pub(super) join_urls: Vec<String>,
+}
+
+impl Preparation {
+    /// Runs the steps that the settings request, and starts the member.
+    pub(super) async fn start(&self, mut config: ServerConfig, host: Host) -> Result<Server> {
+        let directory = files(&config.data_dir);
+        finish_discarding(&directory)?;
+
+        let is_removed = directory.join(REMOVED_FILE).exists() && !config.force_new_cluster;
+        if is_removed && self.settings.wait_if_removed == Some(true) {
+            await_addition(&mut config).await?;
+        }
+        self.maybe_restore(&mut config).await?;
+        let joined = self.maybe_join(&mut config).await?;
+
+        let advertised = config.advertise_peer_urls.clone();
+        let server = Server::start(config, host).await?;
+
+        // The member runs without this file too. It then cannot replace a damaged log by itself.
+        if let Some(members) = joined
+            && let Err(error) = fs::write(directory.join(JOINED_FILE), members)
+        {
+            tracing::warn!(%error, "cannot store the peer URLs of the other members");
+        }
+
+        if self.settings.strict_peer_scheme == Some(true)
+            && let Err(refusal) = check_scheme(&server.listed_peer_urls().await, &advertised)
+        {
+            server.stop().await;
+            return Err(refusal.into());
+        }
+
+        Ok(server)
+    }
+
+    /// Completes if the cluster runs, although this member has nothing but `--initial-restore`.
+    ///
+    /// The member has then lost its disk while the others were down. They refuse its restored
+    /// state. It has acknowledged no entry, so it can discard that state and join them.
+    pub(super) async fn until_restore_is_obsolete(&self, server: &Server, peers: &Peers) {
+        let awaits_founding = || server.last_index() == RESTORED_INDEX;
+
+        while self.settings.initial_restore.is_some() && awaits_founding() {
+            let is_running = peers.find().await.is_some();
+
+            // A cluster that this member has just founded gets the time to send its first entry.
+            sleep(SEARCH_TIME).await;
+            if is_running && awaits_founding() {
+                return;
+            }
+        }
+
+        pending::<()>().await;
+    }
+
+    /// Restores `--initial-restore`, if this member would otherwise found an empty cluster.
+    async fn maybe_restore(&self, config: &mut ServerConfig) -> Result<()> {
+        let Some(source) = &self.settings.initial_restore else { return Ok(()) };
+
+        // A directory without an identity can still hold a damaged log.
+        let directory = files(&config.data_dir);
+        let is_empty = lacks_identity(&config.data_dir)? && is_vacant(&config.data_dir);
+        if !is_empty || config.joins || !rejoin_urls(&directory).is_empty() {
+            tracing::info!("--initial-restore is ignored, because the cluster already exists");
+            return Ok(());
+        }
+
+        if Peers::of(config).find().await.is_some() {
+            tracing::info!("--initial-restore is ignored, because the cluster runs; joining it");
+            config.joins = true;
+            return Ok(());
+        }
+
+        // An earlier start may have left files without data, which a restore would not replace.
+        if directory.exists() {
+            discard(&directory)?;
+        }
+
+        tracing::info!("restoring {source}");
+        let restored = cli::restore_founder(source, &self.settings, config).await;
+        Ok(restored.map_err(|cause| Refusal(format!("--initial-restore: {cause}")))?)
+    }
+
+    /// Adds a member without data to the cluster of `--join`, and returns that cluster's members.
+    async fn maybe_join(&self, config: &mut ServerConfig) -> Result<Option<String>> {
+        if self.join_urls.is_empty() {
+            return Ok(None);
+        }
+        let token = self.settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+
+        if !lacks_identity(&config.data_dir)? {
+            // A member asks the listed peers before it replaces a damaged log.
+            let stored = fs::read_to_string(files(&config.data_dir).join(JOINED_FILE));
+            if self.settings.initial_cluster.is_none()
+                && let Ok(cluster) = Cluster::parse(&stored.unwrap_or_default(), token)
+            {
+                config.cluster = cluster;
+            }
+            return Ok(None);
+        }
+
+        let members = cli::join(&self.join_urls, config).await;
+        let members = members.map_err(|cause| Refusal(format!("--join: {cause}")))?;
+        config.cluster = Cluster::parse(&members, token)?;
+        Ok(Some(members))
+    }
+}
+
+/// The means to ask the members of `--initial-cluster` at their peer ports.
+pub(super) struct Peers {
+    urls: Vec<String>,
+    own_urls: Vec<String>,
+    timing: Timing,
+    tls: Option<Tls>,
+    local_address: Option<IpAddr>,
+}
+
+impl Peers {
+    pub(super) fn of(config: &ServerConfig) -> Self {
+        let others = config.cluster.members.iter().filter(|member| member.name != config.name);
+
+        Self {
+            urls: others.flat_map(|member| member.peer_urls.clone()).collect(),
+            own_urls: config.advertise_peer_urls.clone(),
+            timing: config.timing,
+            tls: config.peer_tls.clone(),
+            local_address: config.peer_local_address,
+        }
+    }
+
+    /// Returns the id under which a cluster with a quorum lists this member's peer URL, if any.
+    async fn find(&self) -> Option<u64> {
+        if self.urls.is_empty() {
+            return None;
+        }
+
+        let Self { urls, own_urls, timing, tls, local_address } = self;
+        let search = Joined::find(urls, own_urls, *timing, tls.as_ref(), *local_address);
+        let joined = timeout(SEARCH_TIME, search).await.ok()?.ok()?;
+        Some(joined.member.value())
+    }
+}
+
+/// Fails if this process may not write to the data directory, or to the parent that would get it.
+pub(super) fn check_writable(data_dir: &Path) -> Result<(), Refusal> {
+    let directory = files(data_dir);
+    let Some(nearest) = directory.ancestors().find(|path| path.is_dir()) else { return Ok(()) };
+
+    // The start reports any other error.
+    let is_denied = access(nearest, Access::WRITE_OK | Access::EXEC_OK) == Err(Errno::ACCESS);
+    let Ok(metadata) = nearest.metadata() else { return Ok(()) };
+    if !is_denied {
+        return Ok(());
+    }
+
+    let user = geteuid().as_raw();
+    let owner = metadata.uid();
+    let top = if nearest.starts_with(data_dir) { data_dir } else { nearest };
+    let remedy = if owner == user {
+        format!("run 'chmod -R u+rwX {}'", top.display())
+    } else {
+        format!("run the member as user {owner}, or give the data directory to user {user} (chown)")
+    };
+
+    Err(Refusal(format!(
+        "the data directory {} cannot be used: the member runs as user {user}, and may not write \
+         to {}, which belongs to user {owner}; {remedy}",
+        data_dir.display(),
+        nearest.display(),
+    )))
+}
+
+/// Deletes a member's files. After a crash, they are either complete or gone.
+pub(super) fn discard(directory: &Path) -> Result<()> {
+    let parent = directory.parent().unwrap_or(Path::new("."));
+    fs::rename(directory, discarded(directory))
+        .and_then(|()| File::open(parent)?.sync_all())
+        .with_context(|| format!("cannot delete {}", directory.display()))?;
+
+    finish_discarding(directory)
+}
+
+/// Deletes the files that [`discard`] has moved aside, if there are any.
+fn finish_discarding(directory: &Path) -> Result<()> {
+    let path = discarded(directory);
+    if !path.exists() {
+        return Ok(());
+    }
+
+    fs::remove_dir_all(&path).with_context(|| format!("cannot delete {}", path.display()))
+}
+
+fn discarded(directory: &Path) -> PathBuf {
+    directory.with_extension("discarded")
+}
+
+/// Returns whether the member must get its id from a cluster. Deletes a log without data, as the
+/// start of a joining member does, because a member may be killed before its first entry.
+fn lacks_identity(data_dir: &Path) -> Result<bool> {
+    let directory = files(data_dir);
+    if !directory.is_dir() {
+        return Ok(is_vacant(data_dir));
+    }
+
+    Ok(StoredIdentity::load(&directory, None)?.is_none())
+}
+
+/// Waits until the cluster has a new member at the URL of this removed one, and deletes the data.
+async fn await_addition(config: &mut ServerConfig) -> Result<()> {
+    let directory = files(&config.data_dir);
+    let removed = StoredIdentity::load(&directory, None)?.map(|stored| stored.member.value());
+    tracing::warn!(
+        "this member was removed from the cluster; it keeps its data until it is added again. To \
+         start without that data, empty {}",
+        config.data_dir.display()
+    );
+
+    let peers = Peers::of(config);
+    loop {
+        let listed = peers.find().await;
+        if listed.is_some() && listed != removed {
+            break;
+        }
+        sleep(SEARCH_TIME).await;
+    }
+
+    tracing::warn!("deleting the data of the removed member, because it has been added again");
+    config.joins = true;
+    discard(&directory)
+}
+
+/// Fails if the peers would dial an advertised address, but only with another scheme.
+fn check_scheme(listed: &[String], advertised: &[String]) -> Result<(), Refusal> {
+    if listed.iter().any(|url| advertised.contains(url)) {
+        return Ok(());
+    }
+
+    for url in listed {
+        if let Some(own) = advertised.iter().find(|own| address_of(own) == address_of(url)) {
+            return Err(Refusal(format!(
+                "the data lists this member at {url}, but it advertises {own}; use the scheme of \
+                 the data for the peer URLs"
+            )));
+        }
+    }
+
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_other_scheme_at_the_same_address_is_refused() {
+        let is_refused = |listed: &[&str]| {
+            let listed: Vec<_> = listed.iter().map(ToString::to_string).collect();
+            check_scheme(&listed, &["https://n1:2380".to_owned()]).is_err()
+        };
+
+        assert!(is_refused(&["http://n1:2380"]));
+        assert!(!is_refused(&["http://n1:2380", "https://n1:2380"]));
+        assert!(!is_refused(&["http://other:2380"]));
+        assert!(!is_refused(&[]));
+    }
+}

@@ -1,0 +1,258 @@
+//! The ways in which a member gets its first data: `--join`, `--initial-restore` and a restore with
+//! the file of `serve`.
+
+use std::fs;
+use std::process::Command;
+
+use quorate_cluster::process::{Outcome, Process, quorate, run_command};
+use quorate_cluster::{Cluster, Member};
+
+const READY: &str = "ready to serve client requests";
+
+/// Returns the command of a member that has no list of founders, and joins through `urls`.
+fn joining(member: &Member, urls: &str) -> Command {
+    let mut command = quorate(&["serve", "--join", urls]);
+    for pair in member.arguments().chunks(2) {
+        if !pair[0].starts_with("--initial-") {
+            command.args(pair);
+        }
+    }
+    command
+}
+
+fn start_ready(command: &mut Command) -> Process {
+    let process = Process::spawn(command);
+    process.stderr.wait_for(READY);
+    process
+}
+
+/// Returns a member with its directory beside that of `other`.
+fn newcomer(name: &str, other: &Member) -> Member {
+    Member::new(name, other.data_dir.parent().unwrap())
+}
+
+fn try_call(member: &Member, line: &str) -> Outcome {
+    let mut command = quorate(&["--command-timeout=30s", "--endpoints", &member.client_url()]);
+    run_command(command.args(line.split(' ')))
+}
+
+/// Runs a client command that must succeed, and returns its output.
+fn call(member: &Member, line: &str) -> String {
+    let outcome = try_call(member, line);
+    assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+    outcome.stdout
+}
+
+/// Asserts that a start fails with this text, before it has written anything.
+fn assert_refused(command: &mut Command, member: &Member, text: &str) {
+    let outcome = run_command(command);
+    assert!(outcome.code == Some(1) && outcome.stderr.contains(text), "{outcome:?}");
+    assert!(!member.data_dir.exists());
+}
+
+#[test]
+fn a_join_survives_a_kill_at_each_step() {
+    let cluster = Cluster::start(1);
+    let founder = &cluster.members[0];
+    let url = founder.client_url();
+    call(founder, "put key value");
+
+    let kill_after = |member: &Member, text: &str| {
+        let mut process = Process::spawn(&mut joining(member, &url));
+        process.stderr.wait_for(text);
+        process.kill();
+    };
+
+    for step in ["request", "addition", "identity", "start", "vote"] {
+        let mut new = newcomer(step, founder);
+        let add = format!("member add {} --peer-urls {}", new.name, new.peer_url());
+        match step {
+            // The cluster has applied the request, and its response is lost.
+            "request" => drop(call(founder, &add)),
+            "addition" => kill_after(&new, "added this member"),
+            // A founder that waits for another leaves an identity and a log without entries.
+            "identity" => {
+                call(founder, &add);
+                new.initial_cluster =
+                    format!("{}={},b=http://127.0.0.1:1", new.name, new.peer_url());
+                new.start();
+                new.process().stderr.wait_for("member started");
+                new.kill();
+            }
+            "start" => kill_after(&new, "member started"),
+            _ => kill_after(&new, READY),
+        }
+
+        let _process = start_ready(&mut joining(&new, &url));
+        assert_eq!(call(&new, "get key"), "key\nvalue\n", "{step}");
+        assert_eq!(call(founder, "member list").lines().count(), 2, "{step}");
+        call(founder, &format!("member remove {}", new.peer_url()));
+    }
+}
+
+#[test]
+fn a_member_that_has_lost_its_disk_joins_under_its_old_id() {
+    let mut cluster = Cluster::start(3);
+    let mut lost = cluster.members.remove(2);
+    let before = call(&cluster.members[0], "member show n3");
+    lost.kill();
+    fs::remove_dir_all(&lost.data_dir).unwrap();
+
+    let _process = start_ready(&mut joining(&lost, &cluster.members[0].client_url()));
+    let after = call(&lost, "member show n3");
+    assert_eq!(after.split(',').next(), before.split(',').next());
+}
+
+#[test]
+fn two_members_join_at_once_and_outlive_the_founder() {
+    let mut cluster = Cluster::start(1);
+    let new = ["n2", "n3"].map(|name| newcomer(name, &cluster.members[0]));
+    call(&cluster.members[0], "put key value");
+
+    // Both have the same list, which begins with a URL at which nobody listens.
+    let urls = format!("http://127.0.0.1:1,{}", cluster.members[0].client_url());
+    let processes = new.each_ref().map(|member| Process::spawn(&mut joining(member, &urls)));
+    for process in &processes {
+        process.stderr.wait_for(READY);
+    }
+
+    // With data, they need none of the URLs. They have a quorum only if both of them vote.
+    drop(processes);
+    cluster.members[0].kill();
+    let processes = new.each_ref().map(|member| Process::spawn(&mut joining(member, &urls)));
+    for (member, process) in new.iter().zip(&processes) {
+        process.stderr.wait_for(READY);
+        assert_eq!(call(member, "get key"), "key\nvalue\n");
+    }
+    assert_eq!(call(&new[0], "member list").lines().count(), 3);
+}
+
+#[test]
+fn a_join_needs_the_rights_of_member_add() {
+    let cluster = Cluster::start(1);
+    let founder = &cluster.members[0];
+    for line in
+        ["user add app:app", "user add root:secret", "user grant-role root root", "auth enable"]
+    {
+        call(founder, line);
+    }
+
+    let new = newcomer("n2", founder);
+    let command = || joining(&new, &founder.client_url());
+    assert_refused(&mut command(), &new, "set QUORATE_USER");
+    assert_refused(command().env("QUORATE_USER", "app:app"), &new, "permission denied");
+    assert_refused(command().env("QUORATE_ROOT_PASSWORD", "wrong"), &new, "authentication failed");
+    assert_eq!(call(founder, "member list --user root:secret").lines().count(), 1);
+
+    let process = start_ready(command().env("QUORATE_ROOT_PASSWORD", "secret"));
+    drop(process);
+    start_ready(&mut command());
+}
+
+#[test]
+fn a_join_under_mutual_tls_uses_a_folder_of_a_client() {
+    let pki = Cluster::new_tls(2).pki();
+    let mut cluster = Cluster::new(1).with_tls(&pki);
+    cluster.start_all();
+    let mut new = newcomer("n2", &cluster.members[0]);
+    new.pki = Some(pki.clone());
+
+    let command = || joining(&new, &cluster.members[0].client_url());
+    assert_refused(&mut command(), &new, "QUORATE_CLIENT_CERTS");
+    start_ready(command().env("QUORATE_CLIENT_CERTS", pki.folder("root")));
+}
+
+#[test]
+fn a_member_that_joins_without_the_backup_settings_is_warned() {
+    let mut cluster = Cluster::new(1);
+    let archive = tempfile::tempdir().unwrap();
+    cluster.members[0].flags = vec![format!("--backup-url={}", archive.path().display())];
+    cluster.start_all();
+
+    let new = newcomer("n2", &cluster.members[0]);
+    let process = start_ready(&mut joining(&new, &cluster.members[0].client_url()));
+    process.stderr.wait_for("n2 has no --backup-url");
+}
+
+#[test]
+fn a_removed_member_keeps_its_data_until_it_is_added_again() {
+    let mut cluster = Cluster::start(2);
+    let mut removed = cluster.members.remove(1);
+    let founder = &cluster.members[0];
+    call(founder, "put key value");
+    call(founder, "member remove n2");
+    assert!(removed.ended().success());
+
+    removed.flags = vec!["--wait-if-removed".into()];
+    removed.start();
+    removed.process().stderr.wait_for_times("cannot join yet", 2);
+    assert!(removed.files().join("removed").exists());
+    assert_eq!(try_call(founder, "member show n2").code, Some(3));
+
+    call(founder, &format!("member add n2 --peer-urls {}", removed.peer_url()));
+    removed.wait_until_ready();
+    assert_eq!(call(&removed, "get key"), "key\nvalue\n");
+    assert_eq!(call(founder, &format!("member show {}", removed.peer_url())).lines().count(), 1);
+}
+
+/// Returns a stopped cluster of one member, and the path of its backup with `key`.
+fn backup() -> (Cluster, String) {
+    let mut source = Cluster::start(1);
+    let member = &mut source.members[0];
+    let file = member.data_dir.with_file_name("backup.snap").display().to_string();
+
+    call(member, "put key value");
+    call(member, &format!("snapshot save {file}"));
+    member.kill();
+    (source, file)
+}
+
+#[test]
+fn a_forgotten_initial_restore_does_no_harm() {
+    let (_source, file) = backup();
+    let mut cluster = Cluster::new(3);
+    for member in &mut cluster.members {
+        member.flags = vec![format!("--initial-restore={file}")];
+    }
+    cluster.start_all();
+    assert_eq!(call(&cluster.members[0], "get key"), "key\nvalue\n");
+    call(&cluster.members[0], "put key later");
+
+    // The empty member finds no running cluster, so it restores the backup once more.
+    cluster.members.iter_mut().for_each(Member::kill);
+    let [lost, others @ ..] = &mut cluster.members[..] else { unreachable!() };
+    fs::remove_dir_all(&lost.data_dir).unwrap();
+    lost.start();
+    lost.process().stderr.wait_for("restored the backup");
+
+    others.iter_mut().for_each(Member::start);
+    lost.wait_until_ready();
+    assert_eq!(call(lost, "get key"), "key\nlater\n");
+}
+
+#[test]
+fn a_restore_takes_the_file_of_the_cluster() {
+    let (source, file) = backup();
+    let members = ["a", "b"].map(|name| newcomer(name, &source.members[0]));
+    let config = format!("{file}.toml");
+
+    let entries =
+        members.each_ref().map(|Member { name, peer_port, client_port, data_dir, .. }| {
+            format!(
+                "[[member]]\nname = '{name}'\npeer = '127.0.0.1:{peer_port}'\n\
+             client = '127.0.0.1:{client_port}'\ndata-dir = '{}'\n",
+                data_dir.display()
+            )
+        });
+    fs::write(&config, entries.concat()).unwrap();
+
+    let processes = members.each_ref().map(|member| {
+        let flags = ["--config", &config, "--member", &member.name];
+        let restored = run_command(quorate(&["snapshot", "restore", &file]).args(flags));
+        assert_eq!(restored.code, Some(0), "{restored:?}");
+        Process::spawn(quorate(&["serve"]).args(flags))
+    });
+
+    processes[1].stderr.wait_for(READY);
+    assert_eq!(call(&members[1], "get key"), "key\nvalue\n");
+}
