@@ -6,31 +6,39 @@
 #
 #   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/release
 #
-# Both images contain only the base and the binary, and run as non-root. A release uses the second
-# form, on a base with only BusyBox (deploy/packages/build.py). See docs/deploying/install.md.
+# Both images contain only the base and the binary, and run as non-root. With `--build-arg
+# RUN_AS=0:0`, they run as root, as etcd's image does. A release uses the second form, on a base with
+# only BusyBox (deploy/packages/build.py). See docs/deploying/install.md.
 
 # The build image and the runtime image must have matching C library versions.
 ARG BUILD_BASE=rust:1-bookworm
 ARG RUNTIME_BASE=debian:bookworm-slim
+# Only this base runs a command for a prebuilt binary. It may be that of the building processor.
+ARG LAYOUT_BASE=${RUNTIME_BASE}
 
-# The member's stages run no command, so they build for any processor without an emulator.
-FROM ${RUNTIME_BASE} AS empty
-WORKDIR /empty
+# A new volume inherits the owner of its directory. OpenShift runs any user, but always in group 0.
+FROM ${LAYOUT_BASE} AS layout
+RUN mkdir -p /layout/usr/local/bin /layout/var/lib/quorate /layout/bitnami/etcd && cd /layout && \
+    chown 65532:0 var/lib/quorate bitnami/etcd && chmod 775 var/lib/quorate bitnami/etcd && \
+    ln -s quorate usr/local/bin/etcd && ln -s quorate usr/local/bin/etcdctl
 
 FROM ${RUNTIME_BASE} AS member
-# The user ID is numeric so that Kubernetes can verify that it is not root.
-COPY --from=empty --chown=65532:65532 /empty /var/lib/quorate
-# The peer URL is only a default, so a single member without peer settings closes that port.
+COPY --from=layout /layout/ /
+# Any setting of the user overrides these defaults. The first directory is that of Bitnami's image,
+# and applies only if it has data or a volume. A single member without peer settings closes the peer
+# port.
 ENV PATH=/usr/local/bin:/usr/bin:/bin \
-    QUORATE_DATA_DIR=/var/lib/quorate/data \
-    QUORATE_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
-    QUORATE_LISTEN_PEER_URLS_DEFAULT=http://0.0.0.0:2380 \
-    QUORATE_LISTEN_METRICS_URLS=http://127.0.0.1:2381
-USER 65532:65532
+    QUORATE_DEFAULTS="--data-dir=/bitnami/etcd/data --data-dir=/var/lib/quorate/data \
+      --listen-client-urls=http://0.0.0.0:2379 \
+      --listen-peer-urls-default=http://0.0.0.0:2380 \
+      --listen-metrics-urls=http://127.0.0.1:2381"
+# The user ID is numeric so that Kubernetes can verify that it is not root.
+ARG RUN_AS=65532:65532
+USER ${RUN_AS}
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
 EXPOSE 2379 2380
-# The check uses the metrics URL, so it needs no certificate and no user.
+# The check needs no certificate and no user.
 HEALTHCHECK --interval=5s --timeout=5s --retries=6 --start-period=10m CMD ["quorate", "probe"]
 # On this signal, the member transfers leadership and shuts down gracefully.
 STOPSIGNAL SIGTERM

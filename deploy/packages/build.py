@@ -38,7 +38,9 @@ DEBIAN_SUITE = "bookworm"
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
 DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 # The commands of BusyBox in the image. The chart needs a shell, and `kubectl cp` needs tar.
-IMAGE_COMMANDS = "cat cut env grep ls mkdir mv rm sed sh sleep tar tr".split()
+IMAGE_COMMANDS = "cat chmod chown cut env grep ln ls mkdir mv rm sed sh sleep tar tr".split()
+# The user of each variant of the image, by the suffix of its tag.
+IMAGE_USERS = {"": "65532:65532", "-root": "0:0"}
 # The paths of the completions, below share/.
 COMPLETIONS = {
     "bash": "bash-completion/completions/quorate",
@@ -237,27 +239,38 @@ def image_base(prefix, architecture, work):
 
 
 def image(prefixes, work):
-    """Builds deploy/Dockerfile for each processor, into one OCI archive."""
+    """Builds deploy/Dockerfile for each processor, into one OCI archive for each variant."""
     say("the image")
     storage = ["--storage-driver=vfs", "--root", work / "images", "--runroot", work / "run"]
     buildah = functools.partial(run, "buildah", *storage)
     time = f"--timestamp={os.environ['SOURCE_DATE_EPOCH']}"
     labels = {"version": version(), "revision": run("git", "rev-parse", "HEAD").strip()}
     labels = [f"--label=org.opencontainers.image.{name}={text}" for name, text in labels.items()]
+    roots = {name: image_base(prefix, name, work) for name, prefix in prefixes.items()}
+
+    def commit(root, architecture, name):
+        container = buildah("from", "scratch").strip()
+        buildah("add", container, root, "/")
+        buildah("config", "--arch", architecture, container)
+        buildah("commit", "--quiet", "--rm", time, container, f"localhost/{name}-{architecture}")
+        return f"localhost/{name}-{architecture}"
+
     try:
         for architecture, prefix in prefixes.items():
-            container, base = buildah("from", "scratch").strip(), f"localhost/base-{architecture}"
-            buildah("add", container, image_base(prefix, architecture, work), "/")
-            buildah("config", "--arch", architecture, container)
-            buildah("commit", "--quiet", "--rm", time, container, base)
-            buildah(
-                *["build", "--quiet", "--isolation=chroot", "--pull-never", "--manifest=all", time],
-                *["--file=deploy/Dockerfile", "--target=prebuilt", *labels],
-                *[f"--platform=linux/{architecture}", f"--build-arg=RUNTIME_BASE={base}"],
-                prefix / "bin",
-            )
-        file = f"oci-archive:{OUTPUT}/quorate-{version()}-image.tar:quorate:{version()}"
-        buildah("manifest", "push", "--quiet", "--all", "all", file)
+            base = commit(roots[architecture], architecture, "base")
+            # This base has the host's BusyBox, so its commands need no emulator.
+            layout = commit(roots[PROCESSORS[HOST]], architecture, "layout")
+            for suffix, user in IMAGE_USERS.items():
+                arguments = {"RUNTIME_BASE": base, "LAYOUT_BASE": layout, "RUN_AS": user}
+                buildah(
+                    *["build", "--quiet", "--isolation=chroot", "--pull-never", time, *labels],
+                    *["--file=deploy/Dockerfile", "--target=prebuilt", f"--manifest=all{suffix}"],
+                    *[f"--build-arg={name}={value}" for name, value in arguments.items()],
+                    *[f"--platform=linux/{architecture}", prefix / "bin"],
+                )
+        for suffix in IMAGE_USERS:
+            file = f"{OUTPUT}/quorate-{version()}-image{suffix}.tar:quorate:{version()}{suffix}"
+            buildah("manifest", "push", "--quiet", "--all", f"all{suffix}", f"oci-archive:{file}")
     finally:
         # Without root, only buildah can delete the files of the image's user.
         buildah("rmi", "--all", "--force")

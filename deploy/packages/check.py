@@ -206,10 +206,10 @@ def check_debian(work):
     expect((root / state[1:] / "data/member").is_dir(), "the data after a purge")
 
 
-def check_image(work):
-    """The entry point of each processor's image serves from the unpacked layers, without root."""
-    require("qemu-aarch64-static")
-    run("tar", "-C", work, "-xf", OUTPUT / f"quorate-{version()}-image.tar")
+def unpack_image(work, architecture, suffix=""):
+    """Returns a new root directory with the layers of an image, and the image's configuration."""
+    work = Path(tempfile.mkdtemp(dir=work))
+    run("tar", "-C", work, "-xf", OUTPUT / f"quorate-{version()}-image{suffix}.tar")
 
     def path(descriptor):
         return work / "blobs" / descriptor["digest"].replace(":", "/")
@@ -219,15 +219,21 @@ def check_image(work):
 
     (index,) = json.loads((work / "index.json").read_text())["manifests"]
     manifests = {it["platform"]["architecture"]: read(it) for it in read(index)["manifests"]}
+    root, manifest = work / "root", manifests[architecture]
+    root.mkdir()
+    for layer in manifest["layers"]:
+        run("tar", "-C", root, "--numeric-owner", "-xf", path(layer))
+    return root, read(manifest["config"])["config"]
+
+
+def check_image(work):
+    """The entry point of each processor's image serves from the unpacked layers, without root."""
+    require("qemu-aarch64-static")
     for architecture, emulator in [("amd64", []), ("arm64", ["/qemu"])]:
-        root, manifest = work / architecture, manifests[architecture]
-        root.mkdir()
-        for layer in manifest["layers"]:
-            run("tar", "-C", root, "--numeric-owner", "-xf", path(layer))
+        root, config = unpack_image(work, architecture)
         expect_files(root / "usr/local/share/doc/quorate", ["LICENSE", *DOCUMENTS])
         if emulator:
             shutil.copy(shutil.which("qemu-aarch64-static"), root / "qemu")
-        config = read(manifest["config"])["config"]
         expect(re.fullmatch(r"[1-9]\d*:[1-9]\d*", config["User"]), "a numeric user other than root")
         enter = ["chroot", f"--userspec={config['User']}", root, *emulator]
         environment = dict(variable.split("=", 1) for variable in config["Env"])
@@ -235,6 +241,55 @@ def check_image(work):
         expect(run(*enter, *script).split() == config["Entrypoint"], "a shell that finds quorate")
         environment["QUORATE_LISTEN_METRICS_URLS"] = free_url()
         serve([*enter, *config["Entrypoint"], *config["Cmd"]], environment)
+
+
+class Container:
+    """The x86-64 image in a chroot, with /proc and with an optional volume at one path."""
+
+    def __init__(self, work, suffix="", user=None, volume=None):
+        self.root, config = unpack_image(work, "amd64", suffix)
+        self.url, self.entry = free_url(), config["Entrypoint"]
+        self.variables = dict(variable.split("=", 1) for variable in config["Env"])
+        self.variables["ETCD_LISTEN_CLIENT_URLS"] = self.url
+        self.variables["ETCD_LISTEN_PEER_URLS"] = free_url()
+        (self.root / "proc").mkdir(exist_ok=True)
+        script = f"mount -t proc proc {self.root}/proc"
+        if volume:
+            (self.root / volume).mkdir(parents=True, exist_ok=True)
+            script += f" && mount --bind {self.root / volume} {self.root / volume}"
+        chroot = [shutil.which("chroot"), f"--userspec={user or config['User']}", self.root]
+        self.enter = ["unshare", "--mount", "sh", "-c", f'{script} && exec "$@"', "sh", *chroot]
+
+    def serve(self, command, data_dir, *checks):
+        """Checks that a command stores its data in this directory, and passes these checks."""
+        with Member([*self.enter, *command], self.url, self.variables) as member:
+            member.check_put()
+            for check in checks:
+                run(*self.enter, *check, env=self.variables)
+            member.stop()
+        expect((self.root / data_dir / "member/snap/db").is_dir(), f"the data in /{data_dir}")
+
+
+def check_dropin(work):
+    """The images take the commands, variables, volumes and users of other deployments."""
+    # Compose passes the command to the entry point. A manifest of kubeadm replaces both.
+    for has_entry in [True, False]:
+        it = Container(work, "-root", volume="etcd")
+        command = [*(it.entry if has_entry else []), "etcd", "--data-dir", "/etcd"]
+        it.serve(command, "etcd", ["etcdctl", "--endpoints", it.url, "endpoint", "health"])
+
+    it = Container(work, volume="bitnami/etcd")
+    it.serve([*it.entry, "serve"], "bitnami/etcd/data", ["quorate", "probe"])
+
+    # OpenShift chooses the user.
+    it = Container(work, user="1000123:0")
+    it.serve([*it.entry, "serve"], "var/lib/quorate/data")
+
+    it = Container(work, volume="etcd")
+    command = [*map(str, it.enter), "etcd", "--data-dir=/etcd"]
+    done = subprocess.run(command, env=it.variables, capture_output=True, text=True, check=False)
+    for text in ["runs as user 65532", "belongs to user 0", "chown"]:
+        expect(text in done.stderr, f"'{text}' in the error for root's volume: {done.stderr}")
 
 
 def check_arm64(work):
@@ -332,7 +387,7 @@ def main():
     names = parser.parse_args().check or (list(checks) if IS_LINUX else ["archive"])
     for name in set(names) - set(checks):
         parser.error(f"'{name}' is not a check; use one of: {', '.join(checks)}")
-    if {"static", "debian", "image"} & set(names) and os.geteuid() != 0:
+    if {"static", "debian", "image", "dropin"} & set(names) and os.geteuid() != 0:
         sys.exit("Error: chroot needs root; run this command as root, or name other checks")
     if names != ["macos"] and not (OUTPUT / "SHA256SUMS").exists():
         sys.exit(f"Error: {OUTPUT} has no packages; run deploy/packages/build.py")

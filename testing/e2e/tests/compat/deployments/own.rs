@@ -16,16 +16,21 @@ const IMAGE: &str = include_str!("../../../../../deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../../../deploy/compose.yaml");
 const COMPOSE_TLS: &str = include_str!("../../../../../deploy/compose.tls.yaml");
 
+/// Returns the command of a container, which has the image's defaults and these `NAME=value`.
+fn in_image(site: &Site, host: &str, line: &str, variables: &str) -> Command {
+    let defaults = IMAGE.split("QUORATE_DEFAULTS=").nth(1).unwrap().split('"').nth(1).unwrap();
+    let defaults = format!("QUORATE_DEFAULTS={}", defaults.replace('\\', ""));
+
+    // A failure shows that the link exists, from an earlier container.
+    symlink(program(), site.directory.path().join("quorate")).ok();
+    let variables: Vec<_> = variables.split_whitespace().chain([defaults.as_str()]).collect();
+    site.command(host, line, &variables)
+}
+
 /// Starts members with the image's variables and their own, enables users, and runs the image's
 /// health check.
 fn start(site: &Site, hosts: [&str; 3], variables: impl Fn(&str) -> String) -> [Process; 3] {
-    symlink(program(), site.directory.path().join("quorate")).unwrap();
-    let command = |host, line: &str| {
-        let text = format!("{IMAGE} {}", variables(host));
-        let variables: Vec<_> =
-            text.split_whitespace().filter(|word| word.starts_with("QUORATE_")).collect();
-        site.command(host, line, &variables)
-    };
+    let command = |host, line: &str| in_image(site, host, line, &variables(host));
     let members = hosts.map(|host| Process::spawn(&mut command(host, "quorate serve")));
     for member in &members {
         member.stderr.wait_for(READY);
@@ -83,15 +88,79 @@ fn compose_is_healthy_under_mutual_tls() {
 
 /// Returns the command of a container with the image's variables, and with `settings`.
 fn container(site: &Site, host: &str, settings: &str) -> Command {
-    let words = IMAGE.split_whitespace().chain(settings.split_whitespace());
-    let variables: Vec<_> = words.filter(|word| word.starts_with("QUORATE_")).collect();
-    site.command(host, "etcd serve", &variables)
+    in_image(site, host, "etcd serve", settings)
 }
 
 fn start_ready(command: &mut Command) -> Process {
     let member = Process::spawn(command);
     member.stderr.wait_for(READY);
     member
+}
+
+/// Asserts that a health check of a container succeeds.
+fn assert_healthy(site: &Site, check: &str, variables: &str) {
+    let outcome = run_command(&mut in_image(site, "n1", check, variables));
+    assert_eq!(outcome.code, Some(0), "{check}: {outcome:?}");
+}
+
+/// The command and the health check are those of Milvus. The entry point precedes the command.
+#[test]
+fn a_command_for_the_image_of_etcd_starts_a_member() {
+    let site = Site::quorate();
+    let variables = "ETCD_AUTO_COMPACTION_MODE=revision ETCD_AUTO_COMPACTION_RETENTION=1000";
+    let line = "quorate etcd -advertise-client-urls=http://n1:2379 -listen-client-urls \
+                http://0.0.0.0:2379 --data-dir volume";
+    let _member = start_ready(&mut in_image(&site, "n1", line, variables));
+
+    site.assert_one_store(&["n1"]);
+    assert!(site.home("n1").join("volume/member").is_dir());
+    assert_healthy(&site, "quorate etcdctl endpoint health --endpoints http://n1:2379", variables);
+}
+
+/// The variables are those of APISIX. `data` stands for the directory in Bitnami's image.
+#[test]
+fn the_data_stays_in_the_volume_of_bitnami() {
+    let site = Site::quorate();
+    let variables = "ETCD_ENABLE_V2=true ALLOW_NONE_AUTHENTICATION=yes \
+        ETCD_ADVERTISE_CLIENT_URLS=http://n1:2379 ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379";
+    let with_directory = format!("{variables} ETCD_DATA_DIR=/bitnami/etcd/data");
+
+    let member = start_ready(&mut in_image(&site, "n1", "quorate serve", &with_directory));
+    site.assert_one_store(&["n1"]);
+    drop(member);
+
+    let _member = start_ready(&mut in_image(&site, "n1", "quorate serve", variables));
+    site.assert_has_key("n1");
+    assert_healthy(&site, "quorate probe", variables);
+}
+
+#[test]
+fn the_health_check_follows_the_flags_of_the_member() {
+    let site = Site::quorate();
+    let moved = "quorate serve --listen-client-urls http://0.0.0.0:9378";
+
+    // In the last case, the user's own port displaces the default metrics URL.
+    for flags in ["--listen-metrics-urls http://0.0.0.0:9379", "--listen-peer-urls http://n1:2381"]
+    {
+        let _member = start_ready(&mut in_image(&site, "n1", &format!("{moved} {flags}"), ""));
+        assert_healthy(&site, "quorate probe", "");
+    }
+    assert_eq!(run_command(&mut in_image(&site, "n1", "quorate probe", "")).code, Some(1));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_join_changes_nothing_in_etcd() {
+    let etcd = Site::etcd();
+    let member =
+        etcd.start("n1", "etcd --initial-cluster default=http://n1:2380", &super::DEFAULT_URLS);
+    member.stderr.wait_for(READY);
+
+    let site = Site::quorate();
+    let url = etcd.localize("n1", "http://n1:2379");
+    let refused = run_command(container(&site, "n2", "QUORATE_NAME=n2").args(["--join", &url]));
+    assert!(refused.stderr.contains("docs/deploying/migration.md"), "{refused:?}");
+    assert_eq!(etcd.client("n1", 2379, &["member", "list"]).stdout.lines().count(), 1);
 }
 
 #[test]
