@@ -19,6 +19,13 @@ import (
 // dnsDelay is the time for which the name of a new pod still has its old address, or none.
 const dnsDelay = 3 * time.Second
 
+// proxyDelay is the time for which a service still routes to a pod that has left it.
+const proxyDelay = time.Second
+
+// restartDelay is the pause before a container starts for the third time, and later. A kubelet
+// restarts it at once the first time, and then waits longer than this.
+const restartDelay = 2 * time.Second
+
 type metadata struct{ Name, UID, DeletionTimestamp string }
 
 // pod has the fields that the kubelet of the tests implements.
@@ -64,7 +71,10 @@ type reference struct {
 	Optional  bool
 }
 
-type probe struct{ HTTPGet struct{ Path, Port string } }
+type probe struct {
+	HTTPGet                                         struct{ Path, Port string }
+	PeriodSeconds, TimeoutSeconds, FailureThreshold int
+}
 
 // kubelet runs each pod in its own namespaces, with a new address. It enforces neither network
 // policies nor security contexts.
@@ -78,16 +88,23 @@ type kubelet struct {
 	held map[string]bool
 	// starts counts the started containers by the name of their pod.
 	starts map[string]int
+	// endpoints has the addresses to which the service routes.
+	endpoints map[string]bool
+	// entries has a function for each pod that creates a command in its container.
+	entries map[string]func([]string) *exec.Cmd
 }
 
 func startKubelet(c *cluster) *kubelet {
-	k := &kubelet{cluster: c, hosts: map[string]string{}, held: map[string]bool{}, starts: map[string]int{}}
+	k := &kubelet{
+		cluster: c, hosts: map[string]string{}, held: map[string]bool{}, starts: map[string]int{},
+		endpoints: map[string]bool{}, entries: map[string]func([]string) *exec.Cmd{},
+	}
 	c.write("etc/nsswitch.conf", []byte("hosts: files\n"))
 	c.write("etc/hosts", nil)
 	// The folder `image` has the only programs on the PATH of a container. As in the real image,
 	// they come from BusyBox if it is installed.
 	_, err := output(shell(c.Context(), `cd "$1"; mkdir image; ln -s "$2" image/quorate
-		for program in sh sleep mv rm cat tr grep; do
+		for program in sh sleep; do
 			ln -s "$(command -v busybox || command -v $program)" image/$program
 		done
 		ip link add name pods type bridge; ip address add 198.51.100.1/24 dev pods; ip link set pods up
@@ -207,7 +224,10 @@ func (k *kubelet) run(ctx context.Context, p pod, number int, mounts []string) e
 	timer := time.AfterFunc(dnsDelay, func() { k.publish(p, address) })
 	defer timer.Stop()
 
-	for ; ctx.Err() == nil; time.Sleep(time.Second) {
+	for restarts := 0; ctx.Err() == nil; restarts++ {
+		if restarts > 1 {
+			time.Sleep(restartDelay)
+		}
 		variables, err := k.environment(p)
 		if err != nil {
 			return err
@@ -247,48 +267,87 @@ func (k *kubelet) runContainer(
 	if err := k.startLogged(log, command); err != nil {
 		return nil, err
 	}
-	k.locked(func() { k.starts[p.Metadata.Name]++ })
+	k.locked(func() { k.starts[p.Metadata.Name]++; k.entries[p.Metadata.Name] = enter })
 	exited := make(chan error, 1)
 	go func() { exited <- command.Wait() }()
-	for wasReady := false; ; {
+
+	probing, stopProbing := context.WithCancel(ctx)
+	var prober sync.WaitGroup
+	if c.ReadinessProbe != nil {
+		prober.Go(func() { k.probe(probing, p, address) })
+	}
+	leaveService := func() { stopProbing(); prober.Wait(); k.route(address, false) }
+
+	select {
+	case exit := <-exited:
+		leaveService()
+		return exit, k.setStatus(p, "Running", false)
+	case <-ctx.Done():
+		leaveService()
+		if hook := c.Lifecycle.PreStop.Exec.Command; hook != nil {
+			_, err = output(enter(hook))
+		}
+		command.Process.Signal(syscall.SIGTERM)
 		select {
 		case exit := <-exited:
-			return exit, k.setStatus(p, "Running", false)
-		case <-ctx.Done():
-			if hook := c.Lifecycle.PreStop.Exec.Command; hook != nil {
-				_, err = output(enter(hook))
-			}
-			command.Process.Signal(syscall.SIGTERM)
-			select {
-			case exit := <-exited:
-				return exit, err
-			case <-time.After(time.Duration(p.Spec.TerminationGracePeriodSeconds) * time.Second):
-				command.Process.Kill()
-				return nil, errors.New("the container ignored SIGTERM")
-			}
-		case <-time.After(time.Second):
-			isReady := c.passes(address, c.StartupProbe, c.LivenessProbe, c.ReadinessProbe)
-			if isReady != wasReady && k.setStatus(p, "Running", isReady) == nil {
-				wasReady = isReady
-			}
+			return exit, err
+		case <-time.After(time.Duration(p.Spec.TerminationGracePeriodSeconds) * time.Second):
+			command.Process.Kill()
+			return nil, errors.New("the container ignored SIGTERM")
 		}
 	}
 }
 
-func (c container) passes(address string, probes ...*probe) bool {
-	client := http.Client{Timeout: 3 * time.Second}
-	passed := 0
-	for _, p := range probes {
-		for _, port := range c.Ports {
-			if p != nil && port.Name == p.HTTPGet.Port {
-				response, err := client.Get(fmt.Sprint("http://", address, ":", port.ContainerPort, p.HTTPGet.Path))
-				if err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK {
-					passed++
-				}
-			}
+// probe runs the probes of a pod with their periods and thresholds, until ctx ends.
+func (k *kubelet) probe(ctx context.Context, p pod, address string) {
+	c := p.Spec.Containers[0]
+	wait := func(next *probe) bool {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(time.Duration(next.PeriodSeconds) * time.Second):
+			return true
 		}
 	}
-	return passed == len(probes)
+	for wait(c.StartupProbe) && !c.passes(ctx, address, c.StartupProbe) {
+	}
+
+	isReady, failures := false, 0
+	for isDue := ctx.Err() == nil; isDue; isDue = wait(c.ReadinessProbe) {
+		failures++
+		if c.passes(ctx, address, c.ReadinessProbe) && c.passes(ctx, address, c.LivenessProbe) {
+			failures = 0
+		}
+		becomesReady := failures == 0 || isReady && failures < c.ReadinessProbe.FailureThreshold
+		if becomesReady != isReady && k.setStatus(p, "Running", becomesReady) == nil {
+			isReady = becomesReady
+			k.route(address, isReady)
+		}
+	}
+}
+
+func (c container) passes(ctx context.Context, address string, p *probe) bool {
+	client := http.Client{Timeout: time.Duration(p.TimeoutSeconds) * time.Second}
+	for _, port := range c.Ports {
+		if port.Name == p.HTTPGet.Port {
+			url := fmt.Sprint("http://", address, ":", port.ContainerPort, p.HTTPGet.Path)
+			request, _ := http.NewRequestWithContext(ctx, "GET", url, nil)
+			response, err := client.Do(request)
+			return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+		}
+	}
+	return false
+}
+
+// route adds an address to the service, or removes it. The change takes effect after proxyDelay.
+func (k *kubelet) route(address string, isReady bool) {
+	time.AfterFunc(proxyDelay, func() {
+		k.locked(func() {
+			if delete(k.endpoints, address); isReady {
+				k.endpoints[address] = true
+			}
+		})
+	})
 }
 
 func (k *kubelet) setStatus(p pod, phase string, isReady bool) error {

@@ -3,14 +3,17 @@
 package chart
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -49,7 +52,7 @@ func install(t *testing.T, variant string, size int) *installation {
 	i.size = size
 	i.running.Go(i.writeKeys)
 	i.verify(fmt.Sprint("installed ", size), size)
-	status, err := i.command(0, "auth", "status")
+	status, err := i.execute(0, "auth", "status")
 	if err != nil || !strings.Contains(status, "Status: true") {
 		t.Fatalf("users are not enabled: %s %v", status, err)
 	}
@@ -71,13 +74,7 @@ func (i *installation) uninstall() {
 	// The default strategy sometimes fails while a resource terminates (helm/helm#31766).
 	_, err := i.helm("uninstall", release, "--wait=legacy", "--cascade", "foreground")
 	i.check(err)
-	path := "/apis/apps/v1/namespaces/" + namespace + "/statefulsets/" + release
-	i.await(func() error {
-		if err := i.call("GET", path, "", nil); !errors.Is(err, errNotFound) {
-			return fmt.Errorf("the StatefulSet still exists (%v)", err)
-		}
-		return nil
-	})
+	i.awaitDeletion("/apis/apps/v1/namespaces/" + namespace + "/statefulsets/" + release)
 }
 
 // command runs a client command against one pod.
@@ -86,6 +83,79 @@ func (i *installation) command(ordinal int, arguments ...string) (string, error)
 	command.Env = append(slices.Clone(i.credentials), fmt.Sprintf(
 		"QUORATE_ENDPOINTS=%s://%s.%s-peers.%s.svc:2379", i.scheme, podName(ordinal), release, namespace))
 	return output(command)
+}
+
+// execute runs a client command in the container of a pod, as `kubectl exec` does.
+func (i *installation) execute(ordinal int, arguments ...string) (string, error) {
+	var enter func([]string) *exec.Cmd
+	i.locked(func() { enter = i.entries[podName(ordinal)] })
+	return output(enter(append([]string{"quorate"}, arguments...)))
+}
+
+// withoutFailures runs an action while a client writes through the service, each time over a new
+// connection. No write may fail.
+func (i *installation) withoutFailures(action func()) {
+	i.Helper()
+	ctx, stop := context.WithCancel(i.Context())
+	var client sync.WaitGroup
+	defer client.Wait()
+	defer stop()
+
+	client.Go(func() {
+		for number := 0; ctx.Err() == nil; number++ {
+			if err := i.writeThroughService(number); err != nil && ctx.Err() == nil {
+				i.Errorf("%s: a write through the service has failed: %v", time.Now().Format(time.TimeOnly), err)
+			}
+			time.Sleep(pause / 2)
+		}
+	})
+	action()
+}
+
+// writeThroughService sends one write to one of the ready pods.
+func (i *installation) writeThroughService(number int) error {
+	var addresses []string
+	i.locked(func() { addresses = slices.Sorted(maps.Keys(i.endpoints)) })
+	if len(addresses) == 0 {
+		return errors.New("the service has no endpoint")
+	}
+
+	command := exec.CommandContext(i.Context(), i.quorate, "put", "routed", "value", "--command-timeout=30s",
+		fmt.Sprintf("--endpoints=%s://%s:2379", i.scheme, addresses[number%len(addresses)]),
+		fmt.Sprint("--insecure-skip-tls-verify=", i.scheme == "https"))
+	command.Env = i.credentials
+	_, err := output(command)
+	return err
+}
+
+// volume returns the directory of a claim.
+func (i *installation) volume(claim string) string {
+	var stored struct{ Metadata metadata }
+	i.check(i.call("GET", core+"/persistentvolumeclaims/"+claim, "", &stored))
+	return i.path("claims/" + stored.Metadata.UID)
+}
+
+// hasData returns whether the volume of a pod has a member's log.
+func (i *installation) hasData(ordinal int) bool {
+	segments, _ := filepath.Glob(i.volume("data-"+podName(ordinal)) + "/data/member/snap/db/log-*")
+	return len(segments) > 0
+}
+
+// setReplicas changes the number of pods, as `kubectl scale` does.
+func (i *installation) setReplicas(count int) {
+	i.check(i.call("PATCH", "/apis/apps/v1/namespaces/"+namespace+"/statefulsets/"+release+"/scale",
+		fmt.Sprintf(`{"spec": {"replicas": %d}}`, count), nil))
+}
+
+// awaitDeletion waits until an object no longer exists.
+func (i *installation) awaitDeletion(path string) {
+	i.Helper()
+	i.await(func() error {
+		if err := i.call("GET", path, "", nil); !errors.Is(err, errNotFound) {
+			return fmt.Errorf("%s still exists (%v)", path, err)
+		}
+		return nil
+	})
 }
 
 // writeKeys writes to each pod in turn, so a second cluster would acknowledge keys too.
@@ -132,6 +202,14 @@ func (i *installation) verify(step string, size int) {
 			i.Fatalf("%s: %s was removed and added again", step, name)
 		}
 	}
+	i.await(func() (err error) {
+		i.locked(func() {
+			if len(i.endpoints) != size {
+				err = fmt.Errorf("%s: the service routes to %v", step, i.endpoints)
+			}
+		})
+		return err
+	})
 	i.ids = ids
 	i.Logf("%s %s: %d keys", time.Now().Format(time.TimeOnly), step, len(keys))
 }
@@ -186,12 +264,12 @@ func (i *installation) restarts(action func()) map[string]int {
 	return after
 }
 
-// scale changes the size. The pods that stay must not restart.
+// scale changes the size. The pods that stay must not restart, and no request may fail.
 func (i *installation) scale(size int) {
 	i.Helper()
 	from := len(i.ids)
 	restarts := i.restarts(func() {
-		i.check(i.deploy(size))
+		i.withoutFailures(func() { i.check(i.deploy(size)) })
 		i.verify(fmt.Sprintf("scaled from %d to %d", from, size), size)
 	})
 	for ordinal := range min(from, size) {
@@ -201,12 +279,12 @@ func (i *installation) scale(size int) {
 	}
 }
 
-// update changes the template of the pods. Each pod must restart once.
-func (i *installation) update() {
+// update sets a value in the template of the pods. Each pod must restart once, and no request may fail.
+func (i *installation) update(value string) {
 	i.Helper()
 	size := len(i.ids)
 	restarts := i.restarts(func() {
-		i.check(i.deploy(size, "--set", "podAnnotations.update=yes"))
+		i.withoutFailures(func() { i.check(i.deploy(size, "--set", value)) })
 		i.verify("updated", size)
 	})
 	for ordinal := range size {

@@ -3,8 +3,11 @@
 package chart
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -27,15 +30,31 @@ func TestScaling(t *testing.T) {
 	i.verify("a smaller size was refused", 5)
 	i.scale(3)
 	i.scale(1)
+	for ordinal := range 5 {
+		if !i.hasData(ordinal) {
+			t.Fatalf("%s has lost its data before it was added again", podName(ordinal))
+		}
+	}
 	i.scale(5)
 
-	_, err := i.helm("rollback", release, "--wait")
-	i.check(err)
+	i.withoutFailures(func() {
+		_, err := i.helm("rollback", release, "--wait")
+		i.check(err)
+	})
 	i.verify("rolled back from 5 to 1", 1)
 	i.scale(3)
-	i.update()
 
-	err = i.deploy(3, "--set", "auth.peer.secureTransport=false")
+	// The client keeps its first certificate and CA, and the members briefly have different ones.
+	i.update("auth.renewal=1")
+	for _, name := range []string{"-server", "-root", "-peer"} {
+		old, _ := i.secret(release + name)
+		renewed, err := i.secret(release + name + "-1")
+		if err != nil || bytes.Equal(old["tls.crt"], renewed["tls.crt"]) || bytes.Equal(old["ca.crt"], renewed["ca.crt"]) {
+			t.Fatalf("the certificates in %s were not renewed: %v", release+name, err)
+		}
+	}
+
+	err := i.deploy(3, "--set", "auth.peer.secureTransport=false")
 	if !strings.Contains(fmt.Sprint(err), "cannot change") {
 		t.Fatalf("the scheme of the peers has changed: %v", err)
 	}
@@ -70,19 +89,75 @@ func TestFailures(t *testing.T) {
 	i.resume()
 	i.awaitLog(podName(2), "deleting the data", func() { i.scale(3) })
 
-	// An upgrade that fails after its hook leaves pods without members. They must not add
-	// themselves, and the next upgrade must add them.
-	i.awaitLog(podName(2), "deleting the data", func() {
+	// An upgrade that fails after its hook leaves pods without members. They must keep their data
+	// and must not add themselves. The next upgrade must add them.
+	i.awaitLog(podName(2), "keeps its data", func() {
 		if i.deploy(1, "--set", "persistence.size=9Gi") == nil {
 			t.Fatal("an invalid upgrade has succeeded")
 		}
 	})
 	i.verify("an upgrade failed after its hook", 1)
+	if !i.hasData(1) || !i.hasData(2) {
+		t.Fatal("a removed member has lost its data")
+	}
 	i.scale(3)
 
 	i.loseVolume(2)
 	i.verify("a later member lost its volume", 3)
-	i.update()
+	i.update("podAnnotations.update=yes")
+}
+
+// TestKubectlScale changes the number of pods without Helm. Scaling back must repair the cluster.
+func TestKubectlScale(t *testing.T) {
+	i := install(t, "default", 1)
+	i.awaitLog(podName(2), "add it first", func() { i.setReplicas(3) })
+	i.setReplicas(1)
+	i.awaitDeletion(core + "/pods/" + podName(1))
+	i.verify("scaled to 3 and back", 1)
+
+	// The field now belongs to kubectl, so Helm must take it back.
+	i.check(i.deploy(3, "--force-conflicts"))
+	i.verify("scaled with Helm", 3)
+
+	for _, count := range []int{1, 0} {
+		i.setReplicas(count)
+		for ordinal := count; ordinal < 3; ordinal++ {
+			i.awaitDeletion(core + "/pods/" + podName(ordinal))
+		}
+		i.setReplicas(3)
+		i.verify(fmt.Sprintf("scaled to %d and back", count), 3)
+	}
+}
+
+// TestRestore starts a new cluster from a backup, and then leaves the value in place.
+func TestRestore(t *testing.T) {
+	i := install(t, "default", 1)
+	i.check(i.call("POST", core+"/persistentvolumeclaims", `{"metadata": {"name": "backups"},
+		"spec": {"accessModes": ["ReadOnlyMany"], "resources": {"requests": {"storage": "1Gi"}}}}`, nil))
+	i.check(os.MkdirAll(i.volume("backups"), 0o755))
+	var saved []string
+	i.locked(func() { saved = slices.Clone(i.acknowledged) })
+	_, err := i.command(0, "snapshot", "save", i.volume("backups")+"/backup.snap")
+	i.check(err)
+
+	i.uninstall()
+	claim := core + "/persistentvolumeclaims/data-" + podName(0)
+	i.check(i.call("DELETE", claim, "", nil))
+	i.awaitDeletion(claim)
+	i.locked(func() { i.acknowledged, i.clusterID, i.ids = saved, 0, nil })
+	i.values = i.write("restore.yaml",
+		[]byte("startFromSnapshot: {enabled: true, existingClaim: backups, snapshotFilename: backup.snap}"))
+	i.check(i.deploy(3, "--install"))
+	i.verify("restored", 3)
+
+	i.awaitLog(podName(1), "--initial-restore is ignored", func() { i.loseVolume(1) })
+	i.verify("a volume was lost", 3)
+
+	// Without a running member, the empty pod cannot know that the cluster exists.
+	i.stop(1, 2)
+	i.awaitLog(podName(0), "restored the backup", func() { i.loseVolume(0) })
+	i.resume()
+	i.verify("a volume was lost while all pods were down", 3)
 }
 
 // TestClearPeers upgrades a release without peer TLS by values that have the default.
@@ -108,7 +183,7 @@ func TestClearPeers(t *testing.T) {
 
 	// Without the hook, the update must end at its first pod.
 	restarts := i.restarts(func() {
-		i.awaitLog(podName(2), "in this volume use http, not https", func() {
+		i.awaitLog(podName(2), "the data lists this member at http:", func() {
 			i.applyRendered("kind: StatefulSet", "  name: "+release+"-peer")
 		})
 		i.await(func() error { _, err := i.voters(0, 3); return err })

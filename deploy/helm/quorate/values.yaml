@@ -23,6 +23,11 @@ image:
 nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
+# Names the headless service and the password's Secret as Bitnami's chart does, which parent charts
+# rely on. With `auto`, a new release does so if this chart has the alias `etcd`.
+bitnamiNames: auto
+# The labels of all objects and pods.
+commonLabels: {}
 
 auth:
   rbac:
@@ -32,7 +37,8 @@ auth:
     rootPassword: ""
     # Your own Secret with the current password of root.
     existingSecret: ""
-    existingSecretPasswordKey: root-password
+    # The default is root-password, or etcd-root-password with bitnamiNames.
+    existingSecretPasswordKey: ""
   client:
     # Serves clients over TLS.
     secureTransport: false
@@ -51,6 +57,8 @@ auth:
     secureTransport: true
     # Your own Secret for the members, with tls.crt, tls.key and ca.crt.
     existingSecret: ""
+  # To renew the certificates that the chart creates, raise this number. The pods restart in turn.
+  renewal: 0
   certManager:
     # Lets cert-manager issue and renew the certificates. Otherwise the chart creates them.
     enabled: false
@@ -77,6 +85,36 @@ backup:
   # A Secret whose entry `key` encrypts the backup. Keep a copy outside of this cluster.
   existingKeySecret: ""
 
+# The backup from which a new cluster starts. A member with data ignores it, and an empty member of
+# a running cluster joins.
+startFromSnapshot:
+  enabled: false
+  # A claim that all members can mount, at /init-snapshot, and the file of a backup in it.
+  existingClaim: ""
+  snapshotFilename: ""
+  # Instead of a file: the URL of a continuous backup. The Secrets under `backup` apply to it.
+  url: ""
+  # Its point: a revision, a time such as 2027-01-15T08:00:00Z, or `end` if no cluster writes to it.
+  at: ""
+
+# The account of the members, for example with the cloud's role for the backup.
+serviceAccount:
+  create: false
+  # The default is the name of the StatefulSet with `create`, and the namespace's account without.
+  name: ""
+  annotations: {}
+  automountServiceAccountToken: false
+
+livenessProbe:
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 6
+# Before a member is removed, it waits until this probe has taken it out of the service.
+readinessProbe:
+  periodSeconds: 3
+  timeoutSeconds: 3
+  failureThreshold: 3
+
 # The quota of the store is about half of the memory limit.
 resources:
   requests:
@@ -95,6 +133,11 @@ persistence:
 service:
   type: ClusterIP
   annotations: {}
+  ipFamilyPolicy: ""
+  # Parent charts read this port. It cannot change.
+  port: 2379
+  nodePorts:
+    clientPort: ""
 
 # With `hard`, no node runs two members. A cluster with fewer nodes than members needs `soft`.
 podAntiAffinityPreset: hard

@@ -18,7 +18,14 @@ extraEnvVars: [{name: QUORATE_AUDIT_LOG, value: /audit/log}]
 extraVolumes: [{name: audit, emptyDir: {}}]
 extraVolumeMounts: [{name: audit, mountPath: /audit}]
 persistence: {storageClass: fast, size: 20Gi, annotations: {backup: "false"}}
-service: {type: NodePort, annotations: {team: storage}}
+startFromSnapshot: {enabled: true, url: "s3://backups/old", at: 1234567}
+serviceAccount: {create: true, annotations: {eks.amazonaws.com/role-arn: role}}
+commonLabels: {product: shop}
+service:
+  type: NodePort
+  annotations: {team: storage}
+  ipFamilyPolicy: PreferDualStack
+  nodePorts: {clientPort: 31379}
 podAntiAffinityPreset: soft
 topologySpreadConstraints:
   - topologyKey: rack

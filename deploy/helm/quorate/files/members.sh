@@ -4,6 +4,8 @@
 set -u
 MEMBERS_MAX=5
 ATTEMPTS=15
+# The exit status of `quorate member show`.
+NOT_A_MEMBER=3
 
 # Some tools also run the hook before the installation.
 [ -n "${MEMBERS:-}" ] || exit 0
@@ -18,14 +20,15 @@ fi
 [ -z "${QUORATE_PASSWORD:-}" ] || export QUORATE_USER=root
 kept=$((MEMBERS < WANTED ? MEMBERS : WANTED))
 
-url() { echo "$PEER_SCHEME://$NAME-$1.$DOMAIN:2380"; }
-is_listed() { case $list in *" $(url "$1"),"*) ;; *) return 1 ;; esac; }
+peer_url() { echo "$PEER_SCHEME://$NAME-$1.$DOMAIN:2380"; }
+client_url() { echo "$CLIENT_SCHEME://$NAME-$1.$DOMAIN:2379"; }
+is_ready() { quorate probe --timeout 1s "http://$NAME-$1.$DOMAIN:2381"; }
 
 # Counts the ready pods among those that stay, and names the others.
 probe() {
     ready=0 down='' has_gap='' pod=0
     while [ "$pod" -lt "$kept" ]; do
-        if quorate probe --timeout 1s "http://$NAME-$pod.$DOMAIN:2381" >/dev/null; then
+        if is_ready "$pod"; then
             ready=$((ready + 1)) has_gap=$down
         else
             down="$down $NAME-$pod"
@@ -34,30 +37,53 @@ probe() {
     done
 }
 
-# A new member has no vote until it has caught up, so its pod may start later.
-add_missing() {
-    pod=0
-    while [ "$pod" -lt "$WANTED" ]; do
-        if ! is_listed "$pod"; then
-            echo "adding $NAME-$pod"
-            quorate member add "$NAME-$pod" --peer-urls "$(url "$pod")" >/dev/null || return
-        fi
+# Finds the wanted pods that are no members, and the members that are not wanted.
+compare() {
+    missing='' surplus='' pod=0
+    while [ "$pod" -lt "$MEMBERS_MAX" ]; do
+        error=$(quorate member show "$(peer_url "$pod")" 2>&1 >/dev/null)
+        case $? in
+        0) [ "$pod" -lt "$WANTED" ] || surplus="$surplus $pod" ;;
+        "$NOT_A_MEMBER") [ "$pod" -ge "$WANTED" ] || missing="$missing $pod" ;;
+        *) echo "$error"; return 1 ;;
+        esac
         pod=$((pod + 1))
     done
 }
 
-remove_surplus() {
-    pod=$((MEMBERS_MAX - 1))
-    while [ "$pod" -ge "$WANTED" ]; do
-        if is_listed "$pod"; then
-            problem="the smaller cluster needs these pods, which are not ready:$down"
-            [ -z "$down" ] || return
-            problem="$NAME-$pod cannot be removed"
-            echo "removing $NAME-$pod"
-            quorate member remove "$(url "$pod")" || return
-        fi
-        pod=$((pod - 1))
+# A new member has no vote until it has caught up, so its pod may start later.
+add_missing() {
+    for pod in $missing; do
+        echo "adding $NAME-$pod"
+        quorate member add "$NAME-$pod" --peer-urls "$(peer_url "$pod")" >/dev/null || return
     done
+}
+
+# A member that removes itself first fails its probe, until the service no longer routes to it.
+remove() {
+    echo "removing $NAME-$1"
+    if is_ready "$1"; then
+        quorate member remove "$(peer_url "$1")" --endpoints "$(client_url "$1")" --command-timeout 3m
+    else
+        quorate member remove "$(peer_url "$1")"
+    fi
+}
+
+remove_surplus() {
+    [ -n "$surplus" ] || return 0
+    problem="the smaller cluster needs these pods, which are not ready:$down"
+    [ -z "$down" ] || return
+
+    # The first pod always stays. If this transfer fails, the removal only causes an election.
+    endpoints=$QUORATE_ENDPOINTS
+    for pod in $surplus; do endpoints="$endpoints,$(client_url "$pod")"; done
+    quorate move-leader "$NAME-0" --endpoints "$endpoints"
+
+    # The members leave the service at the same time. The cluster then removes one after another.
+    for pod in $surplus; do remove "$pod" & done
+    wait
+    problem="some members cannot be removed"
+    compare && [ -z "$surplus" ]
 }
 
 attempt() {
@@ -65,7 +91,7 @@ attempt() {
     problem="none of these pods is ready:$down"
     [ "$ready" -gt 0 ] || return
     problem="the members cannot be listed or added; check the credentials of root"
-    if list=$(quorate member list -w simple); then
+    if compare; then
         add_missing && remove_surplus || return
     elif [ "$MEMBERS" != "$WANTED" ]; then
         return 1

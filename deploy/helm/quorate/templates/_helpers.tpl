@@ -9,9 +9,35 @@
 {{- .Values.fullnameOverride | default $full | trunc 52 | trimSuffix "-" }}
 {{- end }}
 
+{{/* A parent chart calls this template of Bitnami's to find the Secret with the password. */}}
+{{- define "common.names.fullname" -}}
+{{- $name := include "quorate.name" . }}
+{{- $full := ternary .Release.Name (print .Release.Name "-" $name) (contains $name .Release.Name) }}
+{{- .Values.fullnameOverride | default $full | trunc 63 | trimSuffix "-" }}
+{{- end }}
+
+{{/*
+Yields a text if the objects have the names that parent charts expect of Bitnami's. The members
+store each other's names, so an installed release keeps its own.
+*/}}
+{{- define "quorate.hasBitnamiNames" -}}
+{{- if kindIs "bool" .Values.bitnamiNames }}
+{{- ternary "true" "" .Values.bitnamiNames }}
+{{- else }}
+{{- $name := include "quorate.fullname" . }}
+{{- $installed := dig "spec" "serviceName" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- ternary "true" "" (ternary (eq .Chart.Name "etcd") (hasSuffix "-headless" $installed) (empty $installed)) }}
+{{- end }}
+{{- end }}
+
+{{/* The suffix in the name of the headless service. */}}
+{{- define "quorate.headless" -}}
+{{ ternary "-peers" "-headless" (empty (include "quorate.hasBitnamiNames" .)) }}
+{{- end }}
+
 {{/* The DNS domain of the pods. */}}
 {{- define "quorate.domain" -}}
-{{ include "quorate.fullname" . }}-peers.{{ .Release.Namespace }}.svc
+{{ include "quorate.fullname" . }}{{ include "quorate.headless" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{- define "quorate.releaseLabels" -}}
@@ -37,12 +63,11 @@ helm.sh/chart: {{ print .Chart.Name "-" .Chart.Version | replace "+" "_" }}
 name: {{ include "quorate.fullname" $root }}{{ index . 1 }}
 namespace: {{ $root.Release.Namespace | quote }}
 labels:
-  {{- include "quorate.labels" $root | nindent 2 }}
-  {{- range $labels := slice . 2 }}
-  {{- range $key, $value := $labels }}
-  {{ $key }}: {{ $value | quote }}
+  {{- $labels := include "quorate.labels" $root | fromYaml }}
+  {{- range concat (slice . 2) (list $root.Values.commonLabels) }}
+  {{- $labels = merge $labels (. | default dict) }}
   {{- end }}
-  {{- end }}
+  {{- toYaml $labels | nindent 2 }}
 {{- end }}
 
 {{- define "quorate.clientScheme" -}}
@@ -51,20 +76,32 @@ labels:
 
 {{/*
 The members store each other's URLs, so an installed release keeps its scheme. `helm template`
-cannot read that scheme. There, both scripts refuse a change.
+cannot read that scheme. There, the hook and the members refuse a change.
 */}}
 {{- define "quorate.peerScheme" -}}
 {{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.fullname" .) }}
 {{- dig "data" "peer-scheme" (ternary "https" "http" .Values.auth.peer.secureTransport) $stored }}
 {{- end }}
 
-{{/* Takes the root context and `server`, `peer`, `root` or `password`. */}}
+{{/*
+Takes the root context and `server`, `peer`, `root`, `password` or `backup`. A third argument
+replaces auth.renewal. The generated Secrets are immutable, so each renewal has new names.
+*/}}
 {{- define "quorate.secret" -}}
-{{- $auth := (first .).Values.auth }}
+{{- $root := first . }}
+{{- $kind := index . 1 }}
+{{- $auth := $root.Values.auth }}
+{{- $renewal := index (append . (int $auth.renewal)) 2 | int }}
+{{- $name := print (include "quorate.fullname" $root) "-" $kind }}
+{{- if and (eq $kind "password") (include "quorate.hasBitnamiNames" $root) }}
+{{- $name = include "quorate.fullname" $root }}
+{{- else if and $renewal (has $kind (list "server" "root" "peer")) }}
+{{- $name = print $name "-" $renewal }}
+{{- end }}
 {{- $own := dict "server" $auth.client.existingSecret "root" $auth.client.existingRootSecret
   "peer" $auth.peer.existingSecret "password" $auth.rbac.existingSecret
-  "backup" (dig "backup" "existingKeySecret" "" (first .).Values.AsMap) }}
-{{- get $own (last .) | default (print (include "quorate.fullname" (first .)) "-" (last .)) }}
+  "backup" (dig "backup" "existingKeySecret" "" $root.Values.AsMap) }}
+{{- get $own $kind | default $name }}
 {{- end }}
 
 {{- define "quorate.passwordReference" -}}
@@ -73,7 +110,8 @@ key: {{ include "quorate.passwordKey" . }}
 {{- end }}
 
 {{- define "quorate.passwordKey" -}}
-{{ .Values.auth.rbac.existingSecretPasswordKey | default "root-password" }}
+{{- $prefix := ternary "" "etcd-" (empty (include "quorate.hasBitnamiNames" .)) }}
+{{- .Values.auth.rbac.existingSecretPasswordKey | default (print $prefix "root-password") }}
 {{- end }}
 
 {{/*
@@ -114,7 +152,6 @@ peer-ca:
 
 {{/* The fields that the pods of the members and of the hook share. */}}
 {{- define "quorate.pod" -}}
-automountServiceAccountToken: false
 # The variables of a service with the name `quorate` would look like settings.
 enableServiceLinks: false
 {{- if .Values.podSecurityContext.enabled }}

@@ -6,4 +6,5 @@ metadata:
   {{- include "quorate.metadata" (list . "") | nindent 2 }}
 data:
   members: {{ .Values.replicaCount | quote }}
+  renewal: {{ .Values.auth.renewal | int | quote }}
   peer-scheme: {{ include "quorate.peerScheme" . }}

@@ -1,6 +1,7 @@
 {{- $name := include "quorate.fullname" . }}
 {{- $client := .Values.auth.client }}
 {{- $secrets := list }}
+{{- $renewal := dig "data" "renewal" (int .Values.auth.renewal) (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
 {{- $endpoints := list }}
 {{- range until (int .Values.replicaCount) }}
 {{- $host := printf "%s-%d.%s" $name . (include "quorate.domain" $) }}
@@ -23,12 +24,13 @@ spec:
     metadata:
       {{- $labels := include "quorate.releaseLabels" . | fromYaml }}
       {{- $labels = set $labels "app.kubernetes.io/component" "hook" }}
-      labels: {{- merge $labels .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge $labels .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
       restartPolicy: Never
       containers:
         - name: members
@@ -39,6 +41,8 @@ spec:
             - name: PEER_SCHEME_INSTALLED
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: peer-scheme, optional: true}
+            - name: CLIENT_SCHEME
+              value: {{ include "quorate.clientScheme" . }}
             - name: WANTED
               value: {{ .Values.replicaCount | quote }}
             - name: QUORATE_ENDPOINTS
@@ -70,7 +74,7 @@ spec:
         {{- range . }}
         - name: {{ . }}
           secret:
-            secretName: {{ include "quorate.secret" (list $ .) }}
+            secretName: {{ include "quorate.secret" (list $ . $renewal) }}
             defaultMode: 0440
             optional: true
         {{- end }}

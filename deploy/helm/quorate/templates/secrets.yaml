@@ -8,7 +8,8 @@ new random values, which would lock everybody out.
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "quorate.metadata" (list .root (print "-" .name)) | nindent 2 }}
+  {{- $suffix := trimPrefix (include "quorate.fullname" .root) .name }}
+  {{- include "quorate.metadata" (list .root $suffix) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
 type: {{ .type | default "kubernetes.io/tls" }}
@@ -22,12 +23,13 @@ data: {{- toYaml .data | nindent 2 }}
 {{- if and .create (not .existingSecret) }}
 {{- $key := include "quorate.passwordKey" $ }}
 {{- $password := .rootPassword | default (randAlphaNum 32) | b64enc }}
-{{- $data := (lookup "v1" "Secret" $namespace (print $prefix "password")).data }}
+{{- $name := include "quorate.secret" (list $ "password") }}
+{{- $data := (lookup "v1" "Secret" $namespace $name).data }}
 {{- $data = $data | default (dict $key $password) }}
 {{- if and .rootPassword (ne $password (get $data $key)) }}
 {{- fail "the chart cannot change a password; use 'quorate user passwd' and existingSecret" }}
 {{- end }}
-{{- include "quorate.generated" (dict "root" $ "name" "password" "type" "Opaque" "data" $data) }}
+{{- include "quorate.generated" (dict "root" $ "name" $name "type" "Opaque" "data" $data) }}
 {{- end }}
 {{- end }}
 
@@ -40,10 +42,15 @@ data: {{- toYaml .data | nindent 2 }}
 {{- $new := genCA (print "quorate " $issuer) $days }}
 {{- $pair = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
 {{- end }}
-{{- include "quorate.generated" (dict "root" $ "name" $issuer "data" $pair) }}
+{{- include "quorate.generated" (dict "root" $ "name" (print $prefix $issuer) "data" $pair) }}
 {{- $ca := buildCustomCert (get $pair "tls.crt") (get $pair "tls.key") }}
-{{- range $name, $subject := $certificates }}
-{{- $data := (lookup "v1" "Secret" $namespace (print $prefix $name)).data }}
+{{- if $.Values.auth.renewal }}
+{{- /* The CA keeps its name and its key, so old and new certificates trust each other. */}}
+{{- $ca = genCAWithKey (print "quorate " $issuer) $days $ca.Key }}
+{{- end }}
+{{- range $kind, $subject := $certificates }}
+{{- $name := include "quorate.secret" (list $ $kind) }}
+{{- $data := (lookup "v1" "Secret" $namespace $name).data }}
 {{- if and $data (not $stored) }}
 {{- fail (printf "the Secret %s%s is missing; restore it, or use existingSecret" $prefix $issuer) }}
 {{- end }}

@@ -4,9 +4,12 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- $labels := dict "app.kubernetes.io/component" "member" }}
-  {{- include "quorate.metadata" (list . "-peers" $labels) | nindent 2 }}
+  {{- include "quorate.metadata" (list . (include "quorate.headless" .) $labels) | nindent 2 }}
 spec:
   clusterIP: None
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   publishNotReadyAddresses: true
   selector: {{- include "quorate.memberLabels" . | nindent 4 }}
   ports:
@@ -24,6 +27,14 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   selector: {{- include "quorate.memberLabels" . | nindent 4 }}
   ports:
-    - {name: client, port: 2379, targetPort: client}
+    - name: client
+      port: 2379
+      targetPort: client
+      {{- if and (ne .Values.service.type "ClusterIP") (.Values.service.nodePorts).clientPort }}
+      nodePort: {{ .Values.service.nodePorts.clientPort | int }}
+      {{- end }}

@@ -5,18 +5,37 @@
 {{- $peer := include "quorate.peerScheme" . }}
 {{- $secrets := list }}
 {{- $backup := .Values.backup | default dict }}
+{{- /* With --reuse-values, a release of an earlier chart lacks the newer values. */}}
+{{- $restore := .Values.startFromSnapshot | default dict }}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- $liveness := .Values.livenessProbe | default (dict "periodSeconds" 10 "timeoutSeconds" 5 "failureThreshold" 6) }}
+{{- $readiness := .Values.readinessProbe | default (dict "periodSeconds" 3 "timeoutSeconds" 3 "failureThreshold" 3) }}
+{{- $ownURL := printf "%s://$(QUORATE_NAME).%s:2379" $client (include "quorate.domain" .) }}
+{{- /* After the last failed probe, the proxies of all nodes need a moment to drop the pod. */}}
+{{- $removalDelay := add (mul $readiness.periodSeconds $readiness.failureThreshold) 4 }}
 {{- $settings := dict
   "DATA_DIR" "/var/lib/quorate/data"
   "LISTEN_CLIENT_URLS" (print $client "://0.0.0.0:2379")
   "LISTEN_PEER_URLS" (print $peer "://0.0.0.0:2380")
   "LISTEN_METRICS_URLS" "http://0.0.0.0:2381"
-  "ADVERTISE_CLIENT_URLS" (printf "%s://$(QUORATE_NAME).%s:2379" $client (include "quorate.domain" .))
+  "ADVERTISE_CLIENT_URLS" $ownURL
+  "ENDPOINTS" $ownURL
+  "REMOVAL_DELAY" (print $removalDelay "s")
+  "WAIT_IF_REMOVED" "true"
+  "STRICT_PEER_SCHEME" "true"
   "LOG_LEVEL" .Values.logLevel
   "AUTO_COMPACTION_MODE" .Values.autoCompactionMode
   "AUTO_COMPACTION_RETENTION" (.Values.autoCompactionRetention | toJson | trimAll "\"")
   "UPGRADE_DELAY" .Values.upgradeDelay
   "BACKUP_URL" $backup.url
   "BACKUP_RETENTION" $backup.retention }}
+{{- $restoreClaim := and $restore.enabled $restore.existingClaim }}
+{{- if $restore.enabled }}
+{{- $at := $restore.at | toJson | trimAll "\"" }}
+{{- $settings = merge $settings (dict
+  "INITIAL_RESTORE" ($restore.url | default (print "/init-snapshot/" $restore.snapshotFilename))
+  "INITIAL_RESTORE_AT" (ternary "" $at (eq $at "end"))) }}
+{{- end }}
 {{- if $backup.existingKeySecret }}
 {{- $secrets = append $secrets "backup" }}
 {{- $settings = merge $settings (dict "BACKUP_KEY_FILE" "/etc/quorate/backup/key") }}
@@ -24,11 +43,16 @@
 {{- if $auth.client.secureTransport }}
 {{- $secrets = append $secrets "server" }}
 {{- $settings = merge $settings (dict
+  "CACERT" "/etc/quorate/server/ca.crt"
   "CERT_FILE" "/etc/quorate/server/tls.crt"
   "KEY_FILE" "/etc/quorate/server/tls.key") }}
 {{- end }}
 {{- if $auth.client.enableAuthentication }}
+{{- /* The commands of `kubectl exec` run as root, whose rights each member has anyway. */}}
+{{- $secrets = append $secrets "root" }}
 {{- $settings = merge $settings (dict
+  "CERT" "/etc/quorate/root/tls.crt"
+  "KEY" "/etc/quorate/root/tls.key"
   "TRUSTED_CA_FILE" "/etc/quorate/server/ca.crt"
   "CLIENT_CERT_AUTH" "true") }}
 {{- end }}
@@ -48,13 +72,13 @@ metadata:
   {{- include "quorate.metadata" (list . "") | nindent 2 }}
 spec:
   replicas: {{ .Values.replicaCount }}
-  serviceName: {{ $name }}-peers
+  serviceName: {{ $name }}{{ include "quorate.headless" . }}
   selector: {{- toYaml $selector | nindent 4 }}
   # No pod becomes ready alone. An update still replaces one pod at a time.
   podManagementPolicy: Parallel
   template:
     metadata:
-      labels: {{- merge (dict) $selector.matchLabels .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge (dict) $selector.matchLabels .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       {{- $annotations := deepCopy .Values.podAnnotations }}
       {{- if .Values.metrics.enabled }}
       {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
@@ -65,6 +89,10 @@ spec:
       {{- end }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
+      {{- if or $account.create $account.name }}
+      serviceAccountName: {{ $account.name | default $name }}
+      {{- end }}
+      automountServiceAccountToken: {{ $account.automountServiceAccountToken | default false }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       affinity:
         {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
@@ -107,6 +135,12 @@ spec:
             - name: QUORATE_ROOT_PASSWORD
               valueFrom:
                 secretKeyRef: {{- include "quorate.passwordReference" . | nindent 18 }}
+            {{- if not $auth.client.enableAuthentication }}
+            - {name: QUORATE_USER, value: root}
+            - name: QUORATE_PASSWORD
+              valueFrom:
+                secretKeyRef: {{- include "quorate.passwordReference" . | nindent 18 }}
+            {{- end }}
             {{- end }}
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}
@@ -126,14 +160,10 @@ spec:
             failureThreshold: 300
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            {{- omit $liveness "enabled" | toYaml | nindent 12 }}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 3
-            timeoutSeconds: 3
-            failureThreshold: 3
+            {{- omit $readiness "enabled" | toYaml | nindent 12 }}
           lifecycle:
             # The service stops routing to this pod first. The shutdown transfers the leadership.
             preStop:
@@ -145,16 +175,23 @@ spec:
             {{- range $secrets }}
             - {name: {{ . }}, mountPath: /etc/quorate/{{ . }}, readOnly: true}
             {{- end }}
+            {{- if $restoreClaim }}
+            - {name: init-snapshot, mountPath: /init-snapshot, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-      {{- if or $secrets .Values.extraVolumes }}
+      {{- if or $secrets $restoreClaim .Values.extraVolumes }}
       volumes:
         {{- range $secrets }}
         - name: {{ . }}
           secret:
             secretName: {{ include "quorate.secret" (list $ .) }}
             defaultMode: 0440
+        {{- end }}
+        {{- with $restoreClaim }}
+        - name: init-snapshot
+          persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
@@ -170,7 +207,7 @@ spec:
         annotations: {{- toYaml . | nindent 10 }}
         {{- end }}
       spec:
-        accessModes: {{ toJson .accessModes }}
+        accessModes: {{ ternary .accessModes (list .accessMode) (empty .accessMode) | toJson }}
         {{- $global := $.Values.global }}
         {{- with coalesce .storageClass $global.defaultStorageClass $global.storageClass }}
         storageClassName: {{ ternary "" . (eq . "-") | quote }}

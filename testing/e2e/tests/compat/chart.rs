@@ -59,6 +59,15 @@ fn wrong_values_are_rejected() {
         ("auth.peer.secureTransport=false,auth.peer.existingSecret=own", "peers need TLS"),
         ("auth.peer.secureTransport=false,auth.certManager.enabled=true", "nothing to issue"),
         ("auth.rbac.create=false,auth.rbac.rootPassword=secret", "has no effect"),
+        ("auth.renewal=1,auth.certManager.enabled=true", "issues no certificate"),
+        ("auth.tls.enabled=true", "the parent chart connects over TLS"),
+        ("image.repository=bitnamilegacy/etcd", "the image is etcd's"),
+        ("disasterRecovery.enabled=true", "disasterRecovery"),
+        ("service.port=1234", "port"),
+        ("startFromSnapshot.enabled=true", "needs one source"),
+        ("startFromSnapshot.enabled=true,startFromSnapshot.snapshotFilename=a", "existingClaim"),
+        ("startFromSnapshot.enabled=true,startFromSnapshot.url=s3://a", "the same point"),
+        ("startFromSnapshot.at=10m", "startFromSnapshot"),
         ("metrics.prometheusRule.enabled=true", "set metrics.serviceMonitor.enabled"),
     ] {
         let outcome = helm(&format!("template . --set {value}"));
@@ -86,6 +95,74 @@ fn the_values_of_a_parent_chart_have_an_effect() {
     }
 }
 
+/// `helm upgrade --reuse-values` takes the defaults of the installed chart, which lacks these.
+#[test]
+#[ignore = "needs helm"]
+fn the_values_of_an_earlier_chart_give_the_same_objects() {
+    let newer = "bitnamiNames commonLabels auth.renewal backup startFromSnapshot serviceAccount \
+                 livenessProbe readinessProbe service.nodePorts service.ipFamilyPolicy \
+                 service.port";
+    let removals: Vec<_> = newer.split(' ').map(|name| format!("--set {name}=null")).collect();
+
+    let earlier = render(&removals.join(" "));
+    let current = render("");
+    for kind in ["StatefulSet", "Job", "Service"] {
+        assert_eq!(spec(&earlier, kind), spec(&current, kind));
+    }
+}
+
+/// APISIX, Milvus and Mayastor derive these names from their own values.
+#[test]
+#[ignore = "needs helm"]
+fn the_subchart_etcd_has_the_names_that_its_parent_expects() {
+    let parent = tempfile::tempdir().unwrap();
+    for folder in ["charts", "templates"] {
+        fs::create_dir(parent.path().join(folder)).unwrap();
+    }
+    run_command(Command::new("cp").args(["-r", CHART]).arg(parent.path().join("charts")));
+
+    let chart = "{apiVersion: v2, name: parent, version: 1.0.0, \
+                 dependencies: [{name: quorate, alias: etcd, version: '*'}]}";
+    let template = "kind: Client\nspec: {{ template \"common.names.fullname\" .Subcharts.etcd }} \
+                    {{ .Values.etcd.clusterDomain }} {{ .Values.etcd.service.port }}";
+    fs::write(parent.path().join("Chart.yaml"), chart).unwrap();
+    fs::write(parent.path().join("templates/client.yaml"), template).unwrap();
+
+    let outcome = helm(&format!("template r {}", parent.path().display()));
+    assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
+    let objects = YamlLoader::load_from_str(&outcome.stdout).unwrap();
+    let find = |kind: &str, name: &str| {
+        let is_wanted = |object: &&Yaml| {
+            object["kind"].as_str() == Some(kind)
+                && object["metadata"]["name"].as_str() == Some(name)
+        };
+        objects.iter().find(is_wanted).expect(name)
+    };
+
+    assert_eq!(spec(&objects, "Client").as_str(), Some("r-etcd cluster.local 2379"));
+    assert!(find("Secret", "r-etcd")["data"]["etcd-root-password"].as_str().is_some());
+    assert_eq!(
+        find("StatefulSet", "r-etcd")["spec"]["serviceName"].as_str(),
+        Some("r-etcd-headless")
+    );
+    for service in ["r-etcd", "r-etcd-headless"] {
+        assert_eq!(find("Service", service)["spec"]["ports"][0]["port"].as_i64(), Some(2379));
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn only_the_members_use_the_service_account() {
+    let objects = render("--values ci/custom-values.yaml");
+    let account = |kind| spec(&objects, kind)["template"]["spec"]["serviceAccountName"].as_str();
+    assert_eq!([account("StatefulSet"), account("Job")], [Some("store"), None]);
+
+    assert!(objects.iter().any(|object| object["kind"].as_str() == Some("ServiceAccount")));
+    for object in &objects {
+        assert_eq!(object["metadata"]["labels"]["product"].as_str(), Some("shop"), "{object:?}");
+    }
+}
+
 #[test]
 #[ignore = "needs helm"]
 fn peers_need_a_certificate_by_default() {
@@ -107,13 +184,15 @@ fn peers_need_a_certificate_by_default() {
 #[ignore = "needs helm"]
 fn the_program_knows_each_variable() {
     let objects = render("--values ci/custom-values.yaml");
-    for (kind, command) in [("StatefulSet", "serve --help"), ("Job", "options")] {
-        let help = run_command(&mut quorate(&Vec::from_iter(command.split(' ')))).stdout;
+    let of_clients = run_command(&mut quorate(&["options"])).stdout;
+    let of_members = run_command(&mut quorate(&["serve", "--help"])).stdout + &of_clients;
+
+    for (kind, help) in [("StatefulSet", of_members), ("Job", of_clients)] {
         let words: Vec<_> = help.split([' ', '\n', '=', ']']).collect();
         let variables = &spec(&objects, kind)["template"]["spec"]["containers"][0]["env"];
         let names = variables.as_vec().unwrap().iter().map(|entry| entry["name"].as_str().unwrap());
         for name in names.filter(|name| name.starts_with("QUORATE_")) {
-            assert!(words.contains(&name), "'quorate {command}' has no variable {name}");
+            assert!(words.contains(&name), "the {kind} has the unknown variable {name}");
         }
     }
 }
