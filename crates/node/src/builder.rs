@@ -37,6 +37,7 @@ pub struct NodeBuilder {
     timing: Timing,
     snapshots: SnapshotPolicy,
     upgrades: UpgradePolicy,
+    leader_priority: u32,
     lease: Option<LeaseConfig>,
     force_new_cluster: bool,
     accept_data_loss: bool,
@@ -104,6 +105,7 @@ impl NodeBuilder {
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             upgrades: UpgradePolicy::default(),
+            leader_priority: 0,
             lease: None,
             force_new_cluster: false,
             accept_data_loss: false,
@@ -194,9 +196,18 @@ impl NodeBuilder {
 
     /// Sets the time for which this member must run before the leader raises the cluster version.
     /// Until then, a rollback is possible. The default is 24 hours. With `None`, only
-    /// [`RawNode::finalize_upgrade`] raises the version.
+    /// [`RawNode::finalize_upgrade`] raises the version. The time continues after a restart if the
+    /// node has [stopped](RawNode::stop) cleanly.
     pub const fn upgrade_delay(mut self, delay: Option<Duration>) -> Self {
         self.upgrades.delay = delay;
+        self
+    }
+
+    /// Sets this member's leader priority; the default is 0. A leader transfers its leadership to a
+    /// voter with a higher priority, once that voter has been healthy for ten election timeouts.
+    /// Elections ignore priorities.
+    pub const fn leader_priority(mut self, priority: u32) -> Self {
+        self.leader_priority = priority;
         self
     }
 
@@ -373,6 +384,7 @@ impl NodeBuilder {
             timing: self.timing,
             snapshots: self.snapshots,
             upgrades: self.upgrades,
+            leader_priority: self.leader_priority,
             lease: self.lease,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,

@@ -68,6 +68,8 @@ pub struct NodeConfig {
     pub snapshots: SnapshotPolicy,
     /// The settings for upgrades.
     pub upgrades: UpgradePolicy,
+    /// The leader priority of this member ([`crate::NodeBuilder::leader_priority`]).
+    pub leader_priority: u32,
     /// The settings for lease reads, or `None` to disable them. All members must use the same
     /// value. docs/internals/raft.md, *Leases*, describes the assumptions about clocks.
     pub lease: Option<LeaseConfig>,
@@ -446,6 +448,7 @@ mod tests {
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             upgrades: UpgradePolicy::default(),
+            leader_priority: 0,
             lease: None,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,

@@ -99,10 +99,13 @@ pub(crate) struct SharedStatus {
     has_replaced_files: AtomicBool,
     cluster_version: AtomicU64,
     upgrade: Mutex<Upgrade>,
+    priorities: Mutex<Priorities>,
     /// The members whose disks are full, as far as this one knows.
     full: Mutex<Vec<NodeId>>,
     /// The initial members that must start before the cluster can be founded.
     founders_missing: Mutex<Vec<NodeId>>,
+    /// The term in which the last outage has ended, and its duration.
+    outage: Mutex<Option<(u64, Duration)>>,
 }
 
 /// The disk space in the cluster, as far as this member knows.
@@ -116,6 +119,15 @@ pub(crate) struct Space {
     pub(crate) has_replaced_files: bool,
     /// The members whose disks are full.
     pub(crate) full: Vec<NodeId>,
+}
+
+/// The leader priorities, as far as this member knows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Priorities {
+    pub(crate) priority: u32,
+    pub(crate) is_used: bool,
+    /// The end of the last suspension, which may be in the past.
+    pub(crate) suspended_until: Option<tokio::time::Instant>,
 }
 
 /// The value of `leader` while no leader is known.
@@ -166,6 +178,14 @@ impl SharedStatus {
         self.upgrade.lock().clone()
     }
 
+    pub(crate) fn publish_priorities(&self, priorities: Priorities) {
+        *self.priorities.lock() = priorities;
+    }
+
+    pub(crate) fn priorities(&self) -> Priorities {
+        *self.priorities.lock()
+    }
+
     /// Returns the members whose disks are known to be full.
     pub(crate) fn full(&self) -> Vec<NodeId> {
         self.full.lock().clone()
@@ -177,6 +197,15 @@ impl SharedStatus {
 
     pub(crate) fn founders_missing(&self) -> Vec<NodeId> {
         self.founders_missing.lock().clone()
+    }
+
+    pub(crate) fn publish_outage(&self, term: u64, outage: Duration) {
+        *self.outage.lock() = Some((term, outage));
+    }
+
+    pub(crate) fn outage_before(&self, term: u64) -> Option<Duration> {
+        let (ended_in, outage) = (*self.outage.lock())?;
+        (ended_in == term).then_some(outage)
     }
 
     /// Returns the published status. The fields may be from slightly different moments.

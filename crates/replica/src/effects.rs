@@ -34,6 +34,8 @@ pub struct Setup {
     pub checks: CheckPolicy,
     /// The settings for upgrades.
     pub upgrades: UpgradePolicy,
+    /// The leader priority. A leader transfers its leadership to a healthy voter with a higher one.
+    pub leader_priority: u32,
     /// The founding members, identified by member number. Ignored once the log has entries. Empty
     /// if this member is not a founder.
     pub founders: Members,
@@ -268,6 +270,13 @@ pub enum Notice {
         /// The time that a majority needed to persist the entry.
         others: Duration,
     },
+    /// This leader is transferring leadership to a voter with a higher priority.
+    Preferred {
+        /// The voter.
+        member: NodeId,
+        /// Its priority.
+        priority: u32,
+    },
     /// The members' states differ.
     StatesDiffer {
         /// The index of the check request.
@@ -287,6 +296,7 @@ impl Notice {
             Self::Taken { .. }
             | Self::Installed { .. }
             | Self::Upgraded { .. }
+            | Self::Preferred { .. }
             | Self::ValuesRepaired { .. } => false,
             Self::Log(_)
             | Self::Quarantined { .. }
@@ -470,6 +480,9 @@ impl fmt::Display for Notice {
                 "the disk has not stored an entry after {own:?}, but the other members stored it \
                  within {others:?}; transferring leadership. Check the disk"
             ),
+            Self::Preferred { priority, .. } => {
+                write!(f, "a healthy voter has the higher leader priority {priority}")
+            }
             Self::StatesDiffer { index, digests, outcome } => {
                 write!(f, "the members' states differ before entry {index}: ")?;
                 for (member, digest) in digests {

@@ -68,6 +68,7 @@
 //!     snapshots: SnapshotPolicy::default(),
 //!     checks: CheckPolicy::default(),
 //!     upgrades: quorate_replica::UpgradePolicy::default(),
+//!     leader_priority: 0,
 //!     founders: Members::default(),
 //!     bootstrap: Membership::of_voters([me]).into(),
 //!     force_new_cluster: false,
@@ -135,17 +136,19 @@ pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
 pub use history::{HistoryConflict, HistoryId, SUPERSEDED};
 pub use membership::history::{ChangeOutcome, ChangeRejected};
 pub use membership::version::{
-    Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version,
+    Greeting, Release, UnsupportedVersion, Upgrade, UpgradeHold, UpgradePolicy, Version,
 };
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{
-    Append, Body, ConnectionClass, PeerMessage, Proposals, RejectReason, SnapshotChunk,
+    Append, Body, ConnectionClass, PeerMessage, PriorityReport, Proposals, RejectReason,
+    SnapshotChunk, Suspension,
 };
 pub use proposals::progress::RequestProgress;
 pub use replica::Replica;
 pub use replica::apply_job::{ApplyDone, ApplyJob};
 pub use replica::availability::{Availability, Impairment};
 pub use replica::limits::Limits;
+pub use replica::priority::PriorityStatus;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;

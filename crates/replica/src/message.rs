@@ -48,6 +48,7 @@ impl PeerMessage {
             | Body::ProposalsRejected { .. }
             | Body::Received { .. }
             | Body::Lag { .. }
+            | Body::Priority(_)
             | Body::SnapshotRequest { .. }
             | Body::Digest { .. } => ConnectionClass::Control,
         }
@@ -81,6 +82,8 @@ pub enum Body {
         /// True if the sender asks for the receiver's lag.
         wants_reply: bool,
     },
+    /// The sender's leader priority, between a leader and a follower. Since release 0.3.
+    Priority(PriorityReport),
     /// A request for a part of a snapshot. The message's term is ignored.
     SnapshotRequest {
         /// The last entry of the partly received snapshot, or zero to request any snapshot.
@@ -106,6 +109,28 @@ pub enum Body {
         /// for a check after `index`.
         digest: u64,
     },
+}
+
+/// A member's leader priority, and its knowledge of a suspension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PriorityReport {
+    /// The sender's priority.
+    pub priority: u32,
+    /// The time for which the sender has been able to lead. It is zero in a leader's report.
+    pub healthy_for: Duration,
+    /// The newest suspension that the sender knows.
+    pub suspension: Suspension,
+}
+
+/// A time in which priorities move no leadership. A later one replaces an earlier one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Suspension {
+    /// The term of the leader that has ordered the suspension.
+    pub term: Term,
+    /// A number that rises with each suspension of that term.
+    pub number: u64,
+    /// The remaining time.
+    pub remaining: Duration,
 }
 
 /// A part of a snapshot file, exactly as stored on the sender's disk. The sender verifies the part,

@@ -495,7 +495,7 @@ pub struct ForwardResponse {
     #[prost(fixed32, optional, tag = "15")]
     pub checksum: ::core::option::Option<u32>,
     /// The content of the frame.
-    #[prost(oneof = "forward_response::Body", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "forward_response::Body", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub body: ::core::option::Option<forward_response::Body>,
 }
 /// Nested message and enum types in `ForwardResponse`.
@@ -523,6 +523,9 @@ pub mod forward_response {
         /// The sender's lag, which any member may send to any other.
         #[prost(message, tag = "8")]
         Lag(super::Lag),
+        /// The sender's leader priority, between a leader and a follower. Since 0.3.
+        #[prost(message, tag = "9")]
+        Priority(super::Priority),
     }
 }
 /// The time for which a log write or a committed entry waits at the sender.
@@ -534,6 +537,25 @@ pub struct Lag {
     /// True if the sender asks for the receiver's lag.
     #[prost(bool, tag = "2")]
     pub wants_reply: bool,
+}
+/// A member's leader priority, and the newest suspension of the priorities that it knows.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Priority {
+    /// The sender's priority.
+    #[prost(uint32, tag = "1")]
+    pub priority: u32,
+    /// The time for which the sender has been able to lead, in nanoseconds. A leader sends 0.
+    #[prost(uint64, tag = "2")]
+    pub healthy_for: u64,
+    /// The term in which the newest suspension was ordered, or 0.
+    #[prost(uint64, tag = "3")]
+    pub suspension_term: u64,
+    /// A number that rises with each suspension of that term.
+    #[prost(uint64, tag = "4")]
+    pub suspension_number: u64,
+    /// The remaining time of that suspension, in nanoseconds.
+    #[prost(uint64, tag = "5")]
+    pub suspension_remaining: u64,
 }
 /// A chunk of a snapshot file (see docs/internals/snapshots.md). The sender verifies the file's own
 /// checksums. If the requested snapshot is damaged, it sends a chunk in which all fields are 0.

@@ -293,6 +293,23 @@ impl Checked for wire::ForwardResponse {
             Some(forward_response::Body::Lag(wire::Lag { nanoseconds, wants_reply })) => {
                 sum.numbers([8, *nanoseconds, u64::from(*wants_reply)])
             }
+            Some(forward_response::Body::Priority(report)) => {
+                let wire::Priority {
+                    priority,
+                    healthy_for,
+                    suspension_term,
+                    suspension_number,
+                    suspension_remaining,
+                } = *report;
+                sum.numbers([
+                    9,
+                    u64::from(priority),
+                    healthy_for,
+                    suspension_term,
+                    suspension_number,
+                    suspension_remaining,
+                ])
+            }
             Some(forward_response::Body::Snapshot(chunk)) => {
                 let wire::SnapshotChunk {
                     last_included_index,

@@ -10,7 +10,8 @@ use crate::peer::{
 use quorate_log::Block;
 use quorate_raft::{EntryId, Index, Instant, Message, NUMBER_MAX, ReadTicket, Term, VoteResult};
 use quorate_replica::{
-    Append, Body, HistoryId, PeerMessage, Proposals, RejectReason, SnapshotChunk,
+    Append, Body, HistoryId, PeerMessage, PriorityReport, Proposals, RejectReason, SnapshotChunk,
+    Suspension,
 };
 
 use crate::checksum::verify;
@@ -221,6 +222,7 @@ impl Incoming for wire::ForwardResponse {
                 forward_response::Body::Lag(wire::Lag { nanoseconds, wants_reply }) => {
                     Body::Lag { lag: Duration::from_nanos(nanoseconds), wants_reply }
                 }
+                forward_response::Body::Priority(report) => decode_priority(report),
                 forward_response::Body::Snapshot(chunk) => Body::SnapshotChunk(SnapshotChunk {
                     last_included: entry_id(chunk.last_included_term, chunk.last_included_index),
                     file_bytes: chunk.file_bytes,
@@ -233,6 +235,16 @@ impl Incoming for wire::ForwardResponse {
 
         message(route, self.group, self.term, self.history, body)
     }
+}
+
+fn decode_priority(report: wire::Priority) -> Body {
+    let suspension = Suspension {
+        term: Term::new(report.suspension_term),
+        number: report.suspension_number,
+        remaining: Duration::from_nanos(report.suspension_remaining),
+    };
+    let healthy_for = Duration::from_nanos(report.healthy_for);
+    Body::Priority(PriorityReport { priority: report.priority, healthy_for, suspension })
 }
 
 fn entry_id(term: u64, index: u64) -> EntryId {

@@ -9,7 +9,7 @@ use crate::peer::{
 };
 use quorate_log::Block;
 use quorate_raft::{EntryId, Message, VoteResult};
-use quorate_replica::{Body, HistoryId, PeerMessage, RejectReason};
+use quorate_replica::{Body, HistoryId, PeerMessage, PriorityReport, RejectReason};
 
 use crate::checksum::Checked;
 use crate::{GROUP, Route};
@@ -108,6 +108,7 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
             term,
             forward_response::Body::Lag(wire::Lag { nanoseconds: nanoseconds(lag), wants_reply }),
         ),
+        Body::Priority(report) => forward_reply(term, encode_priority(report)),
         Body::SnapshotRequest { last_included, delta, offset, accepts_damage } => forward_request(
             term,
             forward_request::Body::Snapshot(wire::SnapshotRequest {
@@ -278,6 +279,17 @@ fn forward_reply(term: u64, body: forward_response::Body) -> Outgoing {
         body: Some(body),
         history: None,
         checksum: None,
+    })
+}
+
+fn encode_priority(report: PriorityReport) -> forward_response::Body {
+    let PriorityReport { priority, healthy_for, suspension } = report;
+    forward_response::Body::Priority(wire::Priority {
+        priority,
+        healthy_for: nanoseconds(healthy_for),
+        suspension_term: suspension.term.value(),
+        suspension_number: suspension.number,
+        suspension_remaining: nanoseconds(suspension.remaining),
     })
 }
 

@@ -49,6 +49,7 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
         snapshots: SnapshotPolicy { log_bytes: 256, trailing_bytes: 0, ..Default::default() },
         checks: CheckPolicy { entries: 16, bytes: u64::MAX },
         upgrades: quorate_replica::UpgradePolicy::default(),
+        leader_priority: 0,
         founders: Members::default(),
         bootstrap: Membership::of_voters((1..=voters).map(NodeId::new)).into(),
         force_new_cluster: false,

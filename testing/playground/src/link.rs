@@ -134,6 +134,7 @@ fn settings(members: usize) -> Settings {
         histories: false,
         backups: false,
         upgrade_delay: 0,
+        priorities: Vec::new(),
         inline_bytes: None,
         limits: Limits::STANDARD,
     }

@@ -448,7 +448,7 @@ fn describe(PeerMessage { term, body, .. }: &PeerMessage) -> Label {
             Label::new("snapshot", "?", "request for a part of a snapshot")
         }
         Body::SnapshotChunk(_) => Label::new("snapshot", "S", "a part of a snapshot"),
-        Body::Lag { .. } | Body::Received { .. } | Body::Digest { .. } => {
+        Body::Lag { .. } | Body::Priority(_) | Body::Received { .. } | Body::Digest { .. } => {
             routine("a check of health")
         }
     }

@@ -21,6 +21,7 @@ pub(crate) fn text() -> String {
         Profile::Coordination,
         Profile::Jobs,
         Profile::Values,
+        Profile::Priorities,
         Profile::Backup,
     ];
     for profile in profiles {
@@ -56,6 +57,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Jobs => "like coordination, with delays, dead letters and transactions of topics",
         Profile::Backup => "only the continuous backup: its target, its clocks and its restores",
         Profile::Values => "like standard, with values in tiny files that are often damaged",
+        Profile::Priorities => "like standard, with three to five members and leader priorities",
         Profile::Only(kind) => kind.about(),
     }
 }

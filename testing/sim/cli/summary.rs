@@ -74,8 +74,11 @@ impl BatchReport<'_> {
             Profile::Standard | Profile::Mixed | Profile::Coordination | Profile::Jobs
         );
         let has_jobs = self.batch.profile == Profile::Jobs;
+        let has_priorities = self.batch.profile == Profile::Priorities;
         let is_relevant = |mark: &Mark| {
-            (has_locks || !mark.needs_coordination()) && (has_jobs || !mark.needs_jobs())
+            (has_locks || !mark.needs_coordination())
+                && (has_jobs || !mark.needs_jobs())
+                && (has_priorities || !mark.needs_priorities())
         };
 
         let missing: Vec<_> = self.summary.marks.missing().filter(is_relevant).collect();
@@ -102,6 +105,7 @@ impl BatchReport<'_> {
             | Profile::Jobs
             | Profile::Backup
             | Profile::Values
+            | Profile::Priorities
             | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {

@@ -11,7 +11,7 @@ use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
     AppendRead, ApplyDone, Deltas, Greeting, HistoryId, Impairment, Members, PeerMessage,
-    RawStateMachine, SnapshotDone, Survivor, Version, WriteSnapshot,
+    RawStateMachine, SnapshotDone, Survivor, UpgradeHold, Version, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -39,8 +39,8 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A client wants to run a query on the local state, which may be stale.
     StaleQuery(Box<dyn Query<M>>),
     /// A client requests a leadership transfer. Without a target, the leader picks the voter that
-    /// can take over soonest.
-    TransferLeadership(Option<NodeId>, TransferWaiter),
+    /// can take over soonest. With a duration, it also suspends the priorities.
+    TransferLeadership(Option<NodeId>, Option<Duration>, TransferWaiter),
     /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
     /// A peer that is about to force a new cluster requests the state of the log.
@@ -94,7 +94,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// The application requests a snapshot.
     TakeSnapshot,
     /// The application stops or resumes the automatic finalization of upgrades.
-    HoldUpgrade(bool),
+    HoldUpgrade(UpgradeHold),
     /// The application reports that this member cannot serve.
     Impair(Impairment),
     /// The application requests a shutdown.

@@ -29,6 +29,8 @@ pub(super) fn notice(notice: &Notice, peers: &Peers) {
         );
     } else if let Notice::SenderDamaged { sender } = notice {
         tracing::warn!(peer = %peers.name(*sender), "{notice}");
+    } else if let Notice::Preferred { member, .. } = notice {
+        tracing::info!(member = %peers.name(*member), "{notice}");
     } else if notice.is_warning() {
         tracing::warn!("{notice}");
     } else {

@@ -26,7 +26,7 @@ use quorate_log::{DiskSpace, SyncFailure, Synced};
 use quorate_raft::{Event as CoreEvent, Instant, Message, NodeId, ReadTicket, Status};
 use quorate_replica::{
     AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Fatal, Notice, PeerMessage,
-    Pulled, RawStateMachine, Replica,
+    PriorityStatus, Pulled, RawStateMachine, Replica,
 };
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{oneshot, watch};
@@ -49,7 +49,7 @@ use crate::Storage;
 use crate::config::Peer;
 use crate::error::{Error, Halted};
 use crate::metrics::NodeMetrics;
-use crate::status::{PendingDetail, SharedStatus, Space};
+use crate::status::{PendingDetail, Priorities, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
 /// The interval at which the driver reads its processor time, because that needs a system call.
@@ -107,6 +107,8 @@ struct Driver<M: Machine> {
     sync_in_flight: bool,
     /// The disk space as last published.
     space: Space,
+    /// The leader priorities as last published.
+    priorities: PriorityStatus,
     peer_warnings: PeerWarnings,
     /// The heartbeat interval. A timer that is late by more than this indicates a stall.
     heartbeat_interval: Duration,
@@ -262,9 +264,11 @@ impl<M: Machine> Driver<M> {
 
             // Requests that control the member or the cluster.
             Event::Change(change, waiter) => self.on_change(now, &change, waiter),
-            Event::TransferLeadership(to, waiter) => self.on_transfer(now, to, waiter),
+            Event::TransferLeadership(to, suspension, waiter) => {
+                self.on_transfer(now, to, suspension, waiter);
+            }
             Event::TakeSnapshot => self.replica.take_snapshot(),
-            Event::HoldUpgrade(is_held) => self.replica.hold_upgrade(is_held),
+            Event::HoldUpgrade(hold) => self.replica.hold_upgrade(hold),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.on_stop(now),
             Event::Failed(reason) => return Err(reason.into()),
@@ -328,10 +332,19 @@ impl<M: Machine> Driver<M> {
         self.replica.backup(|last, version, state| respond(waiter, (last, version, state)));
     }
 
-    fn on_transfer(&mut self, now: Instant, to: Option<NodeId>, waiter: TransferWaiter) {
+    fn on_transfer(
+        &mut self,
+        now: Instant,
+        to: Option<NodeId>,
+        suspension: Option<Duration>,
+        waiter: TransferWaiter,
+    ) {
         // Callers know only member numbers, but the core's ids include the data directory.
         let target = to.map(|member| voter(self.replica.raft().membership(), member));
-        let begun = self.replica.transfer(now, target);
+        let begun = match suspension {
+            Some(suspension) => self.replica.move_leadership(now, target, suspension),
+            None => self.replica.transfer(now, target),
+        };
         self.transfers.add(begun, waiter);
     }
 
@@ -598,7 +611,20 @@ impl<M: Machine> Driver<M> {
 
         self.publish_space(now);
         self.publish_versions(now);
+        self.publish_priorities();
         self.publish_metrics(status);
+    }
+
+    fn publish_priorities(&mut self) {
+        let current = self.replica.priority_status();
+        if current == self.priorities {
+            return;
+        }
+        self.priorities = current;
+
+        let PriorityStatus { priority, is_used, suspended_until } = current;
+        let suspended_until = Some(self.clock.at(suspended_until));
+        self.shared.status.publish_priorities(Priorities { priority, is_used, suspended_until });
     }
 
     /// Publishes which disks are full.

@@ -37,6 +37,12 @@ impl<M: Machine> Driver<M> {
         self.answers.is_last = true;
         self.shared.outbox.deliver(&mut self.answers);
 
+        if reason == Halted::Requested
+            && let Err(error) = self.replica.save_upgrade_delay(self.clock.now())
+        {
+            tracing::warn!(%error, "cannot save the upgrade's delay; the next start resets it");
+        }
+
         if !matches!(reason, Halted::Failed(_) | Halted::Contested(_)) {
             close_log(self.replica.into_log(), &self.data_dir, &reason);
         }

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_log::{Identity, Options, RealDisk, identity};
 use quorate_raft::{Config, NodeId};
-use quorate_replica::{CheckPolicy, HistoryId, Limits, Members, Notice, Replica, Setup, Survivor};
+use quorate_replica::{
+    CheckPolicy, HistoryId, Limits, Members, Notice, PriorityStatus, Replica, Setup, Survivor,
+};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -261,6 +263,7 @@ impl<M: Machine> Driver<M> {
         driver.reject_removed();
         driver.connect();
         driver.publish_versions(driver.clock.now());
+        driver.publish_priorities();
         Ok(driver)
     }
 
@@ -292,6 +295,7 @@ impl<M: Machine> Driver<M> {
             peers: Vec::new(),
             sync_in_flight: false,
             space: Space::default(),
+            priorities: PriorityStatus::default(),
             peer_warnings: PeerWarnings::default(),
             heartbeat_interval: config.timing.heartbeat_interval,
             stop_at: None,
@@ -478,6 +482,7 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
         snapshots: config.snapshots,
         checks: CheckPolicy::default(),
         upgrades: config.upgrades,
+        leader_priority: config.leader_priority,
         founders,
         bootstrap,
         force_new_cluster: config.force_new_cluster,

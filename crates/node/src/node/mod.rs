@@ -20,7 +20,7 @@ use quorate_log::{Block, ReadError};
 use quorate_raft::{EntryId, Index, Membership, NodeId};
 use quorate_replica::{
     Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, RawStateMachine,
-    Upgrade, Version, WriteSnapshot,
+    Upgrade, UpgradeHold, Version, WriteSnapshot,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -315,6 +315,9 @@ where
     /// (thesis 3.10). Proposals wait during the transfer and are not lost. Returns the new leader
     /// once it is elected.
     ///
+    /// A [priority](NodeBuilder::leader_priority) may soon move the leadership again. To prevent
+    /// that, use [`Self::move_leadership`].
+    ///
     /// # Errors
     /// Fails if this member is not the leader, or if the target is not elected within an election
     /// timeout.
@@ -322,9 +325,52 @@ where
         &self,
         to: Option<u64>,
     ) -> Result<u64, LeadershipTransferError> {
+        self.transfer(to, None).await
+    }
+
+    /// Works like [`Self::transfer_leadership`], and suspends the leader priorities of all members
+    /// for `suspension`. That replaces any earlier suspension, so zero ends one. If `to` is this
+    /// leader, only the suspension changes.
+    ///
+    /// # Errors
+    /// Fails like [`Self::transfer_leadership`]. A rejected transfer suspends nothing.
+    pub async fn move_leadership(
+        &self,
+        to: Option<u64>,
+        suspension: Duration,
+    ) -> Result<u64, LeadershipTransferError> {
+        self.transfer(to, Some(suspension)).await
+    }
+
+    async fn transfer(
+        &self,
+        to: Option<u64>,
+        suspension: Option<Duration>,
+    ) -> Result<u64, LeadershipTransferError> {
         let to = to.map(NodeId::new);
-        let outcome = self.inner.inbox.ask(|waiter| Event::TransferLeadership(to, waiter));
-        outcome.await.unwrap_or(Err(LeadershipTransferError::Stopped))
+        let event = |waiter| Event::TransferLeadership(to, suspension, waiter);
+        self.inner.inbox.ask(event).await.unwrap_or(Err(LeadershipTransferError::Stopped))
+    }
+
+    /// Returns this member's [leader priority](NodeBuilder::leader_priority).
+    #[must_use]
+    pub fn leader_priority(&self) -> u32 {
+        self.inner.status.priorities().priority
+    }
+
+    /// Returns whether this member knows of any leader priority above 0. A leader hears of those of
+    /// all running voters.
+    #[must_use]
+    pub fn has_leader_priorities(&self) -> bool {
+        self.inner.status.priorities().is_used
+    }
+
+    /// Returns the remaining time for which [`Self::move_leadership`] has suspended the priorities.
+    #[must_use]
+    pub fn priorities_suspended_for(&self) -> Option<Duration> {
+        let until = self.inner.status.priorities().suspended_until?;
+        let remaining = until.saturating_duration_since(tokio::time::Instant::now());
+        (!remaining.is_zero()).then_some(remaining)
     }
 
     /// Returns whether this member closed its listeners, as [`NodeConfig::listens_without_peers`]
@@ -494,8 +540,8 @@ where
 
     /// Sets whether this member, while it leads, waits for [`Self::finalize_upgrade`] even after
     /// the delay. Hold an upgrade while the next cluster version would harm the application.
-    pub fn hold_upgrade(&self, is_held: bool) {
-        self.inner.inbox.push(Event::HoldUpgrade(is_held));
+    pub fn hold_upgrade(&self, hold: UpgradeHold) {
+        self.inner.inbox.push(Event::HoldUpgrade(hold));
     }
 
     /// Returns the state of an upgrade, without waiting for the driver thread.
@@ -618,6 +664,13 @@ where
     #[must_use]
     pub fn accept_calls(&self) -> mpsc::Receiver<PeerCall> {
         calls::accept(&self.inner.peers)
+    }
+
+    /// Returns the time from the previous leader's last heartbeat until this member knew the leader
+    /// of `term`. Only the latest outage is known, and the first election after a start is none.
+    #[must_use]
+    pub fn outage_before(&self, term: u64) -> Option<Duration> {
+        self.inner.status.outage_before(term)
     }
 
     /// Returns the unreachable initial members that must start before the cluster can be founded.

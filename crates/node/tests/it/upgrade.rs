@@ -108,7 +108,13 @@ async fn the_leader_finalizes_after_the_delay() {
     assert_eq!(count(&node).await, 1);
     node.stop().await;
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
-    sleep(delay * 9 / 10).await;
+    sleep(delay * 5 / 10).await;
+
+    // A clean restart keeps the running time, and the downtime does not count.
+    node.stop().await;
+    sleep(delay).await;
+    let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
+    sleep(delay * 4 / 10).await;
     assert_eq!(count(&node).await, 2);
     sleep(delay * 2 / 10).await;
     assert_eq!((count(&node).await, node.upgrade()), (12, Upgrade::None));

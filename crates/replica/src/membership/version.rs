@@ -12,8 +12,8 @@
 //!   and leaves its data usable for a later release.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
 use quorate_log::Disk;
 use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, NodeId};
@@ -21,6 +21,7 @@ use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, NodeId
 use crate::membership::history::ChangeRejected;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
+use crate::startup::upgrade_delay::Run;
 use crate::state_machine::RawStateMachine;
 
 /// A release of quorate that has changed what members write, send or apply.
@@ -126,17 +127,32 @@ pub struct UnsupportedVersion {
 /// A member's settings for upgrades.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpgradePolicy {
-    /// The time after this member's start before which the leader does not raise the version by
-    /// itself. With `None`, only [`Replica::finalize_upgrade`] raises it. The default is 24 hours.
+    /// The time for which this member must run before the leader raises the version by itself. With
+    /// `None`, only [`Replica::finalize_upgrade`] raises it. The default is 24 hours. A restart
+    /// resets the time, unless [`Replica::save_upgrade_delay`] precedes it.
     pub delay: Option<Duration>,
+    /// The hold until the first call of [`Replica::hold_upgrade`].
+    pub hold: UpgradeHold,
     /// The newest release that this member supports. Only tests change it.
     pub release: Release,
 }
 
 impl Default for UpgradePolicy {
     fn default() -> Self {
-        Self { delay: Some(Duration::from_hours(24)), release: Release::CURRENT }
+        let delay = Some(Duration::from_hours(24));
+        Self { delay, hold: UpgradeHold::Released, release: Release::CURRENT }
     }
+}
+
+/// The application's verdict on whether its member may finalize an upgrade by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpgradeHold {
+    /// The leader finalizes once all delays have ended.
+    Released,
+    /// The application has not finished its checks. The leader waits, but still reports the delay.
+    Undecided,
+    /// The leader waits for the operator.
+    Held,
 }
 
 /// The versions that a member announces to each peer that connects to it.
@@ -196,27 +212,35 @@ impl Support {
 #[derive(Debug)]
 pub(crate) struct Versions {
     own: Support,
+    run: Run,
+    started_at: Instant,
+    /// The time for which this program has run before its last clean stop.
+    earlier_time: Duration,
     /// The last greeting of each peer. A program changes only with a new connection.
     peers: BTreeMap<NodeId, Support>,
     /// The highest cluster version that a peer has announced.
     announced: Version,
-    /// True while this member, as a leader, leaves the finalization to the operator.
-    is_held: bool,
+    hold: UpgradeHold,
     retry: Retry,
 }
 
 impl Versions {
     pub(crate) fn new(
-        supported: Version,
-        delay: Option<Duration>,
+        run: Run,
+        earlier_time: Duration,
+        policy: UpgradePolicy,
         election_timeout: Duration,
         now: Instant,
     ) -> Self {
+        let remaining = policy.delay.map(|delay| delay.saturating_sub(earlier_time));
         Self {
-            own: Support::new(supported, delay, now),
+            own: Support::new(run.supported, remaining, now),
+            run,
+            started_at: now,
+            earlier_time,
             peers: BTreeMap::new(),
             announced: Version::FIRST,
-            is_held: false,
+            hold: policy.hold,
             retry: Retry::new(election_timeout),
         }
     }
@@ -305,13 +329,27 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let last = known().max_by_key(|support| support.ready_at);
         let delay = last.and_then(|support| support.delay(now));
-        Upgrade::Ready { target, delay: delay.filter(|_| !self.versions.is_held) }
+        Upgrade::Ready { target, delay: delay.filter(|_| self.versions.hold != UpgradeHold::Held) }
     }
 
-    /// Sets whether this member, while it leads, waits for [`Self::finalize_upgrade`] even after
-    /// all delays have ended.
-    pub fn hold_upgrade(&mut self, is_held: bool) {
-        self.versions.is_held = is_held;
+    /// Sets whether this member, while it leads, waits even after all delays have ended.
+    pub fn hold_upgrade(&mut self, hold: UpgradeHold) {
+        self.versions.hold = hold;
+    }
+
+    /// Lets the next start continue this member's [`UpgradePolicy::delay`]. Call this at a clean
+    /// stop, before the log is closed. It blocks on the disk, but only during an upgrade.
+    ///
+    /// # Errors
+    /// Fails if the disk fails. The next start then begins the delay again.
+    pub fn save_upgrade_delay(&self, now: Instant) -> io::Result<()> {
+        let Versions { run, started_at, earlier_time, .. } = self.versions;
+        if self.raft.is_blank() || self.members().version.covers(run.supported) {
+            return Ok(());
+        }
+
+        let running_time = earlier_time.saturating_add(now.since(started_at));
+        run.save_running_time(&self.snapshots.disk, running_time)
     }
 
     /// Raises the cluster version to the highest one that all members support, without a delay.
@@ -354,7 +392,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
 
         self.versions.retry.start(now);
-        if let Upgrade::Ready { delay: Some(Duration::ZERO), .. } = self.upgrade(now) {
+        if self.versions.hold == UpgradeHold::Released
+            && let Upgrade::Ready { delay: Some(Duration::ZERO), .. } = self.upgrade(now)
+        {
             // A rejected change is retried later.
             self.finalize_upgrade(now).ok();
         }

@@ -207,6 +207,11 @@ impl Monitor {
         self.deadline
     }
 
+    /// Returns the lag that this member reports.
+    pub(crate) fn lag(&self) -> Duration {
+        self.lag
+    }
+
     /// Returns whether this member has no fault of its own.
     fn is_healthy(&self) -> bool {
         let impairment = self.current.impairment();
@@ -456,6 +461,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             .is_some_and(|&(lag, at)| now.since(at) < timeout && timeout * IMPAIRED_TIMEOUTS <= lag)
     }
 
+    /// Asks all peers for their lag.
+    pub(crate) fn probe_peers(&mut self) {
+        let probe = Body::Lag { lag: self.monitor.lag, wants_reply: true };
+        for peer in self.raft.peers().collect::<Vec<_>>() {
+            self.send(peer, probe.clone());
+        }
+    }
+
+    /// Returns whether a peer has recently reported that it can serve.
+    pub(crate) fn has_answered_probe(&self, now: Instant, peer: NodeId) -> bool {
+        let report = self.monitor.peers.get(&peer);
+        report.is_some_and(|(_, at)| now.since(*at) < self.election_timeout)
+            && !self.is_impaired(now, peer)
+    }
+
     /// Returns whether a peer can serve, and its lag is much lower than `own`.
     fn is_faster(&self, now: Instant, peer: NodeId, own: Duration) -> bool {
         // A single report must not cover the whole time for which the peer has to be faster.
@@ -501,13 +521,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     /// Returns the most advanced voter that has responded recently and satisfies `is_eligible`.
+    /// Among the voters that have caught up, the leader priority decides.
     fn successor(&self, now: Instant, is_eligible: impl Fn(&PeerView) -> bool) -> Option<NodeId> {
         let is_candidate = |peer: &PeerView| {
             self.raft.membership().incoming.contains(&peer.id)
                 && now.since(peer.heard_at) < self.election_timeout
         };
         let peers = self.raft.peer_views().into_iter().filter(is_candidate).filter(is_eligible);
-        peers.max_by_key(|peer| (peer.match_index, peer.heard_at)).map(|peer| peer.id)
+        let rank =
+            |peer: &PeerView| (self.successor_priority(now, peer), peer.match_index, peer.heard_at);
+        peers.max_by_key(rank).map(|peer| peer.id)
     }
 
     /// Returns the target of a requested transfer. `None` leaves the choice to the core.

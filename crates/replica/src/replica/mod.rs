@@ -4,6 +4,7 @@ mod apply;
 pub(crate) mod apply_job;
 pub(crate) mod availability;
 pub(crate) mod limits;
+pub(crate) mod priority;
 pub(crate) mod pull;
 pub(crate) mod reads;
 mod ready;
@@ -36,6 +37,7 @@ use crate::proposals::progress::Positions;
 use crate::proposals::slow_disk::SlowDiskDetector;
 use crate::replica::availability::Monitor;
 use crate::replica::limits::Limits;
+use crate::replica::priority::Priorities;
 use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
@@ -49,8 +51,8 @@ use crate::state_machine::RawStateMachine;
 /// Call [`Self::poll`] after every `&mut self` method except [`Self::pull`].
 ///
 /// The methods are grouped by topic:
-/// - `replica/`: inputs, the main loop (`ready.rs`), applying entries, appends for peers, and the
-///   ability to serve clients (`availability.rs`).
+/// - `replica/`: inputs, the main loop (`ready.rs`), applying entries, appends for peers, the
+///   ability to serve clients (`availability.rs`), and leader priorities (`priority.rs`).
 /// - `startup/`: opening and recovery.
 /// - `proposals/`: forwarding, admission control, progress and slow disk detection.
 /// - `membership/`: membership changes, lost data directories and the cluster version.
@@ -134,6 +136,7 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     pub(crate) admission: Admission,
     pub(crate) slow_disk: SlowDiskDetector,
     pub(crate) monitor: Monitor,
+    pub(crate) priorities: Priorities,
     /// True if the next poll should try to allocate disk space.
     pub(crate) wants_space: bool,
     pub(crate) election_timeout: Duration,
@@ -158,6 +161,7 @@ pub(crate) struct Parts<D: Disk, M> {
     pub(crate) applied_proposals: AppliedProposals,
     pub(crate) checks: Checks,
     pub(crate) versions: Versions,
+    pub(crate) leader_priority: u32,
     pub(crate) incarnation: u64,
     pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
@@ -208,6 +212,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             admission: Admission::new(parts.election_timeout),
             slow_disk: SlowDiskDetector::new(parts.election_timeout),
             monitor: Monitor::new(parts.election_timeout, recovered),
+            priorities: Priorities::new(parts.leader_priority, parts.election_timeout),
             wants_space: false,
             election_timeout: parts.election_timeout,
             proposals_max: parts.proposals_max,
@@ -293,6 +298,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
             Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
             Body::Lag { lag, wants_reply } => self.on_lag(now, from, lag, wants_reply),
+            Body::Priority(report) => self.on_priority(now, from, term, report),
             Body::SnapshotRequest { last_included, delta, offset, accepts_damage } => {
                 let request = PartRequest { last_included, delta, offset, accepts_damage };
                 self.on_snapshot_request(now, from, request);

@@ -67,6 +67,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         self.release_reads();
         self.poll_availability(now);
+        self.poll_priorities(now);
         self.dispatch_snapshot_jobs();
 
         let mut effects = std::mem::take(&mut self.effects);

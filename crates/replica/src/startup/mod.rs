@@ -18,6 +18,7 @@ pub(crate) mod marker;
 mod replace_log;
 pub(crate) mod salvage;
 pub(crate) mod survivor;
+pub(crate) mod upgrade_delay;
 
 use bytes::Bytes;
 use quorate_log::{
@@ -41,6 +42,7 @@ use crate::snapshot::{SnapshotPolicy, Snapshots};
 use crate::startup::contested::{CONTESTED, Contest};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
+use crate::startup::upgrade_delay::Run;
 use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
 
 /// The contents of a data directory.
@@ -156,6 +158,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             force,
         )?);
 
+        let directory = setup.identity.directory;
+        let run = Run { directory, incarnation: recovered.incarnation, supported };
+        let earlier_time = run.take_running_time(&disk);
+
         let is_contested = marker::exists(&disk, CONTESTED)?;
         let cluster = cluster_ids.persist(&disk, &history)?;
         let restored = Restored {
@@ -200,7 +206,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             membership_history: MembershipHistory::new(history),
             applied_proposals,
             checks,
-            versions: Versions::new(supported, setup.upgrades.delay, election_timeout, now),
+            versions: Versions::new(run, earlier_time, setup.upgrades, election_timeout, now),
+            leader_priority: setup.leader_priority,
             incarnation: setup.incarnation,
             election_timeout,
             proposals_max: setup.proposals_max,

@@ -52,6 +52,7 @@ fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
         snapshots: SnapshotPolicy::default(),
         checks: CheckPolicy::default(),
         upgrades: quorate_replica::UpgradePolicy::default(),
+        leader_priority: 0,
         founders: Members::default(),
         bootstrap: Membership::of_voters(voters.into_iter().map(NodeId::new)).into(),
         force_new_cluster: false,

@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, VoteResult};
-use quorate_replica::{Append, Body, PeerMessage, Proposals, RejectReason, SnapshotChunk};
+use quorate_replica::{
+    Append, Body, PeerMessage, PriorityReport, Proposals, RejectReason, SnapshotChunk, Suspension,
+};
 use quorate_wire::Route;
 
 /// SplitMix64, as in the core.
@@ -60,6 +62,13 @@ impl Random {
         if self.flag() { VoteResult::Granted } else { VoteResult::Refused }
     }
 
+    fn priority(&mut self) -> PriorityReport {
+        let remaining = Duration::from_nanos(self.number());
+        let suspension = Suspension { term: self.term(), number: self.number(), remaining };
+        let healthy_for = Duration::from_nanos(self.number());
+        PriorityReport { priority: self.byte().into(), healthy_for, suspension }
+    }
+
     /// Returns a block of up to four entries, each with up to `body_bytes_max` bytes.
     fn block(&mut self, first: Index, body_bytes_max: usize) -> Block {
         let mut builder = BlockBuilder::new();
@@ -90,7 +99,7 @@ impl Random {
 }
 
 /// The number of message kinds.
-pub(crate) const KINDS: usize = 25;
+pub(crate) const KINDS: usize = 26;
 
 /// Returns the kind of a message, numbered from 0. A new kind also needs a case in [`sample`].
 pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
@@ -123,6 +132,7 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
         Body::Lag { .. } => Some(21),
         Body::Received { .. } => Some(23),
         Body::SnapshotRequest { accepts_damage: true, .. } => Some(24),
+        Body::Priority(_) => Some(25),
     }
 }
 
@@ -200,6 +210,7 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
             })
         }
         19 => Body::Digest { index: random.index(), digest: random.number() },
+        25 => Body::Priority(random.priority()),
         _ => panic!("there is no kind {kind}"),
     };
     let from = NodeId::new(random.number());

@@ -434,6 +434,7 @@ impl Narrator<'_> {
             Body::Proposals(_)
             | Body::ProposalsRejected { .. }
             | Body::Lag { .. }
+            | Body::Priority(_)
             | Body::Received { .. }
             | Body::Digest { .. } => {}
         }

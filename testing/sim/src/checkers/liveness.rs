@@ -130,9 +130,11 @@ impl<W: Workload> World<W> {
         self.queue.push(self.now, Event::CheckHealing);
     }
 
-    /// Returns whether the disks stay slow after the healing. Client leases would not survive that.
+    /// Returns whether the disks stay slow after the healing. Client leases would not survive that,
+    /// and no member would be healthy enough for its priority to count.
     pub(crate) fn has_slow_disks(&self) -> bool {
-        self.schedule.settings.slow_writes > 0 && self.coordination.is_none()
+        let settings = &self.schedule.settings;
+        settings.slow_writes > 0 && self.coordination.is_none() && settings.priorities.is_empty()
     }
 
     /// Checks that a leader resigns because of its disk only after a long and unusual delay.

@@ -86,6 +86,8 @@ named! {
         Memory = "memory",
         /// a healthy cluster keeps its leader, answers quickly and sends nothing twice
         SteadyState = "steady state",
+        /// the leadership moves only to higher priorities, and reaches the highest one
+        Priority = "priority",
         /// the assertions in the code under test and the invariants of the core hold
         Assertion = "assertion",
     }

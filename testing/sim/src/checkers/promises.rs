@@ -161,7 +161,10 @@ impl Promises {
                 keeps!(message, raft.leader() == Some(to), "its leader is {:?}", raft.leader());
                 keeps!(message, *index <= raft.last().index, "its log ends at {}", raft.last());
             }
-            Body::ProposalsRejected { .. } | Body::Lag { .. } | Body::SnapshotRequest { .. } => {}
+            Body::ProposalsRejected { .. }
+            | Body::Lag { .. }
+            | Body::Priority(_)
+            | Body::SnapshotRequest { .. } => {}
         }
     }
 
@@ -279,6 +282,7 @@ pub(crate) fn needs_term(message: &PeerMessage) -> bool {
         | Body::Proposals(_)
         | Body::ProposalsRejected { .. }
         | Body::Lag { .. }
+        | Body::Priority(_)
         | Body::SnapshotRequest { .. }
         | Body::SnapshotChunk(_)
         | Body::Digest { .. } => false,

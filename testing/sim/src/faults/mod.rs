@@ -7,13 +7,15 @@ mod old_copy;
 pub(crate) mod triggered;
 mod upgrade;
 
+use std::time::Duration;
+
 use quorate_log::{Fault as DiskFault, MemDisk, OperationKind};
 use quorate_raft::{EntryId, Index, Message, NodeId, Term};
 use quorate_replica::{Append, Body, PeerMessage};
 
 use crate::checkers::ensure;
 use crate::runner::Mark;
-use crate::schedule::{Action, Fault, Random, mix};
+use crate::schedule::{Action, Fault, Random, SUSPENSION_TIMEOUTS_MAX, mix};
 use crate::workload::Workload;
 use crate::world::{Crash, Event, Health, NORMAL_RATE, Time, World, slot_of};
 
@@ -326,15 +328,34 @@ impl<W: Workload> World<W> {
         let Some(leader) = self.leader() else { return };
         let now = self.local(leader);
         let to = to.checked_sub(1).map(|to| self.members[to].id);
+        let suspension = self.draw_suspension();
         let Some(replica) = &mut self.members[leader].replica else { return };
 
         // This fails if no peer is reachable or another transfer is in progress.
-        let to = replica.transfer(now, to);
+        let to = match suspension {
+            Some(suspension) => replica.move_leadership(now, to, suspension),
+            None => replica.transfer(now, to),
+        };
+        if to.is_ok() && suspension.is_some() {
+            self.marks.hit(Mark::PrioritiesSuspended);
+        }
         if let Ok(to) = to {
             self.network.clog(leader, slot_of(to.value()), held_until);
         }
 
         self.process_effects(leader);
+    }
+
+    /// Returns the time for which a transfer suspends the priorities. Half of them do.
+    fn draw_suspension(&self) -> Option<Duration> {
+        let settings = &self.schedule.settings;
+        let mut random = Random::new(self.schedule.seed ^ self.now, 82);
+        if settings.priorities.is_empty() || random.below(2) == 0 {
+            return None;
+        }
+
+        let longest = SUSPENSION_TIMEOUTS_MAX * settings.election_timeout;
+        Some(Duration::from_micros(random.below(longest)))
     }
 
     fn pause(&mut self, member: usize, lasting: Time) {

@@ -58,6 +58,8 @@ pub(crate) struct Greeted {
 pub(crate) struct Greetings {
     /// Its own greeting at its start.
     pub(crate) own: Option<Greeted>,
+    /// Its own greeting at its stop, if that was clean.
+    pub(crate) at_clean_stop: Option<Greeting>,
     /// The last greeting of each peer, by slot.
     pub(crate) peers: BTreeMap<usize, Greeted>,
     /// The arrival of each peer's last message, by slot.
@@ -102,7 +104,8 @@ impl<W: Workload> World<W> {
     pub(crate) fn upgrade_policy(&self, program: usize) -> UpgradePolicy {
         let delay = self.schedule.settings.upgrade_delay;
         let release = self.upgrades.supported(program).release;
-        UpgradePolicy { delay: (delay > 0).then(|| Duration::from_micros(delay)), release }
+        let delay = (delay > 0).then(|| Duration::from_micros(delay));
+        UpgradePolicy { delay, release, ..UpgradePolicy::default() }
     }
 
     /// Wraps the workload's state machine for a member that runs `program`.
@@ -148,8 +151,12 @@ impl<W: Workload> World<W> {
     /// Forgets the greetings of a member's previous process.
     pub(crate) fn reset_greetings(&mut self, member: usize) {
         let at = self.local(member);
+        let greeting = self.members[member].replica.as_ref().map(|replica| replica.greeting(at));
+        if let Some(greeting) = greeting {
+            self.check_initial_delay(member, greeting);
+        }
+
         let here = &mut self.members[member];
-        let greeting = here.replica.as_ref().map(|replica| replica.greeting(at));
         let from = here.id;
         let incarnation = here.incarnation;
 

@@ -30,6 +30,10 @@ macro_rules! marks {
 }
 
 marks! {
+    // Leader priorities. These marks must be the first ones.
+    TransferForPriority = "a leader transferred its leadership to a higher priority",
+    PrioritiesSuspended = "an operator's transfer suspended the priorities",
+    PreferredInCalm = "the leadership of a healed cluster moved to its preferred member",
     // Histories.
     OtherHistory = "a member of another history was refused",
     RestoredFounded = "a restored member helped to found a history",
@@ -241,6 +245,7 @@ marks! {
     // Upgrades.
     FoundedMixed = "founders with different programs founded a cluster",
     RolledBack = "a member was rolled back to an older program",
+    UpgradeDelayKept = "a member continued the delay of an upgrade after a clean restart",
     FinalizedByDelay = "a leader raised the cluster version after the delay",
     FinalizedByOperator = "an operator raised the cluster version",
     FinalizedTooEarly = "a finalization was rejected because a member was not upgraded",
@@ -327,6 +332,12 @@ impl Mark {
     #[must_use]
     pub fn needs_coordination(self) -> bool {
         Self::WatchEvents <= self && !self.needs_jobs()
+    }
+
+    /// Returns whether only the profile `priorities` can reach the mark.
+    #[must_use]
+    pub fn needs_priorities(self) -> bool {
+        self <= Self::PreferredInCalm
     }
 
     /// Returns whether only the profile `jobs` can reach the mark.

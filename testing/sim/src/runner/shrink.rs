@@ -306,6 +306,7 @@ const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.one_read = false,
     |schedule| schedule.settings.slow_jobs = 0,
     |schedule| schedule.settings.slow_writes = 0,
+    |schedule| schedule.settings.priorities.clear(),
     |schedule| schedule.settings.lease = 0,
     |schedule| schedule.settings.cut_is_noticed = false,
     |schedule| schedule.settings.quiet = 0,

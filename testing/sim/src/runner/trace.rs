@@ -205,6 +205,7 @@ impl fmt::Display for MessageSummary<'_> {
             Body::Lag { lag, wants_reply } => {
                 write!(f, "Lag {{ {lag:?}, wants a reply: {wants_reply} }}")
             }
+            Body::Priority(report) => write!(f, "t{} {report:?}", message.term),
             Body::SnapshotRequest { last_included, delta, offset, .. } => {
                 write!(f, "SnapshotRequest {{ of {last_included}, from {offset} of file {delta} }}")
             }

@@ -9,6 +9,7 @@
 
 use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
 use crate::faults::ChangeKind;
+use crate::schedule::priorities::draw_priorities;
 use crate::schedule::upgrades::draw_upgrades;
 use crate::schedule::values::draw_values;
 use crate::schedule::{
@@ -110,6 +111,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
 
     let Generator { mut settings, mut faults, .. } = generator;
     faults.extend(draw_values(profile, &mut settings, &mut Random::new(seed, 72)));
+    draw_priorities(profile, &mut settings, &mut Random::new(seed, 81));
     faults.sort_by_key(|fault| fault.at);
     Schedule {
         version: VERSION,
@@ -189,6 +191,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         histories: matches!(profile, Profile::Standard | Profile::Mixed),
         backups: matches!(profile, Profile::Standard | Profile::Backup),
         upgrade_delay: 0,
+        priorities: Vec::new(),
         limits: Limits::STANDARD,
     }
 }

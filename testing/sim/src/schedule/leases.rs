@@ -99,7 +99,13 @@ pub(crate) fn draw_lease(
     let is_leased = random.below(4) == 0;
     let is_noticed = random.below(2) == 0;
     let keeps_bound = match profile {
-        Profile::Standard | Profile::Mixed | Profile::Coordination | Profile::Jobs if is_leased => {
+        Profile::Standard
+        | Profile::Mixed
+        | Profile::Coordination
+        | Profile::Jobs
+        | Profile::Priorities
+            if is_leased =>
+        {
             true
         }
         Profile::Leases => true,
@@ -112,6 +118,7 @@ pub(crate) fn draw_lease(
         | Profile::Jobs
         | Profile::Backup
         | Profile::Values
+        | Profile::Priorities
         | Profile::Only(_) => {
             return Clocks::Any;
         }

@@ -7,6 +7,7 @@
 pub(crate) mod fault;
 mod generate;
 pub(crate) mod leases;
+mod priorities;
 pub(crate) mod profile;
 pub(crate) mod random;
 mod script;
@@ -19,6 +20,7 @@ use crate::world::{NORMAL_RATE, SECOND, Time, id, setup};
 
 pub(crate) use fault::{Action, Fault, Kind};
 pub(crate) use leases::{Clocks, draw_lease};
+pub(crate) use priorities::SUSPENSION_TIMEOUTS_MAX;
 pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
@@ -164,10 +166,13 @@ pub struct Settings {
     /// If true, a small simulation of a continuous backup runs first.
     #[serde(default)]
     pub backups: bool,
-    /// The time after a member's start before which no leader raises the cluster version by itself.
+    /// The time for which each member must run before a leader raises the cluster version.
     /// With 0, only the operator raises it.
     #[serde(default)]
     pub upgrade_delay: Time,
+    /// The leader priority of each member. A missing one is 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub priorities: Vec<u32>,
     /// The size of the largest value that stays in memory. If it is set, the members also have tiny
     /// value files, and caches that differ. Otherwise they have the limits of a real cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]

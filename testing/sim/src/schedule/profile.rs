@@ -33,6 +33,8 @@ pub enum Profile {
     Backup,
     /// Like `Standard`, but nearly all values lie in tiny files, which are often damaged.
     Values,
+    /// Like `Standard`, but three to five members have leader priorities.
+    Priorities,
     /// One kind of fault at its maximum frequency.
     Only(Kind),
 }
@@ -55,7 +57,8 @@ impl Profile {
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
         let general = ["standard", "mixed", "calm", "storm"];
-        let focused = ["leases", "lease-drift", "coordination", "jobs", "backup", "values"];
+        let focused =
+            ["leases", "lease-drift", "coordination", "jobs", "backup", "values", "priorities"];
         general.into_iter().chain(focused).chain(kinds).collect()
     }
 
@@ -73,6 +76,7 @@ impl Profile {
             Self::Jobs => "jobs".to_owned(),
             Self::Backup => "backup".to_owned(),
             Self::Values => "values".to_owned(),
+            Self::Priorities => "priorities".to_owned(),
             Self::Only(kind) => kind.name().to_owned(),
         }
     }
@@ -107,7 +111,10 @@ impl Profile {
             Self::Coordination if matches!(kind, Kind::CutLeader | Kind::Transfer) => {
                 random.between(20, 100)
             }
-            Self::Coordination | Self::Values => Self::Standard.intensity(kind, random),
+            Self::Priorities if kind == Kind::Transfer => random.between(20, 100),
+            Self::Coordination | Self::Values | Self::Priorities => {
+                Self::Standard.intensity(kind, random)
+            }
             Self::Jobs => Self::Coordination.intensity(kind, random),
             Self::Calm | Self::Backup => 0,
             Self::Storm => 100,
@@ -143,6 +150,7 @@ impl Profile {
             | Self::Values
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
+            Self::Priorities => 3 + random.index(3),
             Self::Backup => 3,
         }
     }
@@ -159,6 +167,7 @@ impl Profile {
             | Self::Coordination
             | Self::Jobs
             | Self::Values
+            | Self::Priorities
             | Self::Only(_) => 60 * SECOND,
             Self::Backup => SECOND,
         }
@@ -180,6 +189,7 @@ impl FromStr for Profile {
             "coordination" => Ok(Self::Coordination),
             "jobs" => Ok(Self::Jobs),
             "values" => Ok(Self::Values),
+            "priorities" => Ok(Self::Priorities),
             _ => match name.parse() {
                 Ok(kind) => Ok(Self::Only(kind)),
                 Err(()) => Err(UnknownProfile(name.to_owned())),

@@ -15,7 +15,7 @@ use crate::checkers::{Durable, SnapshotRecord};
 use crate::clients::Abandoned;
 use crate::faults::{Greetings, founders};
 use crate::schedule::{Settings, mix};
-use crate::world::{Clock, Machine, Tested, Time};
+use crate::world::{Clock, Machine, Tested, Time, slot_of};
 
 /// An upper bound on the ids of data directories.
 const DIRECTORY_MAX: u64 = 1 << 20;
@@ -363,6 +363,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
         },
         checks: CHECKS,
         upgrades: quorate_replica::UpgradePolicy::default(),
+        leader_priority: settings.priority_of(slot_of(id.value())),
         founders: founders(settings.members),
         bootstrap: Members::default(),
         force_new_cluster: false,

@@ -399,6 +399,10 @@ impl<W: Workload> World<W> {
             replica = self.members[member].replica.take().expect("the replica was just stored");
         }
 
+        // After a failure, the next start resets the delay.
+        replica.save_upgrade_delay(local).ok();
+        self.members[member].greetings.at_clean_stop = Some(replica.greeting(local));
+
         // Ignore a failure to close the log. The next start must be able to open it anyway.
         if replica.into_log().close().is_ok() {
             self.marks.hit(Mark::RestartedCleanly);

@@ -286,6 +286,10 @@ impl<W: Workload> World<W> {
                 self.check_slow_disk(member, *own, *others);
                 Mark::TransferForSpeed
             }
+            Notice::Preferred { member: target, .. } => {
+                self.check_preferred(member, *target);
+                Mark::TransferForPriority
+            }
             Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
             Notice::Replaced { .. }
             | Notice::Rejoining { .. }

@@ -236,6 +236,7 @@ impl<W: Workload> World<W> {
             | Body::Append(_)
             | Body::ProposalsRejected { reason: RejectReason::Overloaded }
             | Body::Lag { .. }
+            | Body::Priority(_)
             | Body::SnapshotRequest { .. }
             | Body::SnapshotChunk(_)
             | Body::Digest { .. } => {}

@@ -7,6 +7,7 @@ mod history;
 mod leases;
 mod membership;
 mod own_machine;
+mod priorities;
 mod sessions;
 mod shrink;
 mod upgrades;

@@ -21,6 +21,7 @@ fn members_are_upgraded_and_rolled_back() {
         &[
             Mark::FoundedMixed,
             Mark::RolledBack,
+            Mark::UpgradeDelayKept,
             Mark::FinalizedByDelay,
             Mark::FinalizedByOperator,
             Mark::FinalizedTooEarly,

@@ -241,6 +241,7 @@ const fn needs_member(body: &Body) -> bool {
         | Body::ProposalsRejected { .. }
         | Body::Received { .. }
         | Body::Lag { .. }
+        | Body::Priority(_)
         | Body::SnapshotRequest { .. }
         | Body::SnapshotChunk(_)
         | Body::Digest { .. } => true,

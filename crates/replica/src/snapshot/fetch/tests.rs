@@ -70,6 +70,7 @@ fn setup(bootstrap: Members) -> Setup {
         snapshots: SnapshotPolicy::default(),
         checks: CheckPolicy::default(),
         upgrades: crate::UpgradePolicy::default(),
+        leader_priority: 0,
         founders: Members::default(),
         bootstrap,
         force_new_cluster: false,

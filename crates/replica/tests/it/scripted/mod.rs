@@ -11,6 +11,7 @@ mod consistency;
 mod forwarding;
 mod journal;
 mod members;
+mod priority;
 mod replication;
 mod slow_disk;
 mod transfer;

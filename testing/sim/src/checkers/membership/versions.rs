@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, NodeId};
-use quorate_replica::{Members, UnsupportedVersion, Version};
+use quorate_replica::{Greeting, Members, UnsupportedVersion, Version};
 
 use super::{Key, MembershipChecker};
 use crate::checkers::ensure;
@@ -111,6 +111,28 @@ impl<W: Workload> World<W> {
         } else {
             Mark::FinalizedByDelay
         });
+    }
+
+    /// Checks that a member starts with its whole delay, or else with the remainder at which the
+    /// same program has stopped cleanly.
+    pub(crate) fn check_initial_delay(&mut self, member: usize, greeting: Greeting) {
+        let here = &self.members[member];
+        if greeting.delay == self.upgrade_policy(here.program).delay {
+            return;
+        }
+
+        let stopped = here.greetings.at_clean_stop;
+        let is_continued = stopped.is_some_and(|stopped| {
+            stopped.supported == greeting.supported
+                && (stopped.delay == greeting.delay || here.clock.was_rewound())
+        });
+        ensure!(
+            is_continued,
+            Version,
+            "member {} starts with {greeting:?}, but its last clean stop had {stopped:?}",
+            member + 1
+        );
+        self.marks.hit(Mark::UpgradeDelayKept);
     }
 
     /// Checks that a state machine has the version that is committed at its applied index.

@@ -3,9 +3,11 @@
 //! Once the healed members have converged, their links and disks have constant latencies, and all
 //! other members are cut off. The leader must then stay through these [`Stage`]s. `traffic.rs`
 //! limits the messages of each stage, and `resources.rs` the memory and the files. Finally,
-//! `failover.rs` replaces the leader.
+//! `failover.rs` replaces the leader. If members have priorities, `prefer.rs` first awaits the
+//! preferred leader.
 
 mod failover;
+mod prefer;
 mod resources;
 mod traffic;
 
@@ -59,6 +61,10 @@ pub(crate) struct Steady {
 enum Stage {
     /// The effects of earlier faults expire. No limits apply yet.
     Settle,
+    /// The leadership moves to a voter with the highest priority.
+    Prefer,
+    /// That voter keeps the leadership.
+    Stay,
     /// The clients send requests. One follower may be down or cut off.
     Load,
     /// That follower catches up.
@@ -128,9 +134,15 @@ impl<W: Workload> World<W> {
                 self.enter(Stage::Probe { number, operation: None }, 0);
             }
             Stage::Failover => self.check_failover(),
+            Stage::Prefer => self.check_prefer(),
             // The remaining stages end only once the cluster is quiet.
             _ if !self.is_quiet() => self.check_again(self.schedule.settings.heartbeat / 4 + 1),
+            Stage::Settle if self.are_priorities_in_effect() => self.begin_prefer(),
             Stage::Settle => self.begin_load(),
+            Stage::Stay => {
+                self.check_traffic();
+                self.begin_load();
+            }
             Stage::Drain => {
                 self.check_traffic();
                 self.steady().absent = None;
@@ -388,7 +400,8 @@ impl<W: Workload> World<W> {
 impl Steady {
     /// Returns whether the limits apply to `member` now.
     fn includes(&self, member: usize) -> bool {
-        !matches!(self.stage, Stage::Settle | Stage::Failover) && self.members.contains(&member)
+        !matches!(self.stage, Stage::Settle | Stage::Prefer | Stage::Failover)
+            && self.members.contains(&member)
     }
 
     /// Records that a member may serve the reads up to `ticket`.

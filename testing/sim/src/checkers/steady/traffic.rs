@@ -122,7 +122,7 @@ impl<W: Workload> World<W> {
             }
             Body::Raft(body) => matches!(body, Message::AppendRejected { .. }) && !may_probe,
             Body::Lag { .. } | Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
-            Body::Digest { .. } | Body::Received { .. } => false,
+            Body::Digest { .. } | Body::Received { .. } | Body::Priority(_) => false,
         };
 
         link.messages += 1;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_log::{EntryKind, MemDisk};
+use quorate_log::{EntryKind, Log, MemDisk};
 use quorate_raft::{Instant, Membership, Message, Term, VoteResult};
 use quorate_replica::{
     Body, ChangeRejected, Fatal, Greeting, Members, Notice, OpenError, Release, Replica, Setup,
-    UnsupportedVersion, Upgrade, UpgradePolicy, Version,
+    UnsupportedVersion, Upgrade, UpgradeHold, UpgradePolicy, Version,
 };
 
 use super::super::journal::Journal;
@@ -17,7 +17,8 @@ const NEW: Version = Version { release: Release::FIRST.next(), machine: 0 };
 const UNSUPPORTED: UnsupportedVersion = UnsupportedVersion { needed: NEW, supported: OLD };
 
 fn with(version: Version, delay: Option<Duration>) -> Setup {
-    Setup { upgrades: UpgradePolicy { delay, release: version.release }, ..three() }
+    let upgrades = UpgradePolicy { delay, release: version.release, ..UpgradePolicy::default() };
+    Setup { upgrades, ..three() }
 }
 
 impl Member {
@@ -90,15 +91,65 @@ fn the_leader_waits_for_the_longest_delay() {
 #[test]
 fn a_held_upgrade_waits_after_its_delay() {
     let mut member = Member::leader(with(NEW, Some(millis(1))));
-    member.replica.hold_upgrade(true);
+    member.replica.hold_upgrade(UpgradeHold::Held);
     member.greet(2, NEW, Some(Duration::ZERO));
     member.greet(3, NEW, Some(Duration::ZERO));
     member.wait(200);
     assert_eq!(member.upgrade(), Upgrade::Ready { target: NEW, delay: None });
 
-    member.replica.hold_upgrade(false);
+    member.replica.hold_upgrade(UpgradeHold::Released);
     member.wait(200);
     assert_eq!(member.replica.members().version, NEW);
+}
+
+#[test]
+fn an_ended_delay_waits_for_the_first_verdict_of_the_application() {
+    let mut setup = with(NEW, Some(Duration::ZERO));
+    setup.upgrades.hold = UpgradeHold::Undecided;
+    let mut member = Member::leader(setup);
+    member.greet(2, NEW, Some(Duration::ZERO));
+    member.greet(3, NEW, Some(Duration::ZERO));
+    member.wait(200);
+    assert_eq!(member.upgrade(), Upgrade::Ready { target: NEW, delay: Some(Duration::ZERO) });
+    assert_eq!(member.replica.members().version, OLD);
+
+    member.replica.hold_upgrade(UpgradeHold::Released);
+    member.wait(200);
+    assert_eq!(member.replica.members().version, NEW);
+}
+
+#[test]
+fn only_clean_restarts_of_the_same_program_keep_the_delay() {
+    let remaining = |member: &Member| member.replica.greeting(member.now).delay;
+    let run_and_stop = |member: &mut Member| {
+        member.follow(2, 1);
+        member.wait(300);
+        member.replica.save_upgrade_delay(member.now).unwrap();
+    };
+
+    let mut first = Member::follower(with(NEW, Some(millis(1000))));
+    first.commit("a");
+    run_and_stop(&mut first);
+    let mut second = first.restarted(Journal::default());
+    assert_eq!(remaining(&second), Some(millis(700)));
+    assert_eq!(remaining(&second.restarted(Journal::default())), Some(millis(1000)), "a crash");
+
+    run_and_stop(&mut second);
+    assert_eq!(remaining(&second.restarted(Journal::default())), Some(millis(400)));
+
+    let start = |setup: Setup, disk| remaining(&Member::open(setup, disk, Journal::default()));
+    let later = Version { release: NEW.release.next(), ..NEW };
+    assert_eq!(start(with(later, Some(millis(1000))), second.disk.fork()), Some(millis(1000)));
+
+    // An older program opens and closes the log, and leaves the unknown file alone.
+    let rolled_back = second.disk.fork();
+    let Setup { identity, log, .. } = second.setup;
+    Log::open(rolled_back.clone(), identity, log).unwrap().0.close().unwrap();
+    assert_eq!(start(second.setup.clone(), rolled_back), Some(millis(1000)));
+
+    let damaged = second.disk.fork();
+    assert!(damaged.rot("upgrade-delay", 5, 1));
+    assert_eq!(start(second.setup.clone(), damaged), Some(millis(1000)));
 }
 
 #[test]

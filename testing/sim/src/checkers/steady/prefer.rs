@@ -1,0 +1,101 @@
+//! The calm stages of a run with leader priorities.
+//!
+//! The leadership must reach a voter with the highest priority, through one election per step. It
+//! must then stay there, and the members must stop reporting their priorities.
+
+use quorate_raft::NodeId;
+
+use super::Stage;
+use crate::checkers::ensure;
+use crate::runner::Mark;
+use crate::schedule::{SUSPENSION_TIMEOUTS_MAX, wide};
+use crate::workload::Workload;
+use crate::world::{Time, World, slot_of};
+
+/// The time in which the preferred member must lead, in election timeouts. A member that has failed
+/// often must be healthy for 640 of them.
+const PREFER_TIMEOUTS: Time = 700 + SUSPENSION_TIMEOUTS_MAX;
+
+/// The length of the stage `Stay`, in election timeouts. A needless transfer would begin after ten.
+const STAY_TIMEOUTS: Time = 40;
+
+impl<W: Workload> World<W> {
+    /// Returns whether the members have priorities, and the cluster version lets them act.
+    pub(super) fn are_priorities_in_effect(&mut self) -> bool {
+        let leader = self.steady().leader;
+        let replica = self.members[leader].replica.as_ref();
+        let minor = replica.map_or(0, |replica| replica.cluster_version().release.minor);
+
+        !self.schedule.settings.priorities.is_empty() && 3 <= minor
+    }
+
+    pub(super) fn begin_prefer(&mut self) {
+        let leader = self.steady().leader;
+        self.steady().term = self.safety.seen[leader].term;
+
+        self.enter(Stage::Prefer, 0);
+        self.steady().deadline += PREFER_TIMEOUTS * self.schedule.settings.election_timeout;
+    }
+
+    /// Waits until no healthy voter has a higher priority than the leader.
+    pub(super) fn check_prefer(&mut self) {
+        let timeout = self.schedule.settings.election_timeout;
+        if !self.is_quiet() {
+            return self.check_again(timeout);
+        }
+
+        let leader = self.steady().leader;
+        let members = self.steady().members.clone();
+        let term = self.safety.seen[leader].term;
+        let elections = term.value() - self.steady().term.value();
+        ensure!(
+            elections < wide(members.len()),
+            Priority,
+            "{} healthy members have held {elections} elections, although each must raise the \
+             leader's priority",
+            members.len()
+        );
+
+        if let Some(preferred) = self.preferred_to(leader, &members) {
+            ensure!(
+                self.now < self.steady().deadline,
+                Priority,
+                "member {} still leads a healthy cluster, although voter {} has a higher priority",
+                leader + 1,
+                preferred + 1
+            );
+            return self.check_again(timeout);
+        }
+
+        if 0 < elections {
+            self.marks.hit(Mark::PreferredInCalm);
+        }
+        self.steady().term = term;
+        self.reset_traffic();
+        self.enter(Stage::Stay, STAY_TIMEOUTS * timeout);
+    }
+
+    /// Checks a transfer that `leader` has begun because of the priority of `target`.
+    pub(crate) fn check_preferred(&self, leader: usize, target: NodeId) {
+        let target = slot_of(target.value());
+        let settings = &self.schedule.settings;
+        ensure!(
+            settings.priority_of(leader) < settings.priority_of(target),
+            Priority,
+            "member {} prefers member {}, whose priority is not higher",
+            leader + 1,
+            target + 1
+        );
+    }
+
+    /// Returns a voter among `members` whose priority exceeds that of `leader`.
+    fn preferred_to(&self, leader: usize, members: &[usize]) -> Option<usize> {
+        let settings = &self.schedule.settings;
+        let membership = self.members[leader].replica.as_ref()?.raft().membership();
+
+        members.iter().copied().find(|member| {
+            membership.is_voter(self.members[*member].id)
+                && settings.priority_of(leader) < settings.priority_of(*member)
+        })
+    }
+}
