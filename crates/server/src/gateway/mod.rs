@@ -26,7 +26,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::responses::Responses;
-pub(crate) use self::routes::{Route, is_gateway_path};
+pub(crate) use self::routes::{Route, is_etcd_path, is_gateway_path};
 use quorate_http::budget::Owner;
 use quorate_http::listen::ResponseFuture;
 use quorate_http::upload::PREFIX_BYTES;

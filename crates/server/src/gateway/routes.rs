@@ -8,8 +8,14 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::common::methods::Method;
 
-/// The prefixes of the gateway's paths. The last two are aliases of the first.
-const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+/// The prefixes of etcd's gateway. The last two are aliases of the first.
+const ETCD_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+
+/// The prefix that has the same routes, but checks its callers as REST does. The console uses it.
+///
+/// A header cannot select these checks. A proxy may have its own certificate and forward only
+/// etcd's paths, and its anonymous clients must not gain the permissions of that certificate.
+const OWN_PREFIX: &str = "/quorate/v3/";
 
 /// The routes, by their paths without the prefix.
 static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
@@ -55,8 +61,13 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
     without_prefix(path).is_some()
 }
 
+/// Returns true if a path belongs to etcd's gateway, whose callers are checked as in etcd.
+pub(crate) fn is_etcd_path(path: &str) -> bool {
+    ETCD_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+}
+
 fn without_prefix(path: &str) -> Option<&str> {
-    PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
+    ETCD_PREFIXES.iter().chain([&OWN_PREFIX]).find_map(|prefix| path.strip_prefix(prefix))
 }
 
 #[cfg(test)]

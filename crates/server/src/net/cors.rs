@@ -23,9 +23,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Ve
 use axum::response::{IntoResponse, Response};
 use quorate_http::listen::Via;
 
-use crate::common::routes::is_probe;
+use crate::common::routes::{is_probe, is_report};
 use crate::common::session;
-use crate::gateway::is_gateway_path;
+use crate::gateway::is_etcd_path;
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
 use crate::rest::request::idempotency;
@@ -50,8 +50,8 @@ impl WebAccess {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverTls;
 
-/// The paths that the dashboards of other members may use.
-const FOR_MEMBERS_PAGES: [&str; 5] = ["/cluster", "/status", "/health", "/login", "/logout"];
+/// The paths that the dashboards of other members may use, in addition to the reports.
+const FOR_MEMBERS_PAGES: [&str; 3] = ["/health", "/login", "/logout"];
 
 /// Domains that cannot be registered in the public DNS. Names without a dot are also private.
 const PRIVATE_DOMAINS: [&str; 7] =
@@ -142,7 +142,8 @@ impl Cors {
         if self.access.origins.iter().any(|listed| listed == "*" || is_origin(listed)) {
             return true;
         }
-        FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is_origin)
+        let is_for_members = is_report(path) || FOR_MEMBERS_PAGES.contains(&path);
+        is_for_members && self.any_member_url(is_origin)
     }
 
     /// Returns true if any member's client URL satisfies `condition`.
@@ -188,7 +189,7 @@ fn check<B>(
 
     // With POST and WebSocket, a browser sends `Origin` even to its own origin.
     let origin = request.headers().get(header::ORIGIN);
-    if is_gateway_path(path) && origin.is_none() {
+    if is_etcd_path(path) && origin.is_none() {
         return Ok(());
     }
 
@@ -232,9 +233,7 @@ fn check_without_origin<B>(request: &Request<B>) -> Result<(), ApiError> {
     let headers = request.headers();
 
     // Following a link is harmless, because the linking page never sees the response.
-    let site = headers.get(FETCH_SITE);
-    let is_foreign = site.is_some_and(|site| site == "cross-site" || site == "same-site");
-    if is_foreign && !is_navigation(headers) {
+    if is_from_another_site(headers) && !is_navigation(headers) {
         return Err(foreign_page(&HeaderValue::from_static("another site")));
     }
 
@@ -250,6 +249,16 @@ fn check_without_origin<B>(request: &Request<B>) -> Result<(), ApiError> {
         ));
     }
     Ok(())
+}
+
+/// Returns true if a page of another origin has caused a request, even through a link or a frame.
+pub(super) fn is_foreign<B>(request: &Request<B>) -> bool {
+    is_cross_origin(request) || is_from_another_site(request.headers())
+}
+
+/// Returns true if a browser reports that the initiator of a request has another origin.
+fn is_from_another_site(headers: &HeaderMap) -> bool {
+    headers.get(FETCH_SITE).is_some_and(|site| site == "cross-site" || site == "same-site")
 }
 
 /// Returns true if a browser requests a new page, for example because its user followed a link.
@@ -405,7 +414,8 @@ mod tests {
     fn dns_rebinding_is_rejected() {
         let host = ("host", "evil.example:2379");
         let page = ("origin", "http://evil.example:2379");
-        for call in ["GET /kv/k", "DELETE /kv?prefix=", "GET /", "GET /status"] {
+        let console = "POST /quorate/v3/kv/range";
+        for call in ["GET /kv/k", "DELETE /kv?prefix=", "GET /", "GET /status", console] {
             assert_eq!(status(Via::Loopback, call, &[host]), 421, "a page may hide its browser");
             for marks in
                 [&[host, BROWSER][..], &[host, page], &[host, ("user-agent", "Mozilla/5.0")]]

@@ -20,13 +20,13 @@ use tonic_health::pb::health_server::{HealthServer, SERVICE_NAME as HEALTH};
 use tonic_health::server::{HealthReporter, HealthService};
 use tower::Service;
 
-use super::cors::{Cors, OverTls, WebAccess, is_cross_origin};
+use super::cors::{Cors, OverTls, WebAccess, is_foreign};
 use super::http::{Unchecked, skip_body};
 use super::{authenticate, grpc};
 use crate::common::methods::{Method, Rule, Size, UNKNOWN};
 use crate::common::routes::{self, is_probe};
 use crate::common::{Error, status_of};
-use crate::gateway::{self, Gateway, Route, is_gateway_path};
+use crate::gateway::{self, Gateway, Route, is_etcd_path, is_gateway_path};
 use crate::grpc::{no_method, no_service};
 use crate::limits::sizes;
 use crate::member::auth::Source;
@@ -281,8 +281,8 @@ impl Router {
         let route = Route::find(request.uri().path());
         let row = route.map_or(UNKNOWN, |route| route.method.row());
 
-        // As in etcd, a certificate gives a gateway request none of its user's permissions.
-        if !accepts_any_certificate(row) {
+        // On etcd's paths, a certificate gives a request none of its user's permissions.
+        if is_etcd_path(request.uri().path()) && !accepts_any_certificate(row) {
             arrival.source.certificate = None;
         }
 
@@ -335,7 +335,7 @@ fn wrong_listener(scope: Scope, request: &Request<Body>) -> Option<&'static str>
     let path = request.uri().path();
 
     match scope {
-        Scope::Grpc if !is_grpc(request) && !matches!(path, "/status" | "/cluster") => {
+        Scope::Grpc if !is_grpc(request) && !routes::is_report(path) => {
             Some("this URL serves only gRPC; use one of --listen-client-http-urls")
         }
         Scope::Http if is_grpc(request) => {
@@ -383,8 +383,9 @@ fn source_of(client: &Client, request: &Request<Body>) -> Source {
     let connection = &client.connection;
     let anonymous = if connection.is_anonymous() { Some(connection.clone()) } else { None };
 
-    // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
-    let certificate = client.certificate.clone().filter(|_| !is_cross_origin(request));
+    // A browser presents its user's certificate for any page. Even a page that cannot read a
+    // response can learn whether it was an error, and thus whether a key exists.
+    let certificate = client.certificate.clone().filter(|_| !is_foreign(request));
 
     Source { address: connection.address, certificate, anonymous }
 }

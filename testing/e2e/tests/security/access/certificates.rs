@@ -1,7 +1,7 @@
 //! The common name of a client certificate as the user.
 
 use quorate_cluster::Cluster;
-use quorate_cluster::clients::caller::Caller;
+use quorate_cluster::clients::caller::{Caller, gateway_body};
 use quorate_cluster::tenants::{ANONYMOUS, BAD_TOKEN, DENIED};
 use serde_json::json;
 
@@ -54,4 +54,36 @@ async fn a_certificate_without_a_user_allows_only_the_member_list_and_the_status
     holder.ok("MemberList", json!({})).await;
     holder.with("token", "forged.1").fails("MemberList", json!({}), BAD_TOKEN).await;
     assert_ne!(holder.http("GET /cluster", "").await.status, 200);
+}
+
+#[tokio::test]
+async fn the_paths_of_the_console_accept_a_certificate_only_from_the_own_page() {
+    let world = World::start_with(Cluster::new_tls(1), &["--cors=*"]).await;
+    let member = &world.cluster.members[0];
+    let alice = Caller::new(member.channel_with(world.cluster.pki().client("alice")));
+    let put = async |caller: &Caller, key: &str| {
+        let body = gateway_body("Put", json!({ "key": key }));
+        caller.http("POST /quorate/v3/kv/put", body).await.text().await
+    };
+
+    let own_origin = format!("https://127.0.0.1:{}", member.client_port);
+    let own_page = alice.with("origin", &own_origin).with("sec-fetch-site", "same-origin");
+    for caller in [&alice, &own_page] {
+        let answer = put(caller, "shop/k").await;
+        assert!(answer.contains("revision"), "{answer}");
+        assert!(put(caller, "bank/k").await.contains(DENIED));
+    }
+
+    // A form in a sandbox has the origin `null`. Anyone can forge a page without TLS.
+    let clear_origin = own_origin.replace("https", "http");
+    for origin in ["https://other.test", "https://127.0.0.1:1", "null", &clear_origin] {
+        let answer = put(&alice.with("origin", origin), "shop/k").await;
+        assert!(answer.contains(ANONYMOUS), "{origin}: {answer}");
+    }
+
+    // A frame sends no origin, and its page can learn whether the key exists.
+    for (site, status) in [("cross-site", 401), ("same-site", 401), ("none", 200)] {
+        let frame = alice.with("sec-fetch-site", site).with("sec-fetch-mode", "navigate");
+        assert_eq!(frame.http("GET /kv/shop/k", "").await.status, status, "{site}");
+    }
 }
