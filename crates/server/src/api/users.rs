@@ -18,6 +18,9 @@ use crate::member::auth::tokens::simple;
 use crate::member::auth::{audit, login};
 
 const INVALID_HASH: &str = "quorate: hashedPassword is invalid; send a bcrypt hash in base64";
+const PASSWORDLESS: &str = "quorate: this user was added with --no-password, so only a certificate \
+                            can identify it; add another user that has a password, or delete this \
+                            one and add it again";
 
 pub(crate) async fn enable(
     call: &Call,
@@ -131,8 +134,19 @@ pub(crate) async fn change_password(
     let pb::AuthUserChangePasswordRequest { name: user, password, hashed_password } = request;
     record_user(call, &user);
 
+    // Apply would ignore the password of such a user and report a success, as etcd does.
+    let view = read(call, Access::Admin).await?;
+    let known = view.user(&user);
+    if known.is_some_and(|known| known.password_hash.is_none()) {
+        return Err(Error::Conflict(PASSWORDLESS.into()));
+    }
+
+    // etcd has these errors for an invalid hash.
+    let invalid_hash = if known.is_some() { NoPasswordUser } else { UserNotFound };
+    drop(view);
+
     let password_hash = if password.is_empty() {
-        decode_hash(call, &user, &hashed_password).await?
+        decode(&hashed_password).ok_or(invalid_hash)?
     } else {
         hash(call, &user, password).await?
     };
@@ -268,22 +282,6 @@ async fn list<T: Message>(
 async fn hash(call: &Call, user: &str, password: String) -> Result<PasswordHash, Error> {
     call.authorize(Access::Admin).await?;
     call.member.access.passwords.hash(user, password).await
-}
-
-/// Decodes a client's own hash. As in etcd, an invalid one fails only if it would be stored.
-async fn decode_hash(call: &Call, user: &str, text: &str) -> Result<PasswordHash, Error> {
-    if let Some(hash) = decode(text) {
-        return Ok(hash);
-    }
-
-    let view = read(call, Access::Admin).await?;
-    let user = view.user(user).ok_or(UserNotFound)?;
-    if user.password_hash.is_some() {
-        return Err(NoPasswordUser.into());
-    }
-
-    // A user without a password never stores a hash, so any value will do.
-    Ok(PasswordHash::default())
 }
 
 /// Decodes a bcrypt hash from base64. Line breaks are ignored, as by Go's decoder.

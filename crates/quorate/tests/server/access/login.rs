@@ -224,3 +224,16 @@ async fn an_unused_token_expires_and_a_client_logs_in_again() {
 
     client.put("k", "2", PutOptions::new()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_password_fails_for_a_user_that_cannot_have_one() {
+    let cluster = start(1).await;
+    let member = &cluster.members[0];
+    let root = token(member, "root", PASSWORD).await;
+    let robot = json!({ "name": "robot", "options": { "no_password": true } });
+    change(member, &root, "user/add", &robot).await;
+
+    let request = json!({ "name": "robot", "password": PASSWORD });
+    let answer = call(member, &root, "user/changepw", &request).await;
+    assert!(answer["error"].to_string().contains("was added with --no-password"), "{answer}");
+}

@@ -31,6 +31,7 @@ pub(crate) enum Exception {
     CachedHash,
     CallerFirst,
     OutdatedJwt,
+    Passwordless,
 }
 
 impl Exception {
@@ -74,6 +75,10 @@ impl Exception {
             Self::OutdatedJwt => {
                 "an outdated JWT is compared only in KV and Watch calls; in other calls, quorate \
                  rejects it exactly if the user's password has changed"
+            }
+            Self::Passwordless => {
+                "a new password for a user with no_password is skipped; etcd ignores it and \
+                 reports a success, and quorate rejects it"
             }
             Self::OpenRemoval => {
                 "a transaction with a put and an unbounded or inverted deletion is skipped if it \

@@ -64,6 +64,7 @@ async fn run(tokens: &str) {
         revision: 1,
         summary: Summary::default(),
         passwords: BTreeMap::new(),
+        passwordless: BTreeSet::new(),
         outdated: BTreeSet::new(),
     };
     pair.add_administrators().await;
@@ -181,6 +182,8 @@ struct Pair {
     revision: i64,
     summary: Summary,
     passwords: BTreeMap<String, String>,
+    /// The names that were last added with `no_password`, and not deleted since.
+    passwordless: BTreeSet<String>,
     /// The callers whose JWT precedes the latest change.
     outdated: BTreeSet<String>,
 }
@@ -219,6 +222,17 @@ impl Pair {
         }
     }
 
+    /// Updates `passwordless` after a successful request.
+    fn record_passwordless(&mut self, request: &Request) {
+        if let Request::UserAdd(add) = request
+            && add.options.is_some_and(|options| options.no_password)
+        {
+            self.passwordless.insert(add.name.clone());
+        } else if let Request::UserDelete(delete) = request {
+            self.passwordless.remove(&delete.name);
+        }
+    }
+
     /// Sends a request to both clusters, compares the responses, and returns etcd's.
     async fn send(&mut self, caller: &str, request: Request) -> Answer {
         let compared = ["Range", "RangeStream", "Put", "DeleteRange", "Txn", "WatchCreate"];
@@ -227,6 +241,12 @@ impl Pair {
             skip_reason(&request).or(is_skipped.then_some(Exception::OutdatedJwt))
         {
             self.summary.excuse(exception);
+            return Answer::Watch(Vec::new());
+        }
+        if let Request::UserChangePassword(change) = &request
+            && self.passwordless.contains(&change.name)
+        {
+            self.summary.excuse(Exception::Passwordless);
             return Answer::Watch(Vec::new());
         }
         let (mut theirs, ours) =
@@ -241,6 +261,9 @@ impl Pair {
         });
         used.into_iter().for_each(|exception| self.summary.excuse(exception));
         self.revision = self.revision.max(theirs.revision().unwrap_or(0));
+        if !matches!(theirs, Answer::Error(..)) {
+            self.record_passwordless(&request);
+        }
         match (request, &theirs) {
             // Repeated failures would be delayed.
             (Request::Authenticate(request), Answer::Error(_, text))
