@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use prost::Message;
 use quorate_client::{PutOptions, RangeOptions};
+use quorate_cluster::clients::caller::Caller;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::in_time;
@@ -14,6 +16,8 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest,
 };
+use quorate_proto::v1::TopResponse;
+use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, Member};
@@ -121,4 +125,38 @@ async fn automatic_compaction_continues_after_the_death_of_the_leader() {
     let error = client.get("key0", RangeOptions::new().revision(2)).await.unwrap_err();
     assert!(error.to_string().contains("compacted"), "{error}");
     assert_eq!(client.get("key0", RangeOptions::new()).await.unwrap().kvs[0].version, 2);
+}
+
+/// etcd's alert `etcdGRPCRequestsSlow` is critical, and reads this histogram.
+#[tokio::test(start_paused = true)]
+async fn waiting_for_a_lock_is_not_a_slow_request() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    let caller = Caller::new(member.channel());
+    for (id, ttl) in [(1, 3), (2, 600)] {
+        caller.ok("LeaseGrant", json!({ "ID": id, "TTL": ttl })).await;
+    }
+
+    // The second call waits until the first lease expires.
+    for lease in [1, 2] {
+        caller.ok("Lock", json!({ "name": "lock", "lease": lease })).await;
+    }
+
+    let lock = r#"grpc_method="Lock""#;
+    let has_ended = |page: &Page| page.sum_where("grpc_server_handled_total", lock) == 2.0;
+    let page = member.metrics_where("both calls have ended", has_ended).await;
+    let timed = |label| page.sum_where("grpc_server_handling_seconds_count", label);
+    assert_eq!([timed(lock), timed(r#"grpc_method="LeaseGrant""#)], [0.0, 2.0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_all_keys_has_no_prefix_in_the_load() {
+    let cluster = Cluster::start(1).await;
+    let caller = Caller::new(cluster.members[0].channel());
+    caller.ok("Range", json!({ "key": "\0", "range_end": "\0" })).await;
+    caller.ok("Range", json!({ "key": "app/key" })).await;
+
+    let top = TopResponse::decode(caller.ok("Top", json!({})).await).unwrap();
+    let names: Vec<_> = top.prefixes.iter().map(|row| &row.name).collect();
+    assert_eq!(names, ["app/"]);
 }

@@ -188,6 +188,11 @@ impl Table {
 
 /// Returns a key's first levels, each of which ends with `/`. A key without a level is unchanged.
 pub(crate) fn prefix_of(key: &[u8]) -> &[u8] {
+    // The API rejects an empty key, so clients send this one to select all keys. It is no prefix.
+    if key == b"\0" {
+        return b"";
+    }
+
     // A `/` at the start of a key ends no level.
     let positions = 1..key.len().min(NAME_BYTES_MAX);
     let slashes = positions.filter(|&position| key[position] == b'/');
