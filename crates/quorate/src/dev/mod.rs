@@ -518,17 +518,19 @@ impl Dev {
 
         let endpoints: Vec<_> =
             members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
-        let first = endpoints[0];
         let last = endpoints[endpoints.len() - 1];
+
+        // With all endpoints, the commands still work after the user has stopped a member.
         let all = endpoints.join(",");
 
         format!(
             "\nready after {seconds:.2} s; {leader} is the leader. In another terminal:\n\n  \
-             {program} put greeting hello --endpoints {first}\n  \
+             export QUORATE_ENDPOINTS={all}\n  \
+             {program} put greeting hello\n  \
              {program} get greeting --endpoints {last}\n  \
-             {program} status --endpoints {all}\n\n\
+             {program} status\n\n\
              To monitor the cluster, {browser}run\n  \
-             {program} status --watch --endpoints {first}\n\n\
+             {program} status --watch\n\n\
              Press Ctrl-C to stop the cluster. Its data is kept.\n"
         )
     }

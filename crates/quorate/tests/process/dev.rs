@@ -22,7 +22,10 @@ impl Dev {
         let mut command = quorate(&["dev", "--client-ports", &list.join(",")]);
         let process = Process::spawn(command.arg("--data-dir").arg(data_dir));
         process.stdout.wait_for("ready after");
-        let endpoints = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+
+        // The suggested setting must let a command survive the loss of any member.
+        let endpoints: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        process.stdout.wait_for(&format!("export QUORATE_ENDPOINTS={}", endpoints.join(",")));
         Self { process, endpoints }
     }
 
