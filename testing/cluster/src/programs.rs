@@ -93,6 +93,17 @@ pub fn require_user_namespaces() {
     require_success(&mut mount, "user namespaces; install util-linux, and allow them");
 }
 
+/// Returns a Python that imports the package from this tree.
+pub fn python() -> Command {
+    let program = require("QUORATE_TEST_PYTHON_CLIENT", &["python3"], "install it");
+    let mut command = Command::new(program);
+
+    crate::process::without_settings(&mut command);
+    command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src"));
+    command.env("PYTHONDONTWRITEBYTECODE", "1");
+    command
+}
+
 /// Returns the program in `variable`, or else the first of `names` in `target/etcd` or on the path.
 pub fn require(variable: &str, names: &[&str], fix: &str) -> PathBuf {
     if let Some(path) = env::var_os(variable) {

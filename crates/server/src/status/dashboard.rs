@@ -1,5 +1,7 @@
-//! The dashboard at `/`, which polls `GET /cluster` (docs/operating/status.md), and its console
-//! (docs/operating/console.md). All of their files are embedded in the binary.
+//! The dashboard at `/` (docs/operating/status.md), and its console (docs/operating/console.md).
+//! All of their files are embedded in the binary.
+//!
+//! The dashboard draws `/cluster`, `/events` and `/figures`. It derives neither health nor events.
 
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -23,18 +25,21 @@ impl Asset {
     }
 }
 
-const ASSETS: [Asset; 13] = [
+const ASSETS: [Asset; 16] = [
     Asset::new("/", HTML, include_str!("assets/index.html")),
     Asset::new("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
     Asset::new("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
     Asset::new("/dashboard/model.js", JAVASCRIPT, include_str!("assets/model.js")),
     Asset::new("/dashboard/charts.js", JAVASCRIPT, include_str!("assets/charts.js")),
+    Asset::new("/dashboard/overview.js", JAVASCRIPT, include_str!("assets/overview.js")),
+    Asset::new("/dashboard/past.js", JAVASCRIPT, include_str!("assets/past.js")),
     Asset::new("/dashboard/api.js", JAVASCRIPT, include_str!("assets/api.js")),
     Asset::new("/dashboard/view.js", JAVASCRIPT, include_str!("assets/view.js")),
     Asset::new("/dashboard/console.js", JAVASCRIPT, include_str!("assets/console.js")),
     Asset::new("/dashboard/keys.js", JAVASCRIPT, include_str!("assets/keys.js")),
     Asset::new("/dashboard/topics.js", JAVASCRIPT, include_str!("assets/topics.js")),
     Asset::new("/dashboard/editor.js", JAVASCRIPT, include_str!("assets/editor.js")),
+    Asset::new("/dashboard/json.js", JAVASCRIPT, include_str!("assets/json.js")),
     Asset::new("/dashboard/style.css", CSS, include_str!("assets/style.css")),
     Asset::new("/dashboard/icon.svg", SVG, include_str!("assets/icon.svg")),
 ];

@@ -3,19 +3,18 @@
 //! The protocol runs over pipes, so it needs no port that other processes could use. A shell maps
 //! the pipes to file descriptors 3 and 4.
 
-use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::thread;
+use std::{env, fs, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::process::WAIT_MAX;
-use crate::programs::require;
+use crate::programs::{require, require_success};
 
 /// The environment variable with the path of Chromium. If it is unset, `PATH` is searched for
 /// [`NAMES`].
@@ -28,6 +27,13 @@ const START: &str = "exec \"$0\" --headless --no-sandbox --disable-gpu --hide-sc
     --no-first-run --disable-background-networking --disable-component-update \
     --disable-dev-shm-usage --user-data-dir=\"$1\" --remote-debugging-pipe about:blank \
     3<&0 4>&1 </dev/null >/dev/null 2>&1";
+
+/// The script that creates Chromium's store of certificates in the home directory `$1`.
+const IMPORT: &str = "set -e; store=\"$1/.pki/nssdb\"; mkdir -p \"$store\"
+    openssl pkcs12 -export -in client.crt -inkey client.key -out \"$1/client.p12\" -passout pass:
+    certutil -d \"sql:$store\" -N --empty-password
+    certutil -d \"sql:$store\" -A -n ca -t C,, -i ca.crt
+    pk12util -d \"sql:$store\" -i \"$1/client.p12\" -W ''";
 
 /// A browser with one page.
 #[derive(Debug)]
@@ -45,9 +51,30 @@ pub struct Browser {
 impl Browser {
     /// Starts a browser. Panics if Chromium is not installed.
     pub fn start() -> Self {
-        let program = require(VARIABLE, &NAMES, "install it");
+        Self::launch(Command::new("sh"), tempfile::tempdir().unwrap())
+    }
+
+    /// Starts a browser that trusts the CA in a client's folder, and presents that client's
+    /// certificate to `127.0.0.1`. Panics if OpenSSL or the tools of NSS are not installed.
+    pub fn start_with_certificate(folder: &Path) -> Self {
         let profile = tempfile::tempdir().unwrap();
-        let mut child = Command::new("sh")
+        import_certificate(folder, profile.path());
+
+        // A headless browser cannot ask its user to select a certificate.
+        let selection = json!({ "https://127.0.0.1:*,*": { "setting": { "filters": [{}] } } });
+        let settings = json!({ "exceptions": { "auto_select_certificate": selection } });
+        let preferences = json!({ "profile": { "content_settings": settings } });
+        fs::create_dir(profile.path().join("Default")).unwrap();
+        fs::write(profile.path().join("Default/Preferences"), preferences.to_string()).unwrap();
+
+        let mut shell = Command::new("sh");
+        shell.env("HOME", profile.path());
+        Self::launch(shell, profile)
+    }
+
+    fn launch(mut shell: Command, profile: TempDir) -> Self {
+        let program = require(VARIABLE, &NAMES, "install it");
+        let mut child = shell
             .args(["-c", START])
             .arg(program)
             .arg(profile.path())
@@ -171,6 +198,7 @@ impl Browser {
         let code = match key {
             "Tab" => 9,
             "Enter" => 13,
+            "ArrowLeft" => 37,
             "ArrowUp" => 38,
             "ArrowRight" => 39,
             "ArrowDown" => 40,
@@ -222,6 +250,13 @@ impl Browser {
     }
 }
 
+/// Makes the certificates in a client's `folder` known to a browser with the directory `home`.
+fn import_certificate(folder: &Path, home: &Path) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", IMPORT, "sh"]).arg(home).current_dir(folder);
+    require_success(&mut shell, "openssl, certutil and pk12util; install libnss3-tools");
+}
+
 impl Drop for Browser {
     fn drop(&mut self) {
         // A graceful close also ends the child processes. The browser may already have exited.
@@ -262,7 +297,7 @@ impl Screenshots {
     pub fn keep(&self, browser: &mut Browser, name: &str) {
         if let Some(folder) = self.folder() {
             let bytes = BASE64_STANDARD.decode(browser.picture()).unwrap();
-            std::fs::write(folder.join(name).with_extension("png"), bytes).unwrap();
+            fs::write(folder.join(name).with_extension("png"), bytes).unwrap();
         }
     }
 }

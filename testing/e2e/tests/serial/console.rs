@@ -72,6 +72,39 @@ fn the_history_has_times() {
 
 #[test]
 #[ignore = "needs Chromium"]
+fn json_is_indented_without_loss_and_not_broken_without_a_warning() {
+    const STORED: &str = r#"{"n":12345678901234567890123,"n":["a,\":{",{}]}"#;
+    const INDENTED: &str = "{\n  \"n\": 12345678901234567890123,\n  \"n\": [\n    \
+                            \"a,\\\":{\",\n    {}\n  ]\n}";
+    const BROKEN: &str = r#"{"db": {"pool": 5,}"#;
+
+    let _guard = exclusive();
+    let mut console = Console::start(&[]);
+    console.log_in("root");
+    console.put("key", STORED, 0);
+    console.go("keys?key=key");
+    console.see("#key", "JSON, indented");
+    assert_eq!(console.browser.text("document.querySelector('#key pre').textContent"), INDENTED);
+    console.activate("#key", "Show as stored");
+    console.see("#key pre", STORED);
+
+    console.activate("#key", "Edit");
+    console.activate("dialog", "Indent JSON");
+    assert_eq!(console.browser.text("document.querySelector('textarea').value"), INDENTED);
+
+    // A second press of the same button must not pass the warning.
+    for _ in 0..2 {
+        console.save(BROKEN);
+        console.see("dialog:not([aria-busy]) #change-error", "is valid JSON, but yours is not");
+        assert_eq!(console.get("key")["value"], base64(STORED));
+    }
+    console.activate("dialog", "Save invalid JSON");
+    console.see("#key pre", BROKEN);
+    assert_eq!(console.browser.errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
 fn alarms_and_a_failing_backup_are_shown() {
     let _guard = exclusive();
     let folder = tempfile::tempdir().unwrap();
@@ -80,9 +113,9 @@ fn alarms_and_a_failing_backup_are_shown() {
     let flag = format!("--backup-url={}", target.display());
     let mut console = Console::start(&[flag]);
     console.log_in("root");
-    console.see("#backup", "The backup was last up to date");
-    console.see("#health-word", "Healthy");
     console.go("alarms");
+    console.see("#backups", "The backup was last up to date");
+    console.see("#health-word", "Healthy");
     console.see("#backups", "archive");
     console.see("#alarms", "No alarm is active.");
 
@@ -90,7 +123,8 @@ fn alarms_and_a_failing_backup_are_shown() {
     std::fs::rename(&target, folder.path().join("moved")).unwrap();
     std::fs::write(&target, "").unwrap();
     console.put("key", "value", 0);
-    console.see("#backups", "The backup is failing");
+    console.see("#backups .findings", "backup");
+    console.see("#backups", "The last error");
     console.see("#health-word", "Degraded");
 
     let id = console.call("maintenance/status", &json!({}))["header"]["member_id"].take();
@@ -124,7 +158,7 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
     let delivery =
         console.send("POST", "/take?encoding=base64", &take)["messages"][0]["delivery"].take();
     console.send("POST", "/nack", &json!({ "topic": topic, "delivery": delivery }));
-    console.see("#topic-warnings", "has dead letters: 1.");
+    console.see("#findings", "has dead letters: 1");
 
     console.go("usage");
     console.see("#quota", HOSTILE);

@@ -12,7 +12,7 @@ use quorate_cluster::{Cluster, Member, exclusive, ports};
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 #[test]
@@ -124,6 +124,14 @@ fn text_of(id: &str) -> String {
     format!("document.getElementById('{id}').textContent")
 }
 
+/// Returns a JavaScript expression for the value of the figure whose name begins with `name`.
+fn figure(name: &str) -> String {
+    format!(
+        "[...document.querySelectorAll('.figure')] \
+         .find((row) => row.textContent.startsWith('{name}'))?.querySelector('strong').textContent"
+    )
+}
+
 #[test]
 #[ignore = "needs Chromium"]
 fn the_page_follows_the_death_of_a_leader() {
@@ -138,7 +146,8 @@ fn the_page_follows_the_death_of_a_leader() {
     let writer = Writer::start(&runtime, &cluster);
     let screenshots = Screenshots::open();
     browser.size(1200, 1700);
-    browser.open(&format!("{}/", cluster.members[queried].client_url()));
+    let address = format!("{}/#?span=600", cluster.members[queried].client_url());
+    browser.open(&address);
 
     browser.wait_for(&format!(
         "{ROLES}.length === 3 && {ROLES}.filter((role) => role === 'leader').length === 1 \
@@ -147,16 +156,18 @@ fn the_page_follows_the_death_of_a_leader() {
     browser.wait_for(&format!("{} === 'Healthy'", text_of("health-word")));
     browser
         .wait_for("document.querySelector('#log-table tr[data-committed] td').textContent === '*'");
-    for plot in ["throughput", "latency"] {
-        browser.wait_for(&format!("document.querySelector('#{plot} .line')"));
-        browser.wait_for(&format!("parseFloat({}) > 0", text_of(&format!("{plot}-now"))));
+    browser.wait_for(&format!("{} === '1'", figure("Tolerated failures")));
+    for name in ["Requests", "Latency"] {
+        browser.wait_for(&format!("parseFloat({}) > 0", figure(name)));
     }
+    browser.wait_for(&format!("{}?.endsWith('%')", figure("Space")));
     let _watch = runtime.block_on(watch_and_grant_leases(&cluster.members[other]));
     let cells = format!("document.querySelector('#watcher-table tbody').rows[{other}].cells");
     browser
         .wait_for(&format!("[...{cells}].slice(1).map((c) => c.textContent).join() === '1,0,0,2'"));
     is_usable_by_keyboard(&mut browser);
-    screenshots.settle(50);
+    picture_of_console(&screenshots, &mut browser, &cluster.members[queried]);
+    screenshots.settle(90);
     pictures(&screenshots, &mut browser, "before");
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
@@ -170,13 +181,10 @@ fn the_page_follows_the_death_of_a_leader() {
         "{ROLES}.filter((role) => role === 'leader').length === 1 && {ROLES}[{leader}] === 'down'"
     ));
     browser.wait_for(&format!("{} === 'Degraded'", text_of("health-word")));
-    let events = browser.text(&text_of("elections"));
-    assert!(events.contains("does not answer."), "{events}");
-    assert!(events.contains("without a leader."), "{events}");
-    // The event is also announced to screen readers.
-    let news = browser.text(&text_of("news"));
-    assert!(news.contains("leads in term"), "{news}");
-    screenshots.settle(8);
+    // New events are also announced to screen readers.
+    browser.wait_for(&format!("{} !== ''", text_of("news")));
+    is_explained_after_a_reload(&mut browser, &address, &cluster.members[leader].name);
+    screenshots.settle(30);
     pictures(&screenshots, &mut browser, "after");
 
     // If the member that served the page dies, the page polls the remaining member.
@@ -208,9 +216,42 @@ fn the_page_shows_an_alarm_instead_of_healthy() {
     for key in ["/kv/a", "/kv/b", "/kv/c"] {
         Request::new("PUT", key).body(value.clone()).send(member.client_port).unwrap();
     }
-    browser.wait_for(&format!("{}.includes('n1 exceeds its quota')", text_of("problems")));
+    browser.wait_for(&format!("{}.includes('n1 exceeds its quota')", text_of("findings")));
     assert_eq!(browser.text(&text_of("health-word")), "Writes fail");
-    assert_eq!(browser.text("document.getElementById('health').dataset.health"), "lost");
+    assert_eq!(browser.text("document.getElementById('health').dataset.health"), "writes_fail");
+    assert!(browser.text(&text_of("health-cause")).contains("NOSPACE"));
+
+    // After a failover to a member of 0.2.0, the page must not invent a verdict.
+    browser.value(AS_OLD_MEMBER);
+    browser.wait_for(&format!("{} === 'No verdict'", text_of("health-word")));
+    browser.wait_for(&format!("{}.includes('may be out of date')", text_of("events")));
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+/// A script that reduces the responses to those of release 0.2.0.
+const AS_OLD_MEMBER: &str = "{
+    const send = fetch;
+    fetch = async (url, options) => {
+        if (/^(events|figures)/.test(url)) return new Response('', { status: 404 });
+        const body = await (await send(url, options)).json();
+        const isNew = (name) => ['verdict', 'uptime_ms', 'quotas'].includes(name);
+        return new Response(JSON.stringify(body, (name, value) => isNew(name) ? undefined : value));
+    };
+}";
+
+/// Asserts that a new page shows the loss of the leader `lost`, although it has not seen it.
+fn is_explained_after_a_reload(browser: &mut Browser, address: &str, lost: &str) {
+    browser.open("about:blank");
+    browser.open(address);
+
+    browser.wait_for(&format!("{}.includes('{lost} does not respond')", text_of("findings")));
+    browser.wait_for(&format!("{} === '0'", figure("Tolerated failures")));
+    browser.wait_for("document.querySelector('#figures .event.period')");
+
+    let problems = "[...document.querySelectorAll('#events .problem span')]";
+    browser
+        .wait_for(&format!("{problems}.some((event) => event.textContent.startsWith('{lost}'))"));
+    browser.wait_for(&format!("{}.includes('without a leader')", text_of("events")));
 }
 
 /// Grants two leases, and returns the connection of one idle watcher.
@@ -227,10 +268,15 @@ async fn watch_and_grant_leases(member: &Member) -> TcpStream {
 /// Asserts that the keyboard reaches every control in a logical order, with a visible focus.
 fn is_usable_by_keyboard(browser: &mut Browser) {
     let mut path = Vec::new();
-    for _ in 0..17 {
+    while path.len() < 18 {
         browser.press("Tab");
-        let focused = "document.activeElement.id || document.activeElement.textContent";
-        path.push(browser.text(focused));
+        let focused =
+            browser.text("document.activeElement.id || document.activeElement.textContent");
+
+        // This button depends on the number of events.
+        if !focused.starts_with("Show all") {
+            path.push(focused);
+        }
     }
     let expected = [
         "Skip to the content",
@@ -243,17 +289,22 @@ fn is_usable_by_keyboard(browser: &mut Browser) {
         "Users",
         "Usage",
         "Alarms and backups",
+        "10 min",
+        "1 h",
+        "1 d",
+        "figures",
         "n1",
         "n2",
         "n3",
-        "elections",
-        "throughput",
-        "latency",
         "/cluster",
     ];
     assert_eq!(path, expected);
     let outline = "getComputedStyle(document.activeElement).outlineStyle";
     assert_eq!(browser.text(outline), "solid", "the focus can be seen");
+
+    browser.value("document.getElementById('figures').focus()");
+    browser.press("ArrowLeft");
+    assert!(browser.text(&text_of("figures-time")).starts_with("at "), "the cursor has a time");
 
     browser.value("document.querySelector('#member-table button').focus()");
     for (key, name) in [("ArrowDown", "n2"), ("ArrowUp", "n1"), ("ArrowUp", "n3")] {
@@ -268,6 +319,27 @@ fn is_usable_by_keyboard(browser: &mut Browser) {
     browser.press("Enter");
     browser.wait_for(&format!("{} === 'Pause'", text_of("pause")));
     browser.value("document.activeElement.blur()");
+}
+
+/// Saves a screenshot of a key with a history, if screenshots are enabled.
+fn picture_of_console(screenshots: &Screenshots, browser: &mut Browser, member: &Member) {
+    if screenshots.folder().is_none() {
+        return;
+    }
+    for pool in [5, 20] {
+        let body =
+            json!({ "shop/db": { "host": "db1.example.com", "pool": pool }, "shop/open": true });
+        Request::new("PUT", "/kv").body(body.to_string()).send(member.client_port).unwrap();
+    }
+
+    let overview = browser.text("location.hash");
+    browser.size(1200, 700);
+    browser.value("location.hash = 'keys?prefix=shop/&key=shop/db'");
+    browser.wait_for("document.querySelector('#history mark')");
+    screenshots.keep(browser, "console-keys-light");
+
+    browser.size(1200, 1700);
+    browser.value(&format!("location.hash = '{overview}'"));
 }
 
 /// Saves light and dark screenshots of the page, if they are enabled.
@@ -309,18 +381,18 @@ fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
     };
     let leader = "document.querySelector('tr[data-role=leader] button')?.textContent";
     let health = |state| format!("document.getElementById('health').dataset.health === '{state}'");
-    browser.wait_for(&health("well"));
+    browser.wait_for(&health("healthy"));
     let first = browser.text(leader);
     set(&mut browser, &first, "isolated");
     browser.wait_for(&format!("![undefined, '{first}'].includes({leader})"));
-    browser.wait_for(&format!("{}.includes('{first} does not follow it')", text_of("health-why")));
+    browser.wait_for(&format!("{}.includes('{first} does not follow')", text_of("findings")));
     ["dev2", "dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "stopped"));
     assert!(ports.iter().all(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()));
-    browser.wait_for(&health("lost"));
+    browser.wait_for(&health("no_answer"));
     // This member did not serve the page, and cannot apply its log, which has the names.
     set(&mut browser, "dev2", "running");
-    browser.wait_for(&format!("/dev\\d, dev\\d do not answer/.test({})", text_of("health-why")));
+    browser.wait_for(&format!("/dev\\d, dev\\d do not respond/.test({})", text_of("health-why")));
     ["dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "running"));
-    browser.wait_for(&health("well"));
+    browser.wait_for(&health("healthy"));
     assert_eq!(browser.errors(), [""; 0]);
 }

@@ -82,11 +82,16 @@ export function bytesOf(text) {
 
 // Requests
 
+/** The prefix of the JSON gateway at which a certificate names a user. */
+const GATEWAY = "quorate/v3";
+
+/** The errors that require a login, although the gateway sends them with another status. */
+const LOGIN_ERRORS = ["OldAuthRevision", "UserEmpty"];
+
 /** The messages that replace the member's most common errors. */
 const ADVICE = {
   PermissionDenied: "Your roles do not allow this. Ask an administrator for the permission.",
   LeaseNotFound: "The lease of this version has ended. Create the key again instead.",
-  UserEmpty: "The console cannot use a client certificate. Log in with a password.",
   Stopped: "This member has stopped. Start it, or open the page of another member.",
 };
 
@@ -110,7 +115,7 @@ async function send(path, body) {
   // The rejection of an earlier token must not end a newer login.
   const cause = response.headers.get("quorate-error-kind");
   const problem = await problemOf(response);
-  const isTokenRejected = response.status === 401 || cause === "OldAuthRevision";
+  const isTokenRejected = response.status === 401 || LOGIN_ERRORS.includes(cause);
   const isTokenCurrent = headers.authorization === page.login.headers().authorization;
   if (isTokenRejected && isTokenCurrent) page.login.require();
 
@@ -126,7 +131,7 @@ async function problemOf(response) {
 
 /** Calls the JSON gateway, and returns its decoded response. */
 export async function call(path, body = {}) {
-  const response = await send(`v3/${path}`, JSON.stringify(body));
+  const response = await send(`${GATEWAY}/${path}`, JSON.stringify(body));
   return response.json();
 }
 
@@ -141,7 +146,7 @@ export async function* replay(watcher) {
   // The progress response follows all past events, so it marks the end of the history.
   const requests = [{ create_request: watcher }, { progress_request: {} }];
   const body = requests.map((request) => JSON.stringify(request)).join("\n");
-  const response = await send("v3/watch", body);
+  const response = await send(`${GATEWAY}/watch`, body);
 
   for await (const { result } of messagesOf(response)) {
     if (!result || result.canceled) throw new Error("The history was interrupted. Try again.");

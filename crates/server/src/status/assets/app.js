@@ -1,10 +1,12 @@
 // Polls one member for the cluster status and renders it. Switches members if that one fails.
 
 import { page } from "./api.js";
-import { LineChart, drawLanes, short } from "./charts.js";
+import { drawLanes } from "./charts.js";
 import { clearConsole, drawConsole } from "./console.js";
 import { Login } from "./login.js";
 import { Model, roleOf, seconds } from "./model.js";
+import { drawBanner, drawOverview } from "./overview.js";
+import { clearPast, drawPast, loadPast } from "./past.js";
 import { $, element, number, patch } from "./view.js";
 
 /** The polling intervals in milliseconds, with and without a leader. */
@@ -14,8 +16,8 @@ const POLL_INTERVAL_FAST = 150;
 /** The timeout for a status request, in milliseconds. */
 const POLL_TIMEOUT = 3_000;
 
-/** The timeout for a latency probe, in milliseconds. */
-const READ_TIMEOUT = 15_000;
+/** The interval between two loads of the events and the figures, in milliseconds. */
+const PAST_INTERVAL = 3_000;
 
 /** The power of ten at which the gauge of a member's lag is full: 100,000 entries. */
 const LAG_EXPONENT_MAX = 5;
@@ -31,10 +33,6 @@ const ROW_STEPS = { ArrowUp: -1, ArrowDown: 1 };
 
 const model = new Model();
 const login = new Login(urlOf, refresh, clearPrivateData);
-const charts = {
-  throughput: new LineChart($("throughput"), "/s"),
-  latency: new LineChart($("latency"), " ms"),
-};
 
 /** The rows of the table of members, by id. They are reused, which preserves the focus. */
 const memberRows = new Map();
@@ -44,9 +42,6 @@ let selectedId = null;
 
 /** The URL of the polled member; empty for the member that served the page. */
 let polledUrl = "";
-
-/** The start time of the active latency probe. */
-let probeBegunAt = null;
 
 /** The URL that changes the members of `quorate dev`. It outlives them. */
 let controlsUrl = null;
@@ -75,15 +70,27 @@ function canPoll() {
 
 /** Polls once, and renders the result. */
 async function refresh() {
+  const previousCaller = login.caller;
   await poll();
   show();
+
+  // A new visitor should not wait for the next interval.
+  if (login.caller !== previousCaller) refreshPast();
+}
+
+/** Loads the events and the figures, if they are visible. */
+async function refreshPast() {
+  if (login.caller && !$("overview").hidden) await loadPast();
 }
 
 /** Fetches the cluster status. On failure, selects the next member for the following poll. */
 async function poll() {
   try {
     const response = await login.send("cluster", POLL_TIMEOUT);
-    if (response.status === 401 || response.status === 403) {
+
+    // Only the member that served the page accepts the browser's certificate.
+    const isDenied = response.status === 401 || response.status === 403;
+    if (isDenied && !(polledUrl && login.usesCertificate())) {
       login.require();
       return;
     }
@@ -92,7 +99,7 @@ async function poll() {
     const view = await response.json();
     completeNames(view.members);
     rememberClientUrls(view.members);
-    announce(model.record(view, performance.now()));
+    model.record(view, performance.now());
 
     await login.accept(POLL_TIMEOUT);
   } catch {
@@ -130,7 +137,7 @@ function selectNextMember() {
     polledUrl = candidates[next];
   } else {
     polledUrl = "";
-    announce(model.recordFailure(performance.now()));
+    model.recordFailure(performance.now());
   }
 }
 
@@ -138,44 +145,19 @@ async function keepPolling() {
   for (;;) {
     if (canPoll()) await refresh();
 
-    // Without a leader, faster polls show the election and measure its duration more closely.
-    const hasLeader = model.answered && Model.leaderOf(model.view) !== null;
-    await sleep(hasLeader || page.isPaused ? POLL_INTERVAL : POLL_INTERVAL_FAST);
+    // Without a leader, faster polls show the election.
+    await sleep(model.leader() || page.isPaused ? POLL_INTERVAL : POLL_INTERVAL_FAST);
   }
 }
 
-async function keepMeasuring() {
+async function keepLoadingPast() {
   for (;;) {
-    if (canPoll()) await measureLatency();
-    await sleep(POLL_INTERVAL);
+    await sleep(PAST_INTERVAL);
+    if (canPoll() && !document.hidden) await refreshPast();
   }
-}
-
-/** Measures the latency of one linearizable read. */
-async function measureLatency() {
-  const begunAt = performance.now();
-  probeBegunAt = begunAt;
-
-  let isAnswered = false;
-  try {
-    const response = await login.send("health", READ_TIMEOUT, { headers: {} });
-    await response.arrayBuffer();
-    isAnswered = response.ok;
-  } catch {
-    // The chart shows a gap. The polling loop reports the unreachable member.
-  }
-
-  probeBegunAt = null;
-  const now = performance.now();
-  model.measured(isAnswered ? now - begunAt : null, now);
 }
 
 // Rendering
-
-/** Passes the texts of new events to screen readers. */
-function announce(news) {
-  if (news.length > 0) $("news").textContent = news.join(" ");
-}
 
 /** Sets the text only if it differs, which preserves the user's selection. */
 function setText(node, text) {
@@ -187,9 +169,13 @@ function clearPrivateData() {
   model.last.clear();
   $("log-table").tBodies[0].replaceChildren();
 
-  // The next user's banner is drawn from this response, until another one arrives.
+  // The next user's page is drawn from this response, until another one arrives.
   for (const { status } of model.view?.members ?? []) delete status?.topic_warnings;
-  setText($("topic-warnings"), "");
+  delete model.view?.verdict;
+  patch($("findings"));
+  patch($("health-cause"));
+
+  clearPast();
   clearConsole();
 }
 
@@ -211,31 +197,18 @@ function shownId() {
 function show() {
   if (login.isRequired) return;
   drawConsole();
-  showBanner();
+  drawBanner(clientUrls);
 
   if (!model.view) return;
   showFacts();
 
   if ($("overview").hidden) return;
+  drawOverview();
   showMembers();
   showFaults();
   showWatchers();
   showLog();
-  showEvents();
-  showCharts();
-}
-
-function showBanner() {
-  const { health, word, why } = model.health();
-  document.title = `${word} · quorate`;
-  $("health").dataset.health = health;
-  setText($("health-word"), word);
-  setText($("health-why"), why);
-
-  setText($("problems"), model.problems().join("\n"));
-  setText($("topic-warnings"), model.topicWarnings().join("\n"));
-  setText($("backup"), model.backup()?.words ?? "");
-  setText($("upgrade"), model.upgrade());
+  showTimeline();
 }
 
 /** Shows the cluster's id and version, and the member that reported them. */
@@ -248,6 +221,7 @@ function showFacts() {
 
   const reason = polledUrl ? ", since the member that this page came from does not answer" : "";
   setText($("seen-from"), `seen by ${nameOf(polledId)}${reason}`);
+  document.body.toggleAttribute("data-switched", Boolean(polledUrl));
 }
 
 /** Copies the headings to the cells of a row, which show them on a narrow screen. */
@@ -286,14 +260,13 @@ class MemberRow {
     vote: element("td", { className: "" }),
     commit: element("td", { className: "number" }),
     applied: element("td", { className: "number" }),
-    version: element("td", { className: "" }),
   };
 
   constructor(id) {
     this.#button.addEventListener("click", () => selectMember(id));
 
     this.line = element("tr", {},
-      element("th", { scope: "row" }, this.#button, element("span.id", {}, id)),
+      element("th", { scope: "row" }, this.#button),
       Object.values(this.#cells),
       element("td", {}, this.#lag.node),
       element("td", {}, this.#timer.node),
@@ -323,12 +296,11 @@ class MemberRow {
   }
 
   #showStatus(status) {
-    const { term, vote, commit, applied, version } = this.#cells;
+    const { term, vote, commit, applied } = this.#cells;
     setText(term, number(status?.term));
     setText(vote, status?.voted_for ? nameOf(status.voted_for) : "–");
     setText(commit, number(status?.commit_index));
     setText(applied, number(status?.applied_index));
-    setText(version, status?.version ?? "–");
   }
 
   #showLag(entries) {
@@ -440,7 +412,7 @@ function showLog() {
     const age = seconds(performance.now() - lastKnown.at);
     setText($("log-hint"), `${member.name} does not answer: last updated ${age} ago.`);
   } else {
-    setText($("log-hint"), "Newest first; a star marks committed entries.");
+    setText($("log-hint"), "Newest first; a star marks committed entries. Select a member above.");
   }
 }
 
@@ -456,57 +428,13 @@ function logLine({ committed, index, term, entry }) {
   return line;
 }
 
-function showEvents() {
-  // The list is replaced only after a new event, which preserves the user's selection.
-  const list = $("elections");
-  const stamp = `${model.events.length} ${model.events[0]?.at}`;
-  if (list.dataset.shown === stamp) return;
-  list.dataset.shown = stamp;
-
-  if (model.events.length === 0) {
-    list.replaceChildren(element("li", {}, "None yet."));
-  } else {
-    list.replaceChildren(...model.events.map(eventItem));
-  }
-}
-
-function eventItem({ at, text }) {
-  const time = new Date(performance.timeOrigin + at);
-  const clock = time.toLocaleTimeString([], { hourCycle: "h23" });
-  return element("li", {}, element("time", { dateTime: time.toISOString() }, clock), text);
-}
-
-function showCharts() {
+function showTimeline() {
   const now = performance.now();
   const span = model.span(now);
-  const { throughput, leaderless } = model;
-
-  // Show a slow read while it is still in progress.
-  const latency = [...model.latency];
-  if (probeBegunAt !== null && now - probeBegunAt > POLL_INTERVAL) {
-    latency.push({ at: now, value: now - probeBegunAt });
-  }
-
-  setText($("throughput-now"), formatNewest(throughput, "/s"));
-  setText($("latency-now"), formatNewest(latency, " ms"));
-  charts.throughput.draw({ points: throughput, leaderless, now, span, name: "Throughput" });
-  charts.latency.draw({ points: latency, leaderless, now, span, name: "Latency" });
-
-  showTimeline(now, span);
-}
-
-/** Formats the value of the newest point, or returns a dash if it is unknown. */
-function formatNewest(points, unit) {
-  const value = points.at(-1)?.value ?? null;
-  return value === null ? "–" : `${short(value)}${unit}`;
-}
-
-function showTimeline(now, span) {
   const lanes = [...model.lanes.values()];
   lanes.sort((one, other) => (one.name < other.name ? -1 : 1));
 
-  const { word, why } = model.health();
-  const words = `The members' roles over the last ${span / 1000} seconds. ${word}: ${why}`;
+  const words = `The members' roles over the last ${span / 1000} seconds.`;
   drawLanes($("timeline"), { lanes, now, span, words });
 }
 
@@ -549,7 +477,7 @@ function skipToContent(event) {
   // The address names the view, so it must not change.
   event.preventDefault();
 
-  const content = $("overview").hidden ? $("console") : $("members");
+  const content = $("overview").hidden ? $("console") : $("figures-title");
   content.focus();
 }
 
@@ -561,9 +489,11 @@ document.querySelector(".skip").addEventListener("click", skipToContent);
 addEventListener("hashchange", () => {
   $("console").ariaBusy = "true";
   show();
+  refreshPast();
 });
 addEventListener("resize", () => {
-  if (model.view) showCharts();
+  drawPast();
+  if (model.view) showTimeline();
 });
 
 // The view that the address names appears at once, because the first poll can take long.
@@ -571,4 +501,4 @@ drawConsole();
 await refresh();
 
 keepPolling();
-keepMeasuring();
+keepLoadingPast();

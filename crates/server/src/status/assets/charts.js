@@ -1,4 +1,4 @@
-// SVG time charts: line charts and role timelines. Lengths are in pixels, times in milliseconds.
+// SVG time charts: figures, events and roles. Lengths are in pixels, times in milliseconds.
 
 const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
@@ -29,16 +29,8 @@ function emptyPicture(width, height) {
   return svg("svg", { height, viewBox: `0 0 ${width} ${height}`, "aria-hidden": true });
 }
 
-/** Formats a number compactly. */
-export function short(value) {
-  if (value === 0) return "0";
-  if (value < 1) return value.toFixed(2);
-  if (value < 10) return value.toFixed(1);
-  return Math.round(value).toLocaleString("en");
-}
-
 /** The horizontal axis, which shows the `span` before `now` between `left` and `right`. */
-class TimeAxis {
+export class TimeAxis {
   constructor({ left, right, now, span }) {
     this.left = left;
     this.right = right;
@@ -51,229 +43,81 @@ class TimeAxis {
     return this.left + (this.right - this.left) * (1 - (this.now - at) / this.span);
   }
 
-  /** Returns the labels for a plot that ends at `bottom`. */
-  labels(bottom) {
+  /** Returns the labels for a plot that ends at `bottom`. `format` names a time before now. */
+  labels(bottom, format) {
     return TICKS.map(({ age, anchor }) => {
-      const x = this.x(this.now - this.span * age);
-      const text = age === 0 ? "now" : `−${Math.round(this.span * age / 1000)} s`;
+      const at = this.now - this.span * age;
+      const x = this.x(at);
+      const text = age === 0 ? "now" : format(at);
       return svg("text", { x, y: bottom + 16, "text-anchor": anchor }, text);
     });
   }
 }
 
-// Line charts
+// Figures and events
 
-const CHART_WIDTH_MIN = 240;
-const CHART_HEIGHT = 172;
+const FIGURE_HEIGHT = 46;
+const EVENT_HEIGHT = 14;
 
-/** The edges of the plot within a line chart. The rest of the chart has the labels. */
-const PLOT_LEFT = 58;
-const PLOT_TOP = 8;
-const PLOT_BOTTOM = 150;
+/** The space above a figure's highest value, which has the label of the scale. */
+const SCALE_HEIGHT = 14;
 
-/** The heights of the grid lines, as fractions of the plot. */
-const GRID_LEVELS = [0, 0.5, 1];
+/** The minimum width of a period, so that a short one is visible. */
+const PERIOD_WIDTH_MIN = 3;
 
-/** The minimum width of a period without a leader, so that a short one is visible. */
-const SHADE_WIDTH_MIN = 2;
-
-/** The distance that each arrow key moves the cursor. */
-const CURSOR_STEPS = { ArrowLeft: -8, ArrowRight: 8 };
-
-/** The space that the cursor's label needs. */
-const CURSOR_LABEL_WIDTH = 150;
-
-/** The vertical axis, which shows the values from zero to a round number. */
-class ValueAxis {
-  constructor(values) {
-    this.max = roundUp(Math.max(...values, 1));
-  }
-
-  /** Returns the position of a value. */
-  y(value) {
-    return PLOT_BOTTOM - (PLOT_BOTTOM - PLOT_TOP) * (value / this.max);
-  }
+/** Returns a rectangle for the period `{ from, to }`, or nothing if that precedes the axis. */
+function periodMark(className, { from, to }, timeAxis, height) {
+  const x = Math.max(timeAxis.left, timeAxis.x(from));
+  const width = Math.max(PERIOD_WIDTH_MIN, timeAxis.x(to) - x);
+  return timeAxis.x(to) < timeAxis.left ? "" : svg("rect", { class: className, x, width, height });
 }
 
-/** Rounds up to 1, 2 or 5 times a power of ten. */
-function roundUp(value) {
-  // A value that exceeds a bound only by a rounding error still gets that bound.
-  const tolerance = 1.0001;
-
-  const power = 10 ** Math.floor(Math.log10(value));
-  const bounds = [1, 2, 5, 10].map((factor) => factor * power);
-  return bounds.find((bound) => value <= bound * tolerance);
+/** Returns a vertical line at the time `cursor`, unless that is `null`. */
+function cursorMark(cursor, timeAxis, height) {
+  if (cursor === null) return "";
+  return svg("path", { class: "cursor", d: `M${timeAxis.x(cursor)} 0V${height}` });
 }
 
-/** A line chart whose cursor follows the pointer and the arrow keys. */
-export class LineChart {
-  #element;
-  #unit;
+/**
+ * Returns the chart of a figure. `steps` are `{ from, to, value }`, and may have gaps. The scale
+ * ends at `max`, which is named `maxLabel`. The periods in `outages` are shaded.
+ */
+export function figureChart({ steps, max, maxLabel, outages }, timeAxis, cursor) {
+  const bottom = FIGURE_HEIGHT;
+  const x = (at) => Math.max(timeAxis.left, timeAxis.x(at)).toFixed(1);
+  const y = (value) => (bottom - (bottom - SCALE_HEIGHT) * Math.max(0, value) / max).toFixed(1);
 
-  /** The horizontal position of the cursor, or `null` if it is hidden. */
-  #cursor = null;
-
-  /** The data and the axes of the last drawing. */
-  #data = null;
-  #timeAxis = null;
-  #valueAxis = null;
-
-  constructor(element, unit) {
-    this.#element = element;
-    this.#unit = unit;
-
-    element.tabIndex = 0;
-    element.setAttribute("role", "img");
-
-    element.addEventListener("pointermove", (event) => {
-      this.#setCursor(event.clientX - element.getBoundingClientRect().left);
-    });
-    element.addEventListener("pointerleave", () => this.#setCursor(null));
-    element.addEventListener("blur", () => this.#setCursor(null));
-    element.addEventListener("keydown", (event) => this.#onKeyDown(event));
+  // A value holds for its whole step. A line between two steps would invent values.
+  let line = "";
+  let area = "";
+  for (const [position, { from, to, value }] of steps.entries()) {
+    const isJoined = steps[position - 1]?.to === from;
+    line += isJoined ? `V${y(value)}H${x(to)}` : `M${x(from)} ${y(value)}H${x(to)}`;
+    area += `M${x(from)} ${bottom}V${y(value)}H${x(to)}V${bottom}Z`;
   }
 
-  /** Draws `points` (`{ at, value }`, a value of null is a gap) and shades `leaderless`. */
-  draw(data) {
-    const { points, now, span } = data;
-    const visible = points.filter((point) => point.value !== null && now - point.at < span);
-    const values = visible.map((point) => point.value);
-    const width = Math.max(CHART_WIDTH_MIN, this.#element.clientWidth);
-
-    this.#data = data;
-    this.#timeAxis = new TimeAxis({ left: PLOT_LEFT, right: width - MARGIN_RIGHT, now, span });
-    this.#valueAxis = new ValueAxis(values);
-
-    // The oldest points lie to the left of the plot, where they must not cover the labels.
-    const clipId = `${this.#element.id}-clip`;
-    const plot = svg("g", { "clip-path": `url(#${clipId})` }, ...this.#shades(), ...this.#lines());
-
-    const picture = emptyPicture(width, CHART_HEIGHT);
-    picture.append(this.#clipPath(clipId), ...this.#grid(), plot);
-    picture.append(...this.#timeAxis.labels(PLOT_BOTTOM), ...this.#cursorMarks(visible));
-
-    this.#element.replaceChildren(picture);
-    this.#element.setAttribute("aria-label", this.#describe(values));
-  }
-
-  #onKeyDown(event) {
-    const step = CURSOR_STEPS[event.key];
-    if (!step) return;
-    event.preventDefault();
-
-    // A hidden cursor starts at the newest point.
-    const { left, right } = this.#timeAxis;
-    const position = (this.#cursor ?? right) + step;
-    this.#setCursor(Math.min(right, Math.max(left, position)));
-  }
-
-  #setCursor(position) {
-    this.#cursor = position;
-    if (this.#data) this.draw(this.#data);
-  }
-
-  #clipPath(id) {
-    const { left, right } = this.#timeAxis;
-    const area = svg("rect", { x: left, y: 0, width: right - left, height: PLOT_BOTTOM + 1 });
-    return svg("clipPath", { id }, area);
-  }
-
-  /** Returns the horizontal grid lines, and their labels. */
-  #grid() {
-    const { left, right } = this.#timeAxis;
-
-    return GRID_LEVELS.flatMap((level) => {
-      const value = this.#valueAxis.max * level;
-      const y = this.#valueAxis.y(value);
-      const label = level === 0 ? "0" : this.#format(value);
-      return [
-        svg("path", { class: "grid", d: `M${left} ${y}H${right}` }),
-        svg("text", { x: left - LABEL_GAP, y: y + 4, "text-anchor": "end" }, label),
-      ];
-    });
-  }
-
-  /** Returns a rectangle for each period without a leader. */
-  #shades() {
-    return this.#data.leaderless.map((period) => {
-      const x = this.#timeAxis.x(period.from);
-      const width = Math.max(SHADE_WIDTH_MIN, this.#timeAxis.x(period.to) - x);
-      return svg("rect", { class: "lost", x, y: PLOT_TOP, width, height: PLOT_BOTTOM - PLOT_TOP });
-    });
-  }
-
-  /** Returns a line and the area below it, for each run of points without a gap. */
-  #lines() {
-    const xOf = (point) => this.#timeAxis.x(point.at).toFixed(1);
-    const yOf = (point) => this.#valueAxis.y(point.value).toFixed(1);
-
-    return splitAtGaps(this.#data.points).flatMap((run) => {
-      const line = run.map((point) => `${xOf(point)} ${yOf(point)}`).join("L");
-      const baseline = `${xOf(run.at(-1))} ${PLOT_BOTTOM}L${xOf(run[0])} ${PLOT_BOTTOM}`;
-      return [
-        svg("path", { class: "area", d: `M${line}L${baseline}Z` }),
-        svg("path", { class: "line", d: `M${line}` }),
-      ];
-    });
-  }
-
-  /** Returns the cursor at the nearest of `points`, with the value and the age of that point. */
-  #cursorMarks(points) {
-    if (this.#cursor === null || points.length === 0) return [];
-
-    const distance = (point) => Math.abs(this.#timeAxis.x(point.at) - this.#cursor);
-    let nearest = points[0];
-    for (const point of points) {
-      if (distance(point) < distance(nearest)) nearest = point;
-    }
-
-    const x = this.#timeAxis.x(nearest.at);
-    const y = this.#valueAxis.y(nearest.value);
-    return [
-      svg("path", { class: "cursor", d: `M${x} ${PLOT_TOP}V${PLOT_BOTTOM}` }),
-      svg("circle", { class: "dot", cx: x, cy: y, r: 4.5 }),
-      this.#cursorLabel(nearest, x),
-    ];
-  }
-
-  #cursorLabel(point, cursorX) {
-    const ageSeconds = Math.round((this.#data.now - point.at) / 1000);
-    const age = ageSeconds === 0 ? "now" : `${ageSeconds} s ago`;
-    const text = `${this.#format(point.value)} · ${age}`;
-
-    const fitsRight = cursorX <= this.#timeAxis.right - CURSOR_LABEL_WIDTH;
-    const x = fitsRight ? cursorX + 9 : cursorX - 9;
-    const anchor = fitsRight ? "start" : "end";
-    return svg("text", { class: "name", x, y: PLOT_TOP + 12, "text-anchor": anchor }, text);
-  }
-
-  /** Returns the text that replaces the chart for a screen reader. */
-  #describe(values) {
-    const subject = `${this.#data.name} over the last ${this.#data.span / 1000} seconds`;
-    if (values.length === 0) return `${subject}: now nothing yet.`;
-
-    const newest = this.#format(values.at(-1));
-    const peak = this.#format(Math.max(...values));
-    return `${subject}: now ${newest}, at most ${peak}.`;
-  }
-
-  #format(value) {
-    return `${short(value)}${this.#unit}`;
-  }
+  const picture = emptyPicture(timeAxis.right, bottom);
+  picture.append(
+    svg("path", { class: "grid", d: `M0 ${bottom}H${timeAxis.right}` }),
+    svg("g", { class: "lost" }, ...outages.map((one) => periodMark("", one, timeAxis, bottom))),
+    svg("path", { class: "area", d: area }),
+    svg("path", { class: "line", d: line }),
+    svg("text", { x: 0, y: SCALE_HEIGHT - 3 }, steps.length > 0 ? maxLabel : ""),
+    cursorMark(cursor, timeAxis, bottom),
+  );
+  return picture;
 }
 
-/** Splits a line at its gaps, and returns the runs of points between them. */
-function splitAtGaps(points) {
-  const runs = [[]];
-  for (const point of points) {
-    if (point.value === null) {
-      runs.push([]);
-    } else {
-      runs.at(-1).push(point);
-    }
-  }
-
-  return runs.filter((run) => run.length > 0);
+/** Returns a mark for each of `periods`, which are `{ from, to, tone }`, and the time labels. */
+export function eventChart(periods, timeAxis, cursor, format) {
+  const picture = emptyPicture(timeAxis.right, EVENT_HEIGHT + TIME_LABELS_HEIGHT);
+  picture.append(
+    svg("path", { class: "grid", d: `M0 ${EVENT_HEIGHT}H${timeAxis.right}` }),
+    ...periods.map((period) => periodMark(`event ${period.tone}`, period, timeAxis, EVENT_HEIGHT)),
+    cursorMark(cursor, timeAxis, EVENT_HEIGHT),
+    ...timeAxis.labels(EVENT_HEIGHT, format),
+  );
+  return picture;
 }
 
 // Timelines
@@ -312,7 +156,7 @@ export function drawLanes(element, { lanes, now, span, words }) {
     const middle = position * LANE_HEIGHT + LANE_HEIGHT / 2;
     picture.append(...laneMarks(lane, timeAxis, middle));
   }
-  picture.append(...timeAxis.labels(bottom));
+  picture.append(...timeAxis.labels(bottom, (at) => `−${Math.round((now - at) / 1000)} s`));
 
   element.replaceChildren(picture);
   element.setAttribute("role", "img");

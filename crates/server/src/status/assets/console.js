@@ -7,6 +7,7 @@ import {
 import { closeDialog } from "./editor.js";
 import { keys } from "./keys.js";
 import { duration } from "./model.js";
+import { findingList } from "./overview.js";
 import { topics } from "./topics.js";
 import {
   $, address, card, code, count, element, filter, hint, keyLink, leaseLink, link, meter, number,
@@ -387,21 +388,34 @@ function nameOf(decimalId) {
 }
 
 async function backupState() {
-  const summary = page.model.backup();
-  if (!summary) return hint("No member reports a continuous backup. Enable it with --backup-url.");
+  const { model } = page;
+  const findings = model.verdict()?.findings.filter(({ check }) => check === "backup") ?? [];
+  const leader = model.leader();
 
-  const { words, leader, isStopped } = summary;
-  if (isStopped) return element("p.error", {}, words);
+  // Only the leader uploads, so only its figures are current.
+  const backup = leader?.status.backup;
+  if (backup && !backup.problems.includes("unset")) {
+    return [findingList(findings), backupDetails(leader.name, backup)];
+  }
+
+  const advice = "No leader reports a continuous backup. Enable it with --backup-url.";
+  return findingList(findings) ?? hint(advice);
+}
+
+function backupDetails(uploader, backup) {
+  const isUploaded = backup.revision !== null && backup.age_ms !== null;
+  const words = isUploaded
+    ? `The backup was last up to date ${duration(backup.age_ms)} ago.`
+    : "No upload is complete yet.";
 
   // Only administrators see the target and its errors.
-  const { backup } = leader.status;
   const target = backup.url === null ? "hidden" : code(encode(backup.url));
   const checkpointAge = backup.checkpoint_age_ms;
   const checkpoint = checkpointAge === null ? "none yet" : `${duration(checkpointAge)} ago`;
-  const row = [target, leader.name, number(backup.revision), checkpoint];
+  const row = [target, uploader, number(backup.revision), checkpoint];
 
   return [
-    backup.error && element("p.error", {}, `The backup is failing: ${backup.error}`),
+    backup.error && element("p.error", {}, `The last error: ${backup.error}`),
     element("p", {}, words, backup.is_encrypted ? " It is encrypted." : " It is not encrypted."),
     table(["Target", "Uploader", "Revision", "Last checkpoint"], [row]),
   ];

@@ -1,6 +1,7 @@
 // Values as text, their differences, and the dialog that changes a key.
 
 import { bytesOf, decode, encode, escapeBytes, escapeText, page, printable, write } from "./api.js";
+import { indent, jsonError } from "./json.js";
 import { $, clip, element, here, hint } from "./view.js";
 
 /** The number of pairs of lines that a comparison may examine. */
@@ -247,7 +248,7 @@ export function difference(rows) {
 
 /**
  * The change in the open dialog, or `null`. It has the fields that `openDialog` received, and the
- * editor's `format`. After a conflict, `current` is the version that someone else has written.
+ * editor's `format`. After a warning or a conflict, `force` performs the write regardless.
  */
 let change = null;
 
@@ -270,6 +271,7 @@ export function openDialog(title, wanted) {
 
   $("change-title").textContent = title;
   $("change-submit").textContent = hasEditor ? "Save" : title.split(" ")[0];
+  $("change-submit").className = value === null ? "danger" : "";
   $("change-key").value = printable(key);
   $("change-key").readOnly = !isNew;
 
@@ -327,9 +329,40 @@ function editedBytes() {
 function report(error, ...details) {
   $("change-error").textContent = error;
   $("change-details").replaceChildren(...details);
-  $("change-overwrite").hidden = true;
+  $("change-force").hidden = true;
 
   if (error) $("change-error").scrollIntoView({ block: "center" });
+}
+
+/** Shows a button that calls `force`, until the next report. */
+function offer(label, force) {
+  change.force = force;
+  $("change-force").textContent = label;
+  $("change-force").hidden = false;
+}
+
+/** Submits the change, unless the editor would replace valid JSON with invalid JSON. */
+async function checkAndSubmit(expected) {
+  const isJsonEdit = change.value === undefined && expected && !jsonError(decode(expected.value));
+  const error = isJsonEdit && jsonError(decode(editedBytes()));
+  if (!error) {
+    await submit(expected);
+    return;
+  }
+
+  report("The stored value is valid JSON, but yours is not, so nothing was written.", hint(error));
+  offer("Save invalid JSON", () => submit(expected));
+}
+
+/** Indents the JSON in the editor. */
+function indentEditor() {
+  const { value: text } = $("change-value");
+  const isPlain = PLAIN_FORMATS.includes(change.format);
+  const error = isPlain ? jsonError(text) : "Select the format Text first.";
+  if (error) throw new Error(`The value cannot be indented as JSON. ${error}`);
+
+  $("change-value").value = indent(text);
+  report("");
 }
 
 /** Writes the change if the key still has the version `expected`, and shows the outcome. */
@@ -367,9 +400,8 @@ function showConflict(expected, current) {
   );
 
   // If the other change has deleted the key, overwriting it must restore the lease too.
-  change.current = current;
   change.lease ??= expected?.lease;
-  $("change-overwrite").hidden = false;
+  offer("Overwrite the other change", () => checkAndSubmit(current));
 }
 
 function describeConflict(expected, current) {
@@ -413,9 +445,10 @@ function protectEdits(event) {
 
 $("change").addEventListener("submit", (event) => {
   event.preventDefault();
-  attempt(() => submit(change.base));
+  attempt(() => checkAndSubmit(change.base));
 });
-$("change-overwrite").addEventListener("click", () => attempt(() => submit(change.current)));
+$("change-force").addEventListener("click", () => attempt(change.force));
+$("change-indent").addEventListener("click", () => attempt(indentEditor));
 
 // A conflict concerns the previous name, so the offer to overwrite it must end.
 $("change-key").addEventListener("input", () => report(""));

@@ -4,6 +4,7 @@ import {
   PAGE, SCAN_MAX, call, decode, live, liveCall, read, replay, scan, visitor,
 } from "./api.js";
 import { compare, difference, openDialog, present } from "./editor.js";
+import { highlight, indent, jsonError } from "./json.js";
 import {
   button, card, clip, code, count, element, filter, here, hint, leaseLink, link, pager, plural,
   route, size,
@@ -291,27 +292,45 @@ function keyDetails({ key, base, canWrite }) {
   if (!base) return hint("This key does not exist now.");
 
   // Each poll draws the page, but a large value should be converted only once.
-  base.presented ??= present(base.value);
-  const { format, text } = base.presented;
+  base.presented ??= presentWithIndentation(base.value);
+  const { format, text: stored, indented } = base.presented;
+
+  const isIndented = indented && !route().one("stored");
+  const text = isIndented ? indented : stored;
+  const shown = clip(text, VALUE_CHARACTERS_MAX);
+
+  const toggle = isIndented
+    ? [" · JSON, indented · ", link(here({ stored: 1 }), "Show as stored")]
+    : [" · JSON · ", link(here({ stored: "" }), "Show indented")];
 
   const facts = hint(
     `Revision ${base.revision} · ${size(base.value.length)}`,
     FORMAT_NOTES[format],
     base.lease && [" · lease ", leaseLink(base.lease)],
+    indented && indented !== stored && toggle,
   );
 
   return [
     facts,
-    text ? element("pre", {}, clip(text, VALUE_CHARACTERS_MAX)) : hint("The value is empty."),
+    text ? element("pre", {}, isIndented ? highlight(shown) : shown) : hint("The value is empty."),
     text.length > VALUE_CHARACTERS_MAX && hint("This is only the start of the value."),
     canWrite ? changeButtons(key, base) : hint("You may read this key, but not change it."),
   ];
 }
 
+/** Returns the result of `present`. For JSON, it also has the text `indented`. */
+function presentWithIndentation(value) {
+  const { format, text } = present(value);
+  const isJson = format !== "escaped" && !jsonError(text);
+  return { format, text, indented: isJson && indent(text) };
+}
+
 function changeButtons(key, base) {
+  const remove = () => openDialog("Delete the key", { key, base, value: null });
+
   return element("p.bar", { key: "bar" },
     button("Edit", () => openDialog("Edit the key", { key, base })),
-    button("Delete", () => openDialog("Delete the key", { key, base, value: null })),
+    element("button.danger", { type: "button", onclick: remove }, "Delete"),
   );
 }
 

@@ -27,6 +27,11 @@ export class Login {
       this.logIn();
     });
     $("logout").addEventListener("click", () => this.logOut());
+    $("switch-user").addEventListener("click", () => this.require());
+    $("login-skip").addEventListener("click", () => {
+      this.showForm(false);
+      this.poll();
+    });
 
     for (const link of document.querySelectorAll("footer a")) {
       link.addEventListener("click", (event) => this.follow(event, link.getAttribute("href")));
@@ -56,6 +61,11 @@ export class Login {
     return token ? { authorization: `Bearer ${token}` } : {};
   }
 
+  /** Returns true if the browser's certificate identifies the user. */
+  usesCertificate() {
+    return Boolean(this.caller?.user) && !sessionStorage.getItem(TOKEN);
+  }
+
   /** Sends a request with the token to the polled member. `timeout` is in milliseconds. */
   send(name, timeout, options = {}) {
     const headers = this.headers();
@@ -76,11 +86,24 @@ export class Login {
     this.showForm(true);
     document.title = "Log in · quorate";
     $("login-name").focus();
+    this.offerToSkip();
+  }
+
+  /** Offers to close the form if a certificate names a user, or if users are now disabled. */
+  async offerToSkip() {
+    const response = await this.send("login", TIMEOUT).catch(() => null);
+    const caller = response?.ok && await response.json();
+
+    $("login-skip").hidden = !caller;
+    $("login-skip").textContent = caller?.user ? `Continue as ${caller.user}` : "Continue";
   }
 
   /** Shows the dashboard and the user's name after a member has accepted a request. */
   async accept(timeout) {
     if (this.caller) return;
+
+    // A member accepts a certificate even after a wrong password, whose error must stay visible.
+    if (this.isRequired && !sessionStorage.getItem(TOKEN)) return;
 
     // A poll that began before a logout must not close the form, so this request has to succeed.
     const response = await this.send("login", timeout).catch(() => null);
@@ -98,6 +121,8 @@ export class Login {
 
     $("user").textContent = this.caller?.user ?? "";
     $("logout").hidden = !sessionStorage.getItem(TOKEN);
+    $("switch-user").hidden = !this.usesCertificate();
+    if (!isRequired) $("login-error").textContent = "";
   }
 
   /** Submits the form. */
@@ -115,7 +140,10 @@ export class Login {
     await this.poll();
 
     $("login-submit").disabled = false;
-    if (this.isRequired) $("login-password").focus();
+    if (!this.isRequired) return;
+
+    $("login-password").focus();
+    this.offerToSkip();
   }
 
   /** Stores a new token, or shows why there is none. */

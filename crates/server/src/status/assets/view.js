@@ -133,6 +133,12 @@ export function number(value) {
   return value?.toLocaleString("en") ?? "–";
 }
 
+/** Formats a number with two or three significant digits, or else without decimals. */
+export function short(value) {
+  if (value === 0 || value >= 10) return number(Math.round(value));
+  return value.toFixed(value < 1 ? 2 : 1);
+}
+
 /** Formats an integer from the gateway, which sends it as a string and omits a zero. */
 export function count(value) {
   return number(Number(value ?? 0));
@@ -186,13 +192,8 @@ export async function card(id, title, load) {
   return element("section", { id, key: id }, element("h2", {}, title), content);
 }
 
-function failureNotice({ message, cause }) {
-  // The gateway ignores client certificates, so a visitor with one must also log in.
-  const needsPassword = cause === "UserEmpty";
-  return [
-    element("p.error", { role: "alert" }, message),
-    needsPassword && button("Log in", () => page.login.require()),
-  ];
+function failureNotice({ message }) {
+  return element("p.error", { role: "alert" }, message);
 }
 
 /**

@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{WAIT_MAX, quorate, without_settings};
-use quorate_cluster::programs::{require, require_success};
+use quorate_cluster::process::{WAIT_MAX, quorate};
+use quorate_cluster::programs::{python, require_success};
 use quorate_cluster::{Cluster, Member};
 use serde_json::{Value, json};
 
@@ -158,17 +158,6 @@ fn take_python(member: &Member, interface: &str, kinds: &[Kind]) -> Vec<Vec<u8>>
 fn script(member: &Member) -> Command {
     let mut command = python();
     command.args(["-c", SCRIPT, &member.client_url(), TOPIC]);
-    command
-}
-
-/// Returns a Python that imports the package from this tree.
-fn python() -> Command {
-    let program = require("QUORATE_TEST_PYTHON_CLIENT", &["python3"], "install it");
-    let mut command = Command::new(program);
-
-    without_settings(&mut command);
-    command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src"));
-    command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
 

@@ -1,0 +1,100 @@
+// The present state of the cluster: the banner, the findings and the members.
+
+import { page } from "./api.js";
+import { duration, roleOf } from "./model.js";
+import { $, element, hint, link, meter, patch, size, table } from "./view.js";
+
+/** The word for each health. The members send the first four. */
+const WORDS = {
+  healthy: "Healthy",
+  degraded: "Degraded",
+  writes_fail: "Writes fail",
+  no_leader: "No leader",
+  no_answer: "No member answers",
+  unknown: "No verdict",
+};
+
+const SEVERITIES = { failure: "✕ Failure", warning: "▲ Warning", advice: "Advice" };
+
+const MEMBER_HEADINGS =
+  ["Member", "Role", "Address", "Version", "Uptime", "Memory quota", "Disk quota"];
+
+/** Shows the verdict. `clientUrls` has the last known URLs of each member, by id. */
+export function drawBanner(clientUrls) {
+  const { health, summary, findings = [] } = page.model.verdict() ?? lackOfVerdict(clientUrls);
+  const word = WORDS[health] ?? health;
+
+  document.title = `${word} · quorate`;
+  $("health").dataset.health = health;
+  patch($("health-why"), element("span", {}, summary));
+  if ($("health-word").textContent !== word) $("health-word").textContent = word;
+
+  const worst = findings.find(({ severity }) => severity !== "advice");
+  const more = $("overview").hidden && link("#", "Findings");
+  patch($("health-cause"), worst && element("span", {}, worst.cause, " ", more));
+}
+
+/** Explains why the page has no verdict. */
+function lackOfVerdict(clientUrls) {
+  const { answered, view } = page.model;
+  if (answered) {
+    const summary = "This member runs an older release. Run 'quorate doctor' instead.";
+    return { health: "unknown", summary };
+  }
+
+  // The other members may be running, although this page may not call them.
+  const pages = (view?.members ?? []).map(({ id, name }) => {
+    const url = clientUrls.get(id)?.find((known) => /^https?:/.test(known));
+    return url && [" ", link(url, name)];
+  });
+  const summary = view && ["This is the last known state. Try a member's own page:", pages];
+  return { health: "no_answer", summary };
+}
+
+/** Shows the findings and the members. */
+export function drawOverview() {
+  const { model } = page;
+  const findings = model.verdict()?.findings;
+  const emptyText = findings ? "All checks pass." : "The findings are unknown.";
+  patch($("findings"), findingList(findings ?? []) ?? hint(emptyText));
+
+  // If no member answers, the statuses in the last response are out of date.
+  const members = model.view.members.map((member) =>
+    (model.answered ? member : { ...member, status: null }));
+  patch($("members"), table(MEMBER_HEADINGS, members.map(memberRow)));
+}
+
+/** Returns a list of findings, or `null` if there are none. */
+export function findingList(findings) {
+  const items = findings.map(({ severity, cause, remedy }) => element("li", { className: severity },
+    element("strong", {}, SEVERITIES[severity] ?? severity),
+    element("span", {}, cause),
+    element("span", {}, remedy),
+  ));
+  return items.length > 0 ? element("ul.findings", {}, items) : null;
+}
+
+function memberRow(member) {
+  const { id, name, status, is_learner: isLearner, client_urls: urls } = member;
+
+  const roleText = element("span.role", {}, status?.role ?? "Down", isLearner && " (learner)");
+  const role = element("span", { title: member.error ?? "" }, roleText);
+  role.dataset.role = roleOf(member);
+
+  return [
+    element("div", {}, element("strong", {}, name), element("span.id", {}, id)),
+    role,
+    urls.join(" ") || "–",
+    status?.version ?? "–",
+    status?.uptime_ms === undefined ? "–" : duration(status.uptime_ms),
+    quotaCell(status?.quotas?.memory),
+    quotaCell(status?.quotas?.disk),
+  ];
+}
+
+function quotaCell(quota) {
+  if (!quota) return "–";
+
+  const { used, limit } = quota;
+  return limit ? [meter(used, limit), `${size(used)} of ${size(limit)}`] : size(used);
+}

@@ -1,0 +1,301 @@
+// The past that the members have recorded: the main figures and the events.
+// All times come from the members, so the browser's clock may be wrong.
+
+import { page } from "./api.js";
+import { TimeAxis, eventChart, figureChart } from "./charts.js";
+import { duration } from "./model.js";
+import { $, address, button, element, hint, patch, route, short, size } from "./view.js";
+
+/** The periods that the visitor can select, in seconds. */
+const SPANS = [600, 3_600, 86_400];
+const SPAN_DEFAULT = 3_600;
+
+/** The timeout of a request, in milliseconds. */
+const TIMEOUT = 5_000;
+
+/** The number of events that are listed at first. */
+const EVENTS_SHOWN = 10;
+
+/** The number of steps that each arrow key moves the cursor. */
+const CURSOR_STEPS = { ArrowLeft: -1, ArrowRight: 1 };
+
+/**
+ * The figures. `value` reads one from a point, and is `null` if that lacks it. `note` explains the
+ * value at a point. The scale ends at the highest value, but at least at `scaleMin`.
+ */
+const FIGURES = [
+  {
+    name: "Tolerated failures",
+    value: (point) => point.tolerated_failures,
+    format: (value) => (value < 0 ? "outage" : String(value)),
+    scaleMin: 1,
+  },
+  {
+    name: "Space",
+    value: ({ space_used: used, space_limit: limit }) => (limit ? 100 * used / limit : null),
+    format: (percent) => `${Math.floor(percent)} %`,
+    note: ({ space_used: used, space_limit: limit }) => limit && `${size(used)} of ${size(limit)}`,
+    scaleMin: 100,
+  },
+  {
+    name: "Requests",
+    value: (point) => point.requests_per_second,
+    format: (rate) => `${short(rate)}/s`,
+    needsWholeStep: true,
+    scaleMin: 1,
+  },
+  {
+    name: "Latency, p99",
+    value: (point) => point.p99_ms,
+    format: (millis) => (millis < 1000 ? `${short(millis)} ms` : `${short(millis / 1000)} s`),
+    note: (point) => point.p99_ms === null && "no requests",
+    needsWholeStep: true,
+    scaleMin: 10,
+  },
+  {
+    name: "Age of the backup",
+    value: (point) => point.backup_age_ms,
+    format: duration,
+    note: (point) => point.backup_age_ms === null && "no backup",
+    scaleMin: 60_000,
+  },
+];
+
+/** The last responses. `figures` also has the `span` of its request, in milliseconds. */
+let figures = null;
+let record = null;
+
+/** True if the last load has failed. */
+let isStale = false;
+
+/** The time that the visitor points at, or `null`. */
+let cursor = null;
+
+let showsAllEvents = false;
+
+/** The number of the latest load. An earlier one is discarded. */
+let latestLoad = 0;
+
+/** Loads and draws the figures and the events. After a failure, the previous ones stay. */
+export async function loadPast() {
+  latestLoad += 1;
+  const load = latestLoad;
+  const span = selectedSpan();
+  const [newFigures, newRecord] = await Promise.all([get(`figures?span=${span}`), get("events")]);
+  if (load !== latestLoad) return;
+
+  if (record && newRecord) announce(newRecord.events);
+  isStale = !newFigures || !newRecord;
+  figures = newFigures ? { ...newFigures, span: span * 1000 } : figures;
+  record = newRecord ?? record;
+  drawPast();
+}
+
+/** Removes the events, which the next user must not see. */
+export function clearPast() {
+  latestLoad += 1;
+  record = null;
+  drawPast();
+}
+
+export function drawPast() {
+  drawFigures();
+  drawEvents();
+}
+
+function selectedSpan() {
+  return SPANS.find((span) => String(span) === route().one("span")) ?? SPAN_DEFAULT;
+}
+
+/** Returns a response of the polled member, or `null`. A member of 0.2.0 lacks these paths. */
+async function get(path) {
+  try {
+    const response = await page.login.send(path, TIMEOUT);
+    return response.ok ? await response.json() : null;
+  } catch {
+    return null;
+  }
+}
+
+/** Passes the events that follow the known ones to screen readers. */
+function announce(events) {
+  const knownUntil = record.events.at(-1)?.at_ms ?? 0;
+  const texts = events.filter((event) => event.at_ms > knownUntil).map((event) => event.text);
+  if (texts.length > 0) $("news").textContent = texts.join(" ");
+}
+
+/** Returns a sentence on the parts that a response lacks, or an empty text. */
+function describeGaps(response) {
+  if (isStale) return "No member sends its record, so this may be out of date.";
+
+  const missing = response?.missing ?? [];
+  return missing.length > 0 ? `The record of ${missing.join(", ")} is unavailable.` : "";
+}
+
+/** Formats a time in the browser's time zone. `timeStyle` is `short` or `medium`. */
+function clock(at, timeStyle) {
+  return new Date(at).toLocaleTimeString([], { timeStyle, hourCycle: "h23" });
+}
+
+// Figures
+
+function drawFigures() {
+  patch($("spans"), SPANS.map((span) => {
+    const ariaCurrent = span === selectedSpan() ? "true" : null;
+    return element("a", { href: address("", { span }), ariaCurrent }, duration(span * 1000));
+  }));
+
+  const points = figures?.points ?? [];
+  const rows = FIGURES.map((figure) => figureRow(figure, shownPoint(figure, points)));
+  patch($("figures"), rows, chartRow("Events"));
+
+  $("figures").toggleAttribute("data-stale", isStale);
+  $("figures-time").textContent = cursor === null ? "" : `at ${clock(cursor, "medium")}`;
+  $("figures-hint").textContent = describeCursor() || legend(points);
+
+  // The charts need the width of their places.
+  if (points.length > 0 && !$("overview").hidden) drawCharts();
+}
+
+function legend(points) {
+  const outages = points.some(isOutage) ? "A red area includes a time without a leader. " : "";
+  return outages + describeGaps(figures);
+}
+
+function isOutage(point) {
+  return point.tolerated_failures < 0;
+}
+
+/** Returns the point whose value is written beside a chart, if there is one. */
+function shownPoint(figure, points) {
+  const isAtCursor = ({ at_ms: at }) => at <= cursor && cursor < at + figures.step_ms;
+  if (cursor !== null) return points.find(isAtCursor);
+
+  // The current step may have too few requests so far.
+  return (figure.needsWholeStep && points.at(-2)) || points.at(-1);
+}
+
+/** Returns the name of a figure, its value at `point`, and the place of its chart. */
+function figureRow(figure, point) {
+  let value = point ? figure.value(point) : null;
+
+  // A step has its worst value, but the verdict has the present one.
+  const verdict = page.model.verdict();
+  if (figure === FIGURES[0] && cursor === null && verdict) value = verdict.tolerated_failures ?? -1;
+
+  return chartRow(figure.name, [
+    element("strong", {}, value === null ? "–" : figure.format(value)),
+    element("small", {}, point && figure.note?.(point)),
+  ]);
+}
+
+function chartRow(name, content) {
+  const text = element("p", {}, element("span", {}, name), content);
+  return element("div.figure", {}, text, element("div.chart", {}));
+}
+
+/** Returns the axis of all charts. It ends with the current step. */
+function timeAxis() {
+  const { points, step_ms: step, span } = figures;
+  const right = $("figures").querySelector(".chart").clientWidth;
+  return new TimeAxis({ left: 0, right, now: points.at(-1).at_ms + step, span });
+}
+
+function drawCharts() {
+  const axis = timeAxis();
+  const places = [...$("figures").querySelectorAll(".chart")];
+  const periodOf = ({ at_ms: from }) => ({ from, to: from + figures.step_ms });
+  const outages = figures.points.filter(isOutage).map(periodOf);
+
+  for (const [position, { value, format, scaleMin }] of FIGURES.entries()) {
+    const all = figures.points.map((point) => ({ ...periodOf(point), value: value(point) }));
+    const steps = all.filter((step) => step.value !== null);
+    const max = Math.max(scaleMin, ...steps.map((step) => step.value));
+
+    const chart = figureChart({ steps, max, maxLabel: format(max), outages }, axis, cursor);
+    places[position].append(chart);
+  }
+
+  // A long period must not cover the events within it.
+  const periods = (record?.events ?? []).map(eventPeriod).filter(({ to }) => to <= axis.now);
+  periods.sort((one, other) => (other.to - other.from) - (one.to - one.from));
+  places.at(-1).append(eventChart(periods, axis, cursor, (at) => clock(at, "short")));
+}
+
+/** Returns `{ from, to, tone }`. An event with a duration ends its period. */
+function eventPeriod({ at_ms: to, duration_ms: millis, is_problem: isProblem }) {
+  const from = to - (millis ?? 0);
+  if (isProblem) return { from, to, tone: "problem" };
+  return { from, to, tone: millis ? "period" : "" };
+}
+
+/** Returns the text of the event that is closest to the cursor, if one is near. */
+function describeCursor() {
+  if (cursor === null || !record) return "";
+
+  const distance = (event) => Math.abs(event.at_ms - cursor);
+  const [closest] = record.events.toSorted((one, other) => distance(one) - distance(other));
+  const isNear = closest && distance(closest) < figures.span / 100;
+  return isNear ? `${clock(closest.at_ms, "medium")} ${closest.text}` : "";
+}
+
+/** Moves the cursor to the time that `locate` finds on the axis. Outside, the cursor disappears. */
+function moveCursor(locate) {
+  if (!figures?.points.length) return;
+
+  const axis = timeAxis();
+  const at = locate(axis);
+  cursor = at !== null && axis.now - axis.span <= at && at < axis.now ? at : null;
+  drawFigures();
+}
+
+$("figures").addEventListener("pointermove", ({ clientX }) => moveCursor(({ now, span }) => {
+  const { right, width } = $("figures").querySelector(".chart").getBoundingClientRect();
+  return now - span * (right - clientX) / width;
+}));
+$("figures").addEventListener("keydown", (event) => {
+  const steps = CURSOR_STEPS[event.key];
+  if (!steps || event.altKey) return;
+
+  event.preventDefault();
+  moveCursor(({ now }) => (cursor ?? now) + steps * figures.step_ms);
+});
+for (const type of ["pointerleave", "blur"]) {
+  $("figures").addEventListener(type, () => moveCursor(() => null));
+}
+
+// Events
+
+function drawEvents() {
+  const all = record?.events.toReversed() ?? [];
+  const shown = showsAllEvents ? all : all.slice(0, EVENTS_SHOWN);
+
+  const dayOf = (event) => new Date(event.at_ms).toLocaleDateString([], { dateStyle: "full" });
+  const days = [...new Set(shown.map(dayOf))].map((day) => [
+    element("h3", {}, day),
+    element("ol.events", {}, shown.filter((event) => dayOf(event) === day).map(eventItem)),
+  ]);
+
+  const label = showsAllEvents ? "Show fewer" : `Show all ${all.length}`;
+  const toggle = button(label, () => {
+    showsAllEvents = !showsAllEvents;
+    drawEvents();
+  });
+
+  patch($("events"),
+    days,
+    record && all.length === 0 && hint("There are no events."),
+    hint(describeGaps(record)),
+    all.length > EVENTS_SHOWN && element("p.bar", { key: "bar" }, toggle),
+  );
+}
+
+function eventItem({ at_ms: at, text, is_problem: isProblem }) {
+  const [label, symbol] = isProblem ? ["Problem", "✕"] : ["Event", "•"];
+
+  return element("li", { className: isProblem ? "problem" : "", key: `${at} ${text}` },
+    element("time", {}, clock(at, "medium")),
+    element("b", { role: "img", ariaLabel: label }, symbol),
+    element("span", {}, text),
+  );
+}
