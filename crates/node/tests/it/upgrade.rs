@@ -110,7 +110,7 @@ async fn the_leader_finalizes_after_the_delay() {
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
     sleep(delay * 5 / 10).await;
 
-    // A clean restart keeps the running time, and the downtime does not count.
+    // A clean restart keeps the running time, which excludes the downtime.
     node.stop().await;
     sleep(delay).await;
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;

@@ -150,7 +150,7 @@ pub enum UpgradeHold {
     /// The leader finalizes once all delays have ended.
     Released,
     /// The application has not finished its checks. The leader waits, but still reports the delay.
-    Undecided,
+    Pending,
     /// The leader waits for the operator.
     Held,
 }

@@ -11,7 +11,7 @@
 //! must have caught up, and must reach a quorum.
 //!
 //! A member suffers a *setback* if it loses the leadership, or fails to take it over. Each further
-//! setback doubles the time for which it must be healthy. The other members count the setbacks,
+//! setback doubles the time for which it must be healthy. The other members record the setbacks,
 //! because a member that crashes would forget them.
 //!
 //! # Suspension
@@ -276,7 +276,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.send_priority(now, from, Duration::ZERO);
     }
 
-    /// Returns the priority that counts if this leader must choose a successor at once. It is 0 if
+    /// Returns the priority that applies if this leader must choose a successor at once. It is 0 if
     /// the peer would delay the transfer, or has failed repeatedly.
     pub(crate) fn successor_priority(&self, now: Instant, peer: &PeerView) -> u32 {
         let setbacks = self.setbacks_of(now, peer.id);

@@ -1,7 +1,7 @@
 //! Carries the running time of a program across a clean restart, for the delay of an upgrade.
 //!
 //! A clean stop saves the time in a file. It is a sum of differences of the monotonic clock, so
-//! neither a downtime nor the time of day counts.
+//! neither a downtime nor the time of day affects it.
 //!
 //! The file is valid only for the log's next incarnation. Each program that opens the log begins an
 //! incarnation, even one that does not know the file. A crash and a rollback therefore reset the

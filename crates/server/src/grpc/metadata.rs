@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RangeStreamResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    MoveLeaderRequest, MoveLeaderResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse,
@@ -14,6 +14,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 
 use crate::CLUSTER_VERSION;
+use crate::api::maintenance::leader::{self, Move};
 use crate::api::maintenance::snapshot::{self, Format};
 use crate::api::{Responses, elections, kv, maintenance};
 use crate::backup::etcd::STORAGE_VERSION;
@@ -32,6 +33,14 @@ const ALLOW_STALE: &str = "quorate-allow-stale";
 
 /// The file format of a backup.
 const FORMAT: &str = "quorate-snapshot-format";
+
+/// The decimal id of the present leader in a request, and of the new one in a response. A member
+/// forwards a transfer to the leader that the request names.
+const LEADER: &str = "quorate-leader";
+
+/// The suspension of the leader priorities, in milliseconds. A response has it only if any member
+/// has a priority.
+const SUSPENSION: &str = "quorate-suspension-ms";
 
 pub(super) async fn range(
     call: &Call,
@@ -98,6 +107,35 @@ pub(super) async fn status(
     let mut response = Response::new(status);
     response.metadata_mut().insert(session::INDEX, index);
     Ok(response)
+}
+
+pub(super) async fn move_leader(
+    call: &Call,
+    request: Request<MoveLeaderRequest>,
+) -> Result<Response<MoveLeaderResponse>, Error> {
+    let from = number(request.metadata(), LEADER)?;
+    let suspension = number(request.metadata(), SUSPENSION)?.map(Duration::from_millis);
+    let to = request.into_inner().target_id;
+    let moved = leader::move_leader(call, Move { from, to, suspension }).await?;
+
+    // As in etcd, the response has no header.
+    let mut response = Response::new(MoveLeaderResponse { header: None });
+    response.metadata_mut().insert(LEADER, moved.leader.into());
+    if let Some(suspension) = moved.suspension {
+        let millis = u64::try_from(suspension.as_millis()).unwrap_or(u64::MAX);
+        response.metadata_mut().insert(SUSPENSION, millis.into());
+    }
+    Ok(response)
+}
+
+/// Returns the number under `name`, if the request has one.
+fn number(metadata: &MetadataMap, name: &str) -> Result<Option<u64>, Error> {
+    let Some(value) = metadata.get(name) else { return Ok(None) };
+
+    let Some(number) = value.to_str().ok().and_then(|text| text.parse().ok()) else {
+        return Err(Error::Invalid(format!("invalid {name} {value:?}; use a decimal number")));
+    };
+    Ok(Some(number))
 }
 
 /// Streams a backup.

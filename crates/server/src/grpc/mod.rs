@@ -77,7 +77,7 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/etcdserverpb.Cluster/MemberList", |raw| raw.unary(cluster::list)),
     ("/etcdserverpb.Maintenance/Status", |raw| raw.with_metadata(metadata::status)),
     ("/etcdserverpb.Maintenance/Alarm", |raw| raw.unary(maintenance::alarm)),
-    ("/etcdserverpb.Maintenance/MoveLeader", |raw| raw.unary(maintenance::move_leader)),
+    ("/etcdserverpb.Maintenance/MoveLeader", |raw| raw.with_metadata(metadata::move_leader)),
     ("/etcdserverpb.Maintenance/Downgrade", |raw| raw.unary(maintenance::downgrade)),
     ("/quorate.v1.Inspect/List", |raw| raw.unary(inspect::list)),
     ("/quorate.v1.Inspect/Usage", |raw| raw.unary(inspect::usage)),

@@ -4,13 +4,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
 use quorate_node::PeerCall;
 
 use crate::api::locks::{self, WITHDRAW_CALL};
+use crate::api::maintenance::inspect::{LOAD_CALL, own_load};
+use crate::api::maintenance::leader::{self, MOVE_LEADER_CALL};
 use crate::member::auth::barrier::NO_USERS_CALL;
 use crate::member::clock::CLOCK_CALL;
 use crate::member::{Call, LocalMember};
-use crate::status::cluster::{STATUS_CALL, own_status};
+use crate::status::cluster::{self, STATUS_CALL};
+use crate::status::events::{self, EVENTS_CALL};
+use crate::status::figures::{self, FIGURES_CALL};
 use crate::tasks::upgrade::{self, SMALL_VOLUME_CALL};
 
 /// Answers the calls of other members, each in its own task, until the node stops.
@@ -37,17 +42,28 @@ async fn serve(member: Arc<LocalMember>, call: PeerCall) {
 /// Passes a request to the handler of its kind. Returns `None` if that handler has no answer.
 async fn answer(member: &Arc<LocalMember>, request: Bytes) -> Option<Bytes> {
     if request == STATUS_CALL {
-        let status = own_status(member).await.ok()?;
-        return Some(status.get().to_owned().into());
+        return cluster::answer(member).await;
+    }
+    if request == EVENTS_CALL {
+        return Some(events::answer(member));
+    }
+    if let Some(parameters) = request.strip_prefix(FIGURES_CALL) {
+        return figures::answer(member, parameters);
+    }
+    if request == LOAD_CALL {
+        return Some(own_load(member).encode_to_vec().into());
     }
     if request == CLOCK_CALL {
         return Some(member.clock.answer());
     }
     if request == SMALL_VOLUME_CALL {
-        return Some(upgrade::answer(member));
+        return upgrade::answer(member);
     }
     if request == NO_USERS_CALL {
         return Call::of_member(member).confirm_no_users().await;
+    }
+    if let Some(transfer) = request.strip_prefix(MOVE_LEADER_CALL) {
+        return leader::answer_peer(member, transfer).await;
     }
     if let Some(claim) = request.strip_prefix(WITHDRAW_CALL) {
         return locks::withdraw_for_peer(&Call::of_member(member), claim).await;

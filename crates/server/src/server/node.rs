@@ -4,8 +4,8 @@ use std::{fs, io, mem};
 
 use quorate_net::is_tls_url;
 use quorate_node::{
-    JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
-    abandon_rejoin,
+    JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradeHold,
+    UpgradePolicy, abandon_rejoin,
 };
 use quorate_replica::{Release, SUPERSEDED};
 use tokio::task::spawn_blocking;
@@ -61,6 +61,10 @@ pub(super) async fn node_config(
     let data_dir = files(&config.data_dir);
     let listens_without_peers = listens_without_peers(config);
 
+    // `tasks::upgrade` decides once it has checked the volumes.
+    let hold = UpgradeHold::Pending;
+    let upgrades = UpgradePolicy { delay: config.upgrade_delay, hold, release };
+
     Ok(NodeConfig {
         cluster,
         token: config.cluster.token,
@@ -81,7 +85,8 @@ pub(super) async fn node_config(
         data_dir,
         timing: config.timing,
         snapshots: config.snapshots,
-        upgrades: UpgradePolicy { delay: config.upgrade_delay, release },
+        upgrades,
+        leader_priority: config.leader_priority,
         lease: config.lease,
         names,
         buffer_bytes_max: memory.node_buffers(),

@@ -1,7 +1,7 @@
 //! The reduction of a status to the parts that its caller may see.
 //!
 //! **Invariant:** only an administrator sees a field that [`STATUS`] or [`CLUSTER`] does not list.
-//! The lists apply to JSON, because a status may come from a cache or from a later release.
+//! The lists apply to JSON, so a new field is private until it is listed.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -9,8 +9,11 @@ use bytes::Bytes;
 use quorate_auth::Access;
 use quorate_node::{EntryDetail, EntryKind};
 use quorate_state::{Entry, Operation, Principal};
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
+use super::model::ClusterStatus;
+use super::verdict::Verdict;
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;
@@ -21,11 +24,12 @@ use crate::rest::response;
 const STATUS: Shape = Shape::Object {
     scalars: &[
         "id", "name", "cluster", "role", "is_learner", "availability", "clock_offset_ms",
-        "term", "leader", "voted_for", "last_term",
+        "term", "leader", "voted_for", "last_term", "leader_priority", "priorities_suspended_ms",
         "commit_index", "applied_index", "durable_index", "last_index", "snapshot_index",
         "watchers", "slow_watchers", "watch_revisions_behind", "leases", "revision",
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
-        "rejects_writes", "topics_fill_quota",
+        "rejects_writes", "topics_fill_quota", "has_full_topic",
+        "history", "uptime_ms", "election_timeout_ms", "impairment", "lost_values",
     ],
     nested: &[
         ("election_timer", Shape::Object { scalars: &["elapsed_ms", "limit_ms"], nested: &[] }),
@@ -34,10 +38,19 @@ const STATUS: Shape = Shape::Object {
         ("topics", Shape::List(&Shape::Topic)),
         ("topic_warnings", Shape::List(&Shape::Topic)),
         ("backup", BACKUP),
+        ("disconnected", TEXTS),
+        ("founders_missing", TEXTS),
+        ("alarms", Shape::List(&Shape::Object { scalars: &["member", "cause"], nested: &[] })),
+        ("quotas", Shape::Object { scalars: &[], nested: &[("memory", QUOTA), ("disk", QUOTA)] }),
+        ("syncs", Shape::Object { scalars: &["all", "slow"], nested: &[] }),
+        ("exposures", TEXTS),
+        ("client_certificates", Shape::List(&Shape::Private)),
         ("problems", TEXTS),
         ("warnings", TEXTS),
     ],
 };
+
+const QUOTA: Shape = Shape::Object { scalars: &["used", "limit"], nested: &[] };
 
 const PEER: Shape = Shape::Object {
     scalars: &["id", "name", "state", "match_index", "next_index", "silent_ms"],
@@ -56,13 +69,13 @@ const BACKUP: Shape = Shape::Object {
     nested: &[("problems", TEXTS)],
 };
 
-/// The public fields of `/cluster`.
+/// The public fields of `/cluster`. Its verdict is computed again from them.
 const CLUSTER: Shape =
     Shape::Object { scalars: &["cluster", "asked"], nested: &[("members", Shape::List(&MEMBER))] };
 
 /// The public fields of a member in `/cluster`. Its `error` can quote the other side.
 const MEMBER: Shape = Shape::Object {
-    scalars: &["id", "name", "is_learner"],
+    scalars: &["id", "name", "is_learner", "awaits_promotion"],
     nested: &[("client_urls", TEXTS), ("peer_urls", TEXTS), ("status", STATUS)],
 };
 
@@ -124,7 +137,8 @@ pub(crate) async fn redact(call: &Call, mut body: Bytes) -> Result<Response, Api
 
     // The body of `/cluster` has one status for each member, and that of `/status` is one itself.
     let rows = json["members"].as_array();
-    let shape = if rows.is_some() { &CLUSTER } else { &STATUS };
+    let is_cluster = rows.is_some();
+    let shape = if is_cluster { &CLUSTER } else { &STATUS };
     let auth_revision = match rows {
         Some(rows) => rows.iter().filter_map(|row| row["status"]["auth_revision"].as_u64()).max(),
         None => json["auth_revision"].as_u64(),
@@ -140,6 +154,11 @@ pub(crate) async fn redact(call: &Call, mut body: Bytes) -> Result<Response, Api
         let may_read = |topic: &str| may_see(Access::ReadTopic(topic));
         if !shape.reduce(&mut json, &may_read) {
             return Err(invalid());
+        }
+
+        if is_cluster {
+            let cluster = ClusterStatus::deserialize(&json).map_err(|_| invalid())?;
+            json["verdict"] = json!(Verdict::of(&cluster));
         }
         body = response::line_of(&json).into();
     }
@@ -173,8 +192,6 @@ fn involves_users(detail: &EntryDetail) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -131,7 +131,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns whether the disks stay slow after the healing. Client leases would not survive that,
-    /// and no member would be healthy enough for its priority to count.
+    /// and no member would be healthy enough for its priority to apply.
     pub(crate) fn has_slow_disks(&self) -> bool {
         let settings = &self.schedule.settings;
         settings.slow_writes > 0 && self.coordination.is_none() && settings.priorities.is_empty()

@@ -1,13 +1,17 @@
 //! `move-leader`: transfers leadership to another member.
 //!
-//! Only the leader accepts the request, and it may not be one of the endpoints. The command
-//! therefore first searches all members for the leader.
+//! Any of the endpoints forwards the request to the leader. etcd and quorate 0.2 do not, so the
+//! command then searches the advertised URLs for the leader.
+
+use std::time::Duration;
 
 use clap::Args;
-use quorate_client::MemberListOptions;
+use humantime::format_duration;
 use quorate_client::message::Member;
+use quorate_client::{Error, ErrorKind, LeaderMove, LeaderMoved, MemberListOptions};
+use quorate_config::duration;
 
-use super::status::{State, Statuses, endpoints_of, fetch_statuses};
+use super::status::{State, Statuses, fetch_statuses};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
@@ -20,8 +24,11 @@ Examples:
   Before shutting down n1; does nothing if n1 is not the leader:
     quorate move-leader --from n1
 
-Requests are delayed briefly during the transfer, but not lost. `quorate member list` shows the
-names and ids of the members.";
+  Keep the leadership at n2 for two hours, although others have a higher --leader-priority:
+    quorate move-leader n2 --suspend-priorities 2h
+
+Requests are delayed briefly during the transfer, but not lost. Any member can be the endpoint.
+`quorate member list` shows the names and ids of the members.";
 
 /// Transfer leadership to another member
 #[derive(Args, Debug)]
@@ -31,69 +38,125 @@ pub(crate) struct MoveLeader {
     #[arg(value_name = "MEMBER", required_unless_present = "from")]
     target: Option<String>,
 
-    /// Transfer only if this member is the leader; the target defaults to the most up-to-date voter
+    /// Transfer only if this member is the leader; the target defaults to an up-to-date voter
     #[arg(long, value_name = "MEMBER")]
     from: Option<String>,
+
+    /// Time for which leader priorities do not move the leadership again; 0 ends an earlier
+    /// suspension [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_suspension)]
+    suspend_priorities: Option<Duration>,
 }
 
 impl MoveLeader {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let line = self.transfer(session).await?;
-        session.print(&Outcome::new(None, [line]))
+        let lines = self.transfer(session).await?;
+        session.print(&Outcome::new(None, lines))
     }
 
-    /// Transfers leadership if that is necessary, and returns a line that describes the result.
-    async fn transfer(&self, session: &Session) -> Result<String, Failure> {
+    /// Transfers leadership if that is necessary, and returns the lines that describe the result.
+    async fn transfer(&self, session: &Session) -> Result<Vec<String>, Failure> {
         // A stale member list is good enough, because the leader validates the target.
         let options = MemberListOptions::new().serializable();
         let members = session.client.member_list(options).await?.members;
-        let target = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
+        let to = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
         let only_from = self.from.as_deref().map(|from| find(&members, from)).transpose()?;
 
-        // The request must go to the leader, which may not be among the given endpoints.
-        let mut endpoints: Vec<_> = session.client.endpoints().cloned().collect();
-        endpoints.extend(endpoints_of(&members)?);
-        let statuses = fetch_statuses(session, endpoints).await;
-        let leader = find_leader(&statuses)?;
-
-        let from = leader.id();
+        let statuses = fetch_statuses(session, session.client.endpoints().cloned().collect()).await;
+        let contact = find_contact(&statuses)?;
+        let from = contact.status.leader;
         if only_from.is_some_and(|only_from| only_from != from) {
-            return Ok("The member is not the leader: nothing to do".to_owned());
+            return Ok(vec!["The member is not the leader: nothing to do".to_owned()]);
         }
 
-        let Some(to) = target.or_else(|| most_up_to_date(&members, &statuses.states, from)) else {
-            // A script that runs before each shutdown must also succeed with a single voter.
-            let voters = members.iter().filter(|member| !member.is_learner).count();
-            if voters <= 1 {
-                return Ok("There is no other voter: nothing to do".to_owned());
+        // A script that runs before each shutdown must also succeed with a single voter.
+        let voters = members.iter().filter(|member| !member.is_learner).count();
+        if to.is_none() && voters <= 1 {
+            return Ok(vec!["There is no other voter: nothing to do".to_owned()]);
+        }
+
+        let request = LeaderMove { from, to, suspension: self.suspend_priorities };
+        let moved = match session.client.move_leader_through(&contact.endpoint, request).await {
+            Err(error) if needs_the_leader(&error, request) => {
+                move_at_leader(session, &members, request).await?
             }
-            return Err(Failure::new(
-                "no other voter is reachable; see `quorate status --cluster`",
-            ));
+            result => result?,
         };
 
-        let old_name = name(&members, from);
-        let new_name = name(&members, to);
-        if from == to {
-            return Ok(format!("{new_name} is already the leader"));
-        }
-
-        session.client.move_leader(&leader.endpoint, to).await?;
-        Ok(format!("Leadership transferred from {old_name} to {new_name}"))
+        Ok(describe_move(&members, from, moved))
     }
 }
 
-/// Returns the first endpoint that reports itself as the leader.
-fn find_leader(statuses: &Statuses) -> Result<&State, Failure> {
-    let leader = statuses.states.iter().find(|state| state.is_leader());
+fn parse_suspension(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { duration::parse_with_unit(text) }
+}
 
-    leader.ok_or_else(|| {
-        Failure::new(format!(
-            "no leader found among {} endpoints; check `quorate status --cluster`, and pass the \
-             leader's address with --endpoints",
-            statuses.states.len() + statuses.errors.len()
-        ))
-    })
+/// Returns the endpoint that knows the newest leader. The leader itself is preferred.
+fn find_contact(statuses: &Statuses) -> Result<&State, Failure> {
+    let contact = statuses
+        .states
+        .iter()
+        .filter(|state| state.status.leader != 0)
+        .max_by_key(|state| (state.status.raft_term, state.is_leader()));
+    if let Some(contact) = contact {
+        return Ok(contact);
+    }
+
+    match statuses.errors.first() {
+        Some(error) if statuses.states.is_empty() => Err(error.clone().into()),
+        Some(_) | None => Err(Failure::new("no endpoint knows a leader; run `quorate doctor`")),
+    }
+}
+
+/// Returns whether the server may be one that neither forwards a request nor chooses its target.
+fn needs_the_leader(error: &Error, request: LeaderMove) -> bool {
+    let kind = error.kind();
+    kind == Some(ErrorKind::NotLeader)
+        || (kind == Some(ErrorKind::InvalidTransferee) && request.to.is_none())
+}
+
+/// Sends a request with a target to the leader itself, which may not be among the endpoints.
+async fn move_at_leader(
+    session: &Session,
+    members: &[Member],
+    request: LeaderMove,
+) -> Result<LeaderMoved, Failure> {
+    let advertised = members.iter().flat_map(|member| &member.client_ur_ls);
+    let mut endpoints: Vec<_> = session.client.endpoints().cloned().collect();
+    endpoints.extend(advertised.filter_map(|url| url.parse().ok()));
+    let states = fetch_statuses(session, endpoints).await.states;
+
+    let Some(leader) = states.iter().find(|state| state.id() == request.from) else {
+        return Err(Failure::new(format!(
+            "{} no longer leads, or the endpoint cannot forward the request to it; retry, or pass \
+             the leader's address with --endpoints",
+            name(members, request.from)
+        )));
+    };
+    let Some(to) = request.to.or_else(|| most_up_to_date(members, &states, request.from)) else {
+        return Err(Failure::new("this client reaches no other voter; name the next leader"));
+    };
+
+    let request = LeaderMove { to: Some(to), ..request };
+    Ok(session.client.move_leader_through(&leader.endpoint, request).await?)
+}
+
+fn describe_move(members: &[Member], from: u64, moved: LeaderMoved) -> Vec<String> {
+    let new_name = name(members, moved.leader);
+    let result = if from == moved.leader {
+        format!("{new_name} is already the leader")
+    } else {
+        format!("Leadership transferred from {} to {new_name}", name(members, from))
+    };
+
+    let priorities = moved.suspension.map(|suspension| {
+        if suspension.is_zero() {
+            "Leader priorities are in effect".to_owned()
+        } else {
+            format!("Leader priorities are suspended for {}", format_duration(suspension))
+        }
+    });
+    [result].into_iter().chain(priorities).collect()
 }
 
 /// Returns the name of a member, or else its id. A member has no name before its first start.

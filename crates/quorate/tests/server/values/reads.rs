@@ -248,3 +248,28 @@ async fn an_upgrade_waits_until_each_volume_fits_the_new_quota() {
     let is_finalized = async || follower.status().await.unwrap().quorate_upgrade.is_empty();
     wait_for("the finalization", async || is_finalized().await.then_some(())).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_without_a_delay_still_checks_the_volumes_first() {
+    let mut cluster = Cluster::new(2).with_flags(&["--upgrade-delay=0"]);
+    for member in &mut cluster.members {
+        member.is_first_release = true;
+    }
+    cluster.start_all().await;
+
+    let client = cluster.members[0].client(WAIT_MAX);
+    for number in 0..KEYS {
+        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
+    }
+
+    for member in &mut cluster.members {
+        member.stop().await;
+        member.is_first_release = false;
+    }
+    cluster.members[1].volume.bytes = 32 << 20;
+    cluster.start_all().await;
+
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let upgrade = cluster.members[1].status().await.unwrap().quorate_upgrade;
+    assert!(upgrade.contains("needs a volume of"), "{upgrade}");
+}

@@ -198,8 +198,8 @@ fn a_move_suspends_the_priorities_unless_it_is_rejected() {
 
     member.replica.move_leadership(member.now, Some(node(1)), millis(3000)).unwrap();
     member.wait(1000);
-    let told = member.reports().pop().map(|(peer, report)| (peer, report.suspension.remaining));
-    assert_eq!(told, Some((3, millis(2000))), "a restarted follower would learn of it");
+    let reported = member.reports().pop().map(|(peer, report)| (peer, report.suspension.remaining));
+    assert_eq!(reported, Some((3, millis(2000))), "a restarted follower would learn of it");
     assert_eq!(member.until_transfer(3000, &[(2, report(1, LONG))]), Some((2, 2000)));
 }
 
@@ -217,8 +217,8 @@ fn only_a_newer_suspension_replaces_the_known_one() {
     // The next leader may have missed it.
     member.messages.clear();
     member.follow(3, 2);
-    let told = member.reports().pop().map(|(peer, report)| (peer, report.suspension.remaining));
-    assert_eq!(told, Some((3, millis(400))));
+    let reported = member.reports().pop().map(|(peer, report)| (peer, report.suspension.remaining));
+    assert_eq!(reported, Some((3, millis(400))));
 
     member.receive(3, suspension(3, Duration::ZERO));
     assert_eq!(member.replica.priority_status().suspended_until, member.now);

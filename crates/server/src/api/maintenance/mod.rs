@@ -1,10 +1,11 @@
 //! The operations that inspect and maintain the local member.
 
 pub(crate) mod inspect;
+pub(crate) mod leader;
 pub(crate) mod snapshot;
 
 use quorate_auth::Access;
-use quorate_node::{Impairment, LeadershipTransferError};
+use quorate_node::Impairment;
 use quorate_proto::ErrorKind;
 use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,9 +13,9 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
+    HashResponse, StatusResponse,
 };
-use quorate_raft::{MemberKind, TransferError};
+use quorate_raft::MemberKind;
 use quorate_state::ALARMS_MAX;
 use tokio::task::spawn_blocking;
 
@@ -165,35 +166,6 @@ async fn deactivate(call: &Call, id: u64) -> Result<Vec<AlarmMember>, Error> {
 
     call.propose(None, DeactivateAlarm { member: id }).await?;
     Ok(vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }])
-}
-
-/// Transfers leadership, and responds once the target leads. As in etcd, only the leader accepts
-/// this call.
-pub(crate) async fn move_leader(
-    call: &Call,
-    request: MoveLeaderRequest,
-) -> Result<MoveLeaderResponse, Error> {
-    call.authorize(Access::Admin).await?;
-
-    let transfer = call.member.node.transfer_leadership(Some(request.target_id));
-    call.member.in_time(transfer).await?.map_err(of_transfer)?;
-    Ok(MoveLeaderResponse { header: None })
-}
-
-/// Returns etcd's error for a failed transfer.
-fn of_transfer(error: LeadershipTransferError) -> Error {
-    use LeadershipTransferError::{NotElected, Rejected, Stopped};
-
-    match error {
-        Rejected(TransferError::NotLeader { .. }) => Error::Kind(ErrorKind::NotLeader),
-        Rejected(TransferError::NotAVoter | TransferError::NoSuccessor) => {
-            Error::Kind(ErrorKind::InvalidTransferee)
-        }
-        Rejected(TransferError::Impaired) => Error::Conflict(format!("quorate: {error}")),
-        Rejected(TransferError::InProgress { .. }) => Error::Unavailable(error.to_string()),
-        NotElected { .. } => Error::Kind(ErrorKind::TransferTimedOut),
-        Stopped => Error::Stopped,
-    }
 }
 
 /// Rejects every downgrade. A success would invite the operator to start etcd on this data

@@ -77,8 +77,9 @@ fn users_and_roles_are_managed() {
     let ann = |line| format!("--certs root --user ann:new:secret {line}");
     succeed(&cluster, &ann("topic create jobs"));
     root("role revoke-permission app --topic jobs");
-    fail(&cluster, &ann("send jobs m"), 1, "permission denied");
-    fail(&cluster, &ann("user list"), 1, "permission denied");
+    fail(&cluster, &ann("send jobs m"), 1, "'ann' lacks the permission to write the topic 'jobs'");
+    fail(&cluster, &ann("get other/a"), 1, "'ann' lacks the permission to read the key 'other/a'");
+    fail(&cluster, &ann("user list"), 1, "'ann' lacks the role root");
     fail(&cluster, "user add bob: --certs root", 2, "password is empty");
     fail(&cluster, "user add bob --certs root", 2, "--interactive=false");
 
@@ -90,6 +91,32 @@ fn users_and_roles_are_managed() {
     root("auth disable");
     assert_eq!(json("user list --json")["users"], json!(["guest", "root"]));
     assert_eq!(succeed(&cluster, "role list --certs guest").stdout, "root\n");
+}
+
+#[test]
+fn the_leadership_moves_through_one_follower_whose_peers_are_unreachable() {
+    let unreachable = "--advertise-client-urls=https://127.0.0.1:1";
+    let cluster = start(3, &[unreachable, "--election-timeout=2000", "--leader-priority=1"]);
+    cluster.pki().client("guest");
+    for line in ["user add root:secret", "user add guest:secret", "auth enable"] {
+        succeed(&cluster, &format!("{line} --certs guest"));
+    }
+
+    // A linearizable read ends only once n1 knows the present leader.
+    let root = |line: &str| {
+        succeed(&cluster, "get k --certs root");
+        succeed(&cluster, &format!("move-leader {line} --certs guest --user root:secret")).stdout
+    };
+    root("n2");
+    assert_eq!(root("--from n3"), "The member is not the leader: nothing to do\n");
+    fail(&cluster, "move-leader n3 --certs guest", 1, "permission denied");
+
+    let moved = "Leadership transferred from n2 to n3\nLeader priorities are suspended for 10m\n";
+    assert_eq!(root("n3"), moved);
+
+    let stdout = root("--from n3 --suspend-priorities 2h");
+    assert!(stdout.starts_with("Leadership transferred from n3 to n"), "{stdout}");
+    assert!(stdout.ends_with("suspended for 2h\n"), "{stdout}");
 }
 
 #[test]
@@ -114,7 +141,7 @@ fn commands_take_credentials_from_flags_and_variables() {
         ("status", 1, "requires TLS"),
         ("get k --cacert root/ca.crt", 1, "--cert and --key"),
         ("get k --cert root/client.crt --key root/client.key", 1, "CA"),
-        ("get k --certs guest", 1, "permission denied"),
+        ("get k --certs guest", 1, "permission denied (PermissionDenied): there is no user"),
         ("get k --certs root --user root:not-secret", 1, "authentication failed"),
         ("get k --certs root --auth-jwt-token secret", 1, "invalid auth token"),
         ("get k --certs root --endpoints http://127.0.0.1:1", 1, "clear text"),
@@ -186,4 +213,21 @@ fn a_probe_needs_no_credentials_and_notices_a_lost_quorum() {
     cluster.members[1].kill();
     fail(&cluster, &format!("{probe} --timeout 200ms"), 1, &port.to_string());
     succeed(&cluster, &format!("{probe} --live"));
+}
+
+#[test]
+fn doctor_warns_of_the_expiring_certificate_of_a_client() {
+    let cluster = start_with_root(1, "secret");
+    let day = std::time::Duration::from_hours(24);
+    cluster.pki().directory.renew(&["guest".into()], day, false).unwrap();
+    let connect = || succeed(&cluster, "member list --certs guest");
+    connect();
+
+    let doctor = || run_command(&mut command(&cluster, "doctor --certs root")).stdout;
+    let warning = r#"the certificate of the client "guest" expires at"#;
+    assert!(doctor().contains(warning), "{}", doctor());
+
+    cluster.pki().directory.renew(&["guest".into()], 90 * day, false).unwrap();
+    connect();
+    assert!(!doctor().contains(warning), "{}", doctor());
 }

@@ -105,7 +105,7 @@ fn a_held_upgrade_waits_after_its_delay() {
 #[test]
 fn an_ended_delay_waits_for_the_first_verdict_of_the_application() {
     let mut setup = with(NEW, Some(Duration::ZERO));
-    setup.upgrades.hold = UpgradeHold::Undecided;
+    setup.upgrades.hold = UpgradeHold::Pending;
     let mut member = Member::leader(setup);
     member.greet(2, NEW, Some(Duration::ZERO));
     member.greet(3, NEW, Some(Duration::ZERO));

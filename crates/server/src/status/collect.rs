@@ -1,0 +1,233 @@
+//! Collects this member's [`Status`].
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use quorate_node::{
+    Availability, Impairment, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState,
+    RoleName, TimerDetail,
+};
+use quorate_state::Cause;
+use quorate_state::tasks::Resource;
+use tokio::time::timeout;
+
+use super::model::{Alarm, Entry, Peer, Quota, Quotas, Role, Status, Syncs, Timer, Topic};
+use super::topics::{Survey, Warning};
+use super::verdict::{Severity, findings_of};
+use super::{log_entries, redaction};
+use crate::API_VERSION;
+use crate::common::Error;
+use crate::common::initial_cluster::hex_id;
+use crate::member::LocalMember;
+use crate::metrics::events::millis;
+use crate::metrics::syncs::SyncCounts;
+use crate::rest::error::ApiError;
+
+/// The number of recent log entries to show.
+const ENTRIES_MAX: u64 = 10;
+
+/// The timeout for querying the node's driver thread, which normally responds within one iteration
+/// of its loop.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the whole status. Fails if the member has stopped, or its driver does not respond.
+pub(crate) async fn status(member: &LocalMember) -> Result<Status, ApiError> {
+    let detail = node_detail(member).await?;
+    let watches = member.data.reader.watch_status();
+
+    // A restarted member has an old state until it has caught up, so it reports none of it.
+    let is_current = member.lifecycle.has_caught_up();
+    let survey = if is_current { Survey::of(member) } else { Survey::default() };
+
+    let mut status = Status {
+        role: role(detail.role),
+        term: detail.term,
+        is_learner: detail.member_kind != MemberKind::Voter,
+        leader: detail.leader.map(|leader| hex_id(leader.value())),
+        voted_for: detail.voted_for.map(|candidate| hex_id(candidate.value())),
+
+        commit_index: detail.commit_index,
+        applied_index: detail.applied_index,
+        durable_index: detail.durable_index,
+        last_index: detail.last_index,
+        last_term: detail.last_term,
+        snapshot_index: detail.snapshot_index,
+        election_timer: detail.election_timer.map(timer),
+        peers: peers(member, &detail.peers),
+        disconnected: disconnected(member),
+        founders_missing: founders_missing(member),
+        log: visible_log(member, &detail),
+
+        topic_warnings: survey.warnings().into_iter().map(Warning::into).collect(),
+        has_full_topic: survey.full_topics() > 0,
+        topics_fill_quota: survey.fills_quota,
+        topics: topic_lengths(survey),
+        watchers: watches.watchers,
+        slow_watchers: watches.slow_watchers,
+        watch_revisions_behind: watches.revisions_behind,
+        leases: is_current.then(|| member.data.reader.lease_status().leases),
+
+        upgrade: crate::api::cluster::describe_upgrade(member),
+        controls_url: member.settings.controls_url.clone(),
+        client_certificates: member.security.client_warnings(),
+        ..health(member)
+    };
+
+    let findings = findings_of(&status).into_iter();
+    let problems = findings.filter(|finding| finding.severity > Severity::Advice);
+    status.problems = problems.map(|finding| finding.to_string()).collect();
+    Ok(status)
+}
+
+/// Returns the part of the status that is cheap, and needs no response of the driver thread.
+pub(super) fn health(member: &LocalMember) -> Status {
+    let node = member.node.status();
+    let name = &member.identity.name;
+    let availability = member.availability();
+    let is_current = member.lifecycle.has_caught_up();
+    let SyncCounts { all, slow } = member.telemetry.recent_syncs.counts();
+
+    let mut status = Status {
+        id: hex_id(member.identity.id),
+        name: name.clone(),
+        cluster: hex_id(member.identity.cluster),
+        history: member.node.history_id().map(|history| format!("{history:016x}")),
+        role: role(node.role),
+        leader_priority: member.node.leader_priority(),
+        priorities_suspended_ms: member.node.priorities_suspended_for().map(millis),
+        uptime_ms: Some(millis(member.telemetry.started_at.elapsed())),
+        election_timeout_ms: millis(member.settings.election_timeout),
+        revision: is_current.then(|| member.data.reader.revision()),
+        auth_revision: member.access.auth_revision(),
+
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster_version: node.cluster_version.to_string(),
+        etcd_version: API_VERSION.to_owned(),
+
+        availability: availability_name(availability).to_owned(),
+        rejects_writes: node.rejects_writes || member.data.quota.has_alarm(),
+        alarms: if availability.is_draining() { Vec::new() } else { alarms(member) },
+        quotas: is_current.then(|| quotas(member)),
+        syncs: Syncs { all, slow },
+        lost_values: member.data.reader.lost_values().len() as u64,
+        backup: member.backup.status(name, node.role == RoleName::Leader),
+        clock_offset_ms: member.clock.deviation_ms(),
+        exposures: member.security.exposures.clone(),
+        warnings: member.security.warnings(),
+        ..Status::default()
+    };
+
+    // The replica does not know that a learner awaits its promotion.
+    let awaits_vote = node.awaits_vote.then_some(Impairment::AwaitingVote);
+    status.set_impairment(availability.impairment().or(awaits_vote));
+    status
+}
+
+/// Queries the driver thread for the state of Raft. Fails after [`DRIVER_TIMEOUT`].
+async fn node_detail(member: &LocalMember) -> Result<NodeDetail, ApiError> {
+    let Ok(detail) = timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await else {
+        return Err(ApiError::unavailable("the member is busy; retry later"));
+    };
+    let detail = detail.map_err(Error::from)?;
+
+    if member.node.halted().is_some() {
+        return Err(Error::Stopped.into());
+    }
+
+    Ok(detail)
+}
+
+/// Describes the recent log entries, unless this member cannot yet decide who may see them.
+fn visible_log(member: &LocalMember, detail: &NodeDetail) -> Vec<Entry> {
+    if redaction::may_lack_permissions(member, &detail.entries) {
+        return Vec::new();
+    }
+
+    detail.entries.iter().map(log_entries::shown).collect()
+}
+
+fn alarms(member: &LocalMember) -> Vec<Alarm> {
+    let alarm = |(id, cause)| {
+        let cause = match cause {
+            Cause::Quota(_) => "memory",
+            Cause::Disk(_) => "disk",
+            Cause::Operator => "operator",
+        };
+        Alarm { member: member.data.names.of(NodeId::new(id)), cause: cause.to_owned() }
+    };
+
+    member.data.quota.alarms().iter().map(alarm).collect()
+}
+
+fn quotas(member: &LocalMember) -> Quotas {
+    let quota = |resource| {
+        let usage = member.data.quota.usage_of(resource);
+        Quota { used: usage.used(), limit: Some(usage.limit).filter(|limit| *limit != u64::MAX) }
+    };
+
+    let has_disk_quota = member.data.quota.has_value_files();
+    Quotas { memory: quota(Resource::Memory), disk: has_disk_quota.then(|| quota(Resource::Disk)) }
+}
+
+fn disconnected(member: &LocalMember) -> Vec<String> {
+    let peers = member.node.peer_metrics().into_iter();
+    peers.filter(|peer| !peer.is_connected).map(|peer| hex_id(peer.id.value())).collect()
+}
+
+fn founders_missing(member: &LocalMember) -> Vec<String> {
+    member.node.founders_missing().into_iter().map(|id| member.data.names.of(id)).collect()
+}
+
+fn topic_lengths(survey: Survey) -> Vec<Topic> {
+    let topics = survey.topics.into_iter();
+    topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
+}
+
+fn peers(member: &LocalMember, details: &[PeerDetail]) -> Vec<Peer> {
+    let names = names(member);
+    details.iter().map(|detail| peer(detail, &names)).collect()
+}
+
+/// Returns the published member names by id.
+fn names(member: &LocalMember) -> BTreeMap<u64, String> {
+    let known = member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    known.iter().map(|(id, member)| (*id, member.name.clone())).collect()
+}
+
+fn role(role: RoleName) -> Role {
+    match role {
+        RoleName::Follower => Role::Follower,
+        RoleName::PreCandidate | RoleName::Candidate => Role::Candidate,
+        RoleName::Leader => Role::Leader,
+    }
+}
+
+fn availability_name(availability: Availability) -> &'static str {
+    match availability {
+        Availability::Serving => "serving",
+        Availability::Impaired(_) => "impaired",
+        Availability::Draining(_) => "draining",
+    }
+}
+
+fn timer(timer: TimerDetail) -> Timer {
+    Timer { elapsed_ms: millis(timer.elapsed), limit_ms: millis(timer.limit) }
+}
+
+fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
+    let state = match peer.state {
+        ReplicationState::Probing => "probe",
+        ReplicationState::Replicating => "replicate",
+        ReplicationState::Snapshot => "snapshot",
+    };
+
+    Peer {
+        id: hex_id(peer.id.value()),
+        name: names.get(&peer.id.value()).cloned(),
+        state: state.to_owned(),
+        match_index: peer.match_index,
+        next_index: peer.next_index,
+        silent_ms: millis(peer.silence),
+    }
+}

@@ -1,0 +1,391 @@
+//! The bodies of `GET /status` and `GET /cluster`, for members and for their clients.
+//!
+//! A status may come from another release, or may be reduced for its caller. So every field has a
+//! default, and a field that can gain values is a text. Only administrators see a field that
+//! `redaction.rs` does not list. Ids are hexadecimal, and sizes are in bytes.
+
+use quorate_node::Impairment;
+use serde::{Deserialize, Serialize};
+
+pub use crate::member::backup::BackupStatus;
+
+/// The cluster, as one member sees it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct ClusterStatus {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The id of the member that collected the statuses.
+    #[serde(rename = "asked")]
+    pub collected_by: String,
+    /// All members, sorted by name.
+    pub members: Vec<Member>,
+}
+
+/// One member, with its status or the reason why that is missing.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Member {
+    /// The member's id.
+    pub id: String,
+    /// The member's name. Use [`Self::name`] to show it.
+    pub name: String,
+    /// The advertised client URLs. A member has none before its first start.
+    pub client_urls: Vec<String>,
+    /// The URLs at which the other members call it.
+    pub peer_urls: Vec<String>,
+    /// True if it was added as a learner, and is not promoted.
+    pub is_learner: bool,
+    /// True if it was added as a voter, but gets its vote only once it has caught up.
+    pub awaits_promotion: bool,
+    /// The status, if the member has responded.
+    pub status: Option<Status>,
+    /// The reason why the status is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// The state of one member.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields are those of the JSON")]
+pub struct Status {
+    /// The role in the current term.
+    pub role: Role,
+    /// The current term (§5.1).
+    pub term: u64,
+    /// The member's id.
+    pub id: String,
+    /// The member's name.
+    pub name: String,
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The id of the log's history, unless the member has no data.
+    pub history: Option<String>,
+    /// True if the member has no vote.
+    pub is_learner: bool,
+    /// The id of the current leader, if it is known.
+    pub leader: Option<String>,
+    /// The id of the candidate that received this member's vote in the current term.
+    pub voted_for: Option<String>,
+    /// The member's leader priority.
+    pub leader_priority: u32,
+    /// The remaining time for which `move-leader` has suspended the priorities.
+    pub priorities_suspended_ms: Option<u64>,
+    /// The time since the member's start. Release 0.2.0 lacks it.
+    pub uptime_ms: Option<u64>,
+
+    /// The highest index known to be committed.
+    pub commit_index: u64,
+    /// The highest index applied to the state machine.
+    pub applied_index: u64,
+    /// The highest index that is durable on this member.
+    pub durable_index: u64,
+    /// The index of the last log entry.
+    pub last_index: u64,
+    /// The term of the last log entry.
+    pub last_term: u64,
+    /// The last index that the newest snapshot covers.
+    pub snapshot_index: u64,
+    /// The election timer. A leader and a learner have none.
+    pub election_timer: Option<Timer>,
+    /// The shortest election timeout.
+    pub election_timeout_ms: u64,
+    /// The replication progress of each peer, on a leader.
+    pub peers: Vec<Peer>,
+    /// The ids of the peers to which this member has no connection.
+    pub disconnected: Vec<String>,
+    /// The names of the initial members that must start before the cluster can be founded.
+    pub founders_missing: Vec<String>,
+    /// The last entries of the log, oldest first.
+    pub log: Vec<Entry>,
+
+    /// The topics that the caller may read.
+    pub topics: Vec<Topic>,
+    /// The most urgent warnings about those topics.
+    pub topic_warnings: Vec<TopicWarning>,
+    /// True if any topic rejects its producers.
+    pub has_full_topic: bool,
+    /// True if the quota is nearly or wholly used, and mostly by topics.
+    pub topics_fill_quota: bool,
+    /// The number of watchers at this member.
+    pub watchers: u64,
+    /// The number of those watchers that are behind.
+    pub slow_watchers: u64,
+    /// The revisions by which the slowest one is behind.
+    pub watch_revisions_behind: u64,
+    /// The number of leases, once the member has caught up.
+    pub leases: Option<u64>,
+    /// The store's revision, once the member has caught up.
+    pub revision: Option<i64>,
+    /// The revision of the users and roles, if they are enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth_revision: Option<u64>,
+
+    /// The release of quorate.
+    pub version: String,
+    /// The cluster version that the member has applied.
+    pub cluster_version: String,
+    /// The description of a pending upgrade.
+    pub upgrade: Option<String>,
+    /// The supported version of etcd's API.
+    pub etcd_version: String,
+
+    /// `serving`, `impaired` or `draining`.
+    pub availability: String,
+    /// The name of the reason why the member cannot serve. See [`Self::impairment`].
+    pub impairment: Option<String>,
+    /// True if an alarm or a full disk makes this member reject new data.
+    pub rejects_writes: bool,
+    /// The cluster's alarms, unless the member drains and may have missed their end.
+    pub alarms: Vec<Alarm>,
+    /// The quotas, once the member has caught up.
+    pub quotas: Option<Quotas>,
+    /// The syncs of the log in the last minute.
+    pub syncs: Syncs,
+    /// The number of values that a damaged file has lost, and that no peer has replaced yet.
+    pub lost_values: u64,
+    /// The continuous backup, if the member or its cluster has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+    /// The time by which this host's clock is ahead of the cluster's time.
+    pub clock_offset_ms: i64,
+    /// The URL at which the dashboard controls the members of `quorate dev`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controls_url: Option<String>,
+
+    /// The warnings about listeners that are not protected.
+    pub exposures: Vec<String>,
+    /// The warnings about the expiring certificates of recent clients.
+    pub client_certificates: Vec<String>,
+    /// The `exposures`, and the warnings about the member's own expiring certificates.
+    pub warnings: Vec<String>,
+    /// The warnings and failures that follow from this status, each as one text.
+    pub problems: Vec<String>,
+}
+
+/// A role in the Raft paper. A pre-candidate is reported as a candidate.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+pub enum Role {
+    /// The member replicates its log to the others.
+    Leader,
+    /// The member receives a leader's log, or waits for a leader.
+    #[default]
+    Follower,
+    /// The member requests votes.
+    Candidate,
+}
+
+/// The progress of the election timer.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub struct Timer {
+    /// The time since the timer was set.
+    pub elapsed_ms: u64,
+    /// The total duration of the timer.
+    pub limit_ms: u64,
+}
+
+/// The leader's replication progress for one peer.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Peer {
+    /// The peer's id.
+    pub id: String,
+    /// The peer's name, once it has published one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// `probe`, `replicate` or `snapshot`.
+    pub state: String,
+    /// The highest index known to be durable on the peer.
+    pub match_index: u64,
+    /// The index of the next entry to send.
+    pub next_index: u64,
+    /// The time since the last message from the peer.
+    pub silent_ms: u64,
+}
+
+/// An entry of the log.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Entry {
+    /// Its index.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// True if the entry is known to be committed.
+    pub committed: bool,
+    /// A short description of its command.
+    pub entry: String,
+}
+
+/// A topic, and the number of its waiting messages.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Topic {
+    /// The topic's name.
+    pub topic: String,
+    /// The number of messages.
+    pub length: u64,
+}
+
+/// A condition of one topic that needs attention.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct TopicWarning {
+    /// The topic's name.
+    pub topic: String,
+    /// `quota`, `full`, `nearly_full`, `dead_letters` or `old_backlog`.
+    pub kind: String,
+    /// The cause, and then the remedy in the last sentence.
+    pub text: String,
+}
+
+/// The alarm `NOSPACE` of one member.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Alarm {
+    /// The member's name.
+    pub member: String,
+    /// `memory` or `disk` for an exceeded quota, or else `operator`.
+    pub cause: String,
+}
+
+/// The quotas of a member, as far as its host allows them.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub struct Quotas {
+    /// The quota of memory.
+    pub memory: Quota,
+    /// The quota of stored data, which exists from cluster version 0.3.
+    pub disk: Option<Quota>,
+}
+
+/// A quota and its usage.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub struct Quota {
+    /// The usage.
+    pub used: u64,
+    /// The quota, unless it is disabled.
+    pub limit: Option<u64>,
+}
+
+/// The numbers of disk syncs in a period.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub struct Syncs {
+    /// All syncs.
+    pub all: u64,
+    /// Those that needed over 128 ms.
+    pub slow: u64,
+}
+
+/// A responding member that reports itself as the leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Leader<'a> {
+    /// The member.
+    pub member: &'a Member,
+    /// Its status.
+    pub status: &'a Status,
+}
+
+/// The impairments with their names in a status.
+const IMPAIRMENTS: [(Impairment, &str); 9] = [
+    (Impairment::DiskFull, "disk_full"),
+    (Impairment::DiskSlow, "disk_slow"),
+    (Impairment::CatchingUp, "catching_up"),
+    (Impairment::Stalled, "stalled"),
+    (Impairment::AwaitingVote, "awaiting_vote"),
+    (Impairment::CannotCommit, "cannot_commit"),
+    (Impairment::NoLeader, "no_leader"),
+    (Impairment::Stopping, "stopping"),
+    (Impairment::Unresponsive, "unresponsive"),
+];
+
+impl ClusterStatus {
+    /// Returns the responding leader with the highest term. A deposed one may still claim the role.
+    #[must_use]
+    pub fn leader(&self) -> Option<Leader<'_>> {
+        self.members.iter().filter_map(Member::as_leader).max_by_key(|leader| leader.status.term)
+    }
+
+    /// Returns the status of each responding member.
+    pub fn statuses(&self) -> impl Iterator<Item = &Status> {
+        self.members.iter().filter_map(Member::status)
+    }
+
+    /// Returns the member with this id.
+    #[must_use]
+    pub fn member(&self, id: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Returns the name of the member with this id, or else the id.
+    #[must_use]
+    pub fn name<'a>(&'a self, id: &'a str) -> &'a str {
+        self.member(id).map_or(id, Member::name)
+    }
+
+    /// Adds the statuses that only the view of another member has.
+    pub fn merge(&mut self, other: Self) {
+        for member in other.members.into_iter().filter(|member| member.status.is_some()) {
+            match self.members.iter_mut().find(|known| known.id == member.id) {
+                Some(known) if known.status.is_some() => {}
+                Some(known) => *known = member,
+                // A follower may still list a member that was removed.
+                None if member.id == other.collected_by && other.cluster != self.cluster => {
+                    self.members.push(member);
+                }
+                None => {}
+            }
+        }
+    }
+}
+
+impl Member {
+    /// Returns the status, if the member has responded.
+    #[must_use]
+    pub fn status(&self) -> Option<&Status> {
+        self.status.as_ref()
+    }
+
+    /// Returns the name, or the id if the member has not published a name yet.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        if self.name.is_empty() { &self.id } else { &self.name }
+    }
+
+    /// Returns whether a majority must count this member.
+    #[must_use]
+    pub const fn is_voter(&self) -> bool {
+        !self.is_learner && !self.awaits_promotion
+    }
+
+    fn as_leader(&self) -> Option<Leader<'_>> {
+        let status = self.status().filter(|status| status.role == Role::Leader)?;
+        Some(Leader { member: self, status })
+    }
+}
+
+impl Status {
+    /// Returns the reason why the member cannot serve, if this release knows that reason.
+    #[must_use]
+    pub fn impairment(&self) -> Option<Impairment> {
+        let name = self.impairment.as_deref()?;
+        IMPAIRMENTS.iter().find(|(_, known)| *known == name).map(|(impairment, _)| *impairment)
+    }
+
+    /// Records the reason why the member cannot serve.
+    pub fn set_impairment(&mut self, impairment: Option<Impairment>) {
+        let listed = IMPAIRMENTS.iter().find(|(known, _)| Some(*known) == impairment);
+        self.impairment = listed.map(|(_, name)| (*name).to_owned());
+    }
+}
+
+impl Quotas {
+    /// Returns the quota that is closer to its limit.
+    #[must_use]
+    pub fn fullest(self) -> Quota {
+        self.disk.filter(|disk| self.memory.percent() <= disk.percent()).unwrap_or(self.memory)
+    }
+}
+
+impl Quota {
+    /// Returns the used share, rounded down. It is 0 for a disabled quota.
+    #[must_use]
+    pub fn percent(self) -> u64 {
+        self.limit.map_or(0, |limit| self.used.saturating_mul(100) / limit.max(1))
+    }
+}
