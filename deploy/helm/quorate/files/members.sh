@@ -22,13 +22,12 @@ kept=$((MEMBERS < WANTED ? MEMBERS : WANTED))
 
 peer_url() { echo "$PEER_SCHEME://$NAME-$1.$DOMAIN:2380"; }
 client_url() { echo "$CLIENT_SCHEME://$NAME-$1.$DOMAIN:2379"; }
-is_ready() { quorate probe --timeout 1s "http://$NAME-$1.$DOMAIN:2381"; }
 
 # Counts the ready pods among those that stay, and names the others.
 probe() {
     ready=0 down='' has_gap='' pod=0
     while [ "$pod" -lt "$kept" ]; do
-        if is_ready "$pod"; then
+        if quorate probe --timeout 1s "http://$NAME-$pod.$DOMAIN:2381"; then
             ready=$((ready + 1)) has_gap=$down
         else
             down="$down $NAME-$pod"
@@ -60,12 +59,14 @@ add_missing() {
 }
 
 # A member that removes itself first fails its probe, until the service no longer routes to it.
+# The others remove it only if it serves no client. A member that is merely slow still has clients.
 remove() {
     echo "removing $NAME-$1"
-    if is_ready "$1"; then
-        quorate member remove "$(peer_url "$1")" --endpoints "$(client_url "$1")" --command-timeout 3m
+    member=$(peer_url "$1") own="--endpoints=$(client_url "$1")"
+    if quorate member show "$member" "$own" --dial-timeout 8s --command-timeout 15s >/dev/null; then
+        quorate member remove "$member" "$own" --dial-timeout 8s --command-timeout 3m
     else
-        quorate member remove "$(peer_url "$1")"
+        quorate member remove "$member"
     fi
 }
 
