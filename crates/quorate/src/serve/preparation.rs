@@ -152,7 +152,7 @@ impl Preparation {
             return Ok(None);
         }
 
-        let members = cli::join(&self.join_urls, config).await;
+        let members = Box::pin(cli::join(&self.join_urls, config)).await;
         let members = members.map_err(|cause| Refusal(format!("--join: {cause}")))?;
         config.cluster = Cluster::parse(&members, token)?;
         Ok(Some(members))

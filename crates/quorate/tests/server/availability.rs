@@ -145,7 +145,7 @@ async fn a_deletion_or_a_lock_does_not_outlive_its_caller() {
 async fn a_member_fails_its_probe_and_serves_before_it_removes_itself() {
     let cluster = Cluster::start_with(3, &["--removal-delay=20s"]).await;
     let member = &cluster.members[2];
-    let client = member.client(Duration::from_secs(60));
+    let client = member.client(Duration::from_mins(1));
     let probe = quorate_cluster::clients::http::Request::new("GET", "/readyz");
     assert_eq!(member.send(&probe).await.status, 200);
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use quorate_cluster::process::{Outcome, Process, quorate, run_command};
-use quorate_cluster::{Cluster, Member};
+use quorate_cluster::{Cluster, Member, wait_for};
 
 const READY: &str = "ready to serve client requests";
 
@@ -228,6 +228,34 @@ fn a_forgotten_initial_restore_does_no_harm() {
     others.iter_mut().for_each(Member::start);
     lost.wait_until_ready();
     assert_eq!(call(lost, "get key"), "key\nlater\n");
+}
+
+#[tokio::test]
+async fn founders_start_from_a_point_of_an_encrypted_archive() {
+    let mut source = Cluster::new(1);
+    let archive = tempfile::tempdir().unwrap();
+    let url = archive.path().display().to_string();
+    let key = source.members[0].data_dir.with_file_name("backup.key");
+    fs::write(&key, "a key of at least thirty-two bytes").unwrap();
+    let key_flag = format!("--backup-key-file={}", key.display());
+
+    source.members[0].flags = vec![format!("--backup-url={url}"), key_flag.clone()];
+    source.start_all();
+    let verify = || run_command(&mut quorate(&["snapshot", "verify", &url, &key_flag]));
+    wait_for("the archive has begun", async || (verify().code == Some(0)).then_some(())).await;
+
+    // The first write has the revision 2.
+    call(&source.members[0], "put key value");
+    call(&source.members[0], "put key mistake");
+    assert!(source.members[0].stop().success());
+
+    let mut cluster = Cluster::new(2);
+    for member in &mut cluster.members {
+        let at = "--initial-restore-at=2".to_owned();
+        member.flags = vec![format!("--initial-restore={url}"), at, key_flag.clone()];
+    }
+    cluster.start_all();
+    assert_eq!(call(&cluster.members[1], "get key"), "key\nvalue\n");
 }
 
 #[test]
