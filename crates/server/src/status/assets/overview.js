@@ -96,5 +96,5 @@ function quotaCell(quota) {
   if (!quota) return "–";
 
   const { used, limit } = quota;
-  return limit ? [meter(used, limit), `${size(used)} of ${size(limit)}`] : size(used);
+  return limit ? [`${size(used)} of ${size(limit)}`, meter(used, limit)] : size(used);
 }
