@@ -23,8 +23,10 @@ const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The time since this member last knew a leader.
 #[derive(Debug)]
 pub(super) struct Leadership {
-    /// The time at which the leader was lost. `None` while there is a leader.
+    /// The time of the lost leader's last heartbeat. `None` while there is a leader.
     missing_since: Option<Instant>,
+    /// The leader at the previous update, and the time of its last heartbeat.
+    last_contact: Option<Contact>,
     /// The time of the next report.
     report_at: Instant,
     /// The time before the first report.
@@ -33,6 +35,13 @@ pub(super) struct Leadership {
     is_reported: bool,
     /// The missing initial members as last published.
     founders_missing: Vec<NodeId>,
+}
+
+/// A leader, and the last time at which this member heard from it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Contact {
+    leader: NodeId,
+    at: Instant,
 }
 
 /// A change in leadership that is logged for the operator.
@@ -54,6 +63,7 @@ impl Leadership {
 
         Self {
             missing_since: Some(now),
+            last_contact: None,
             report_at: now.after(first_delay),
             report_delay,
             is_reported: false,
@@ -67,7 +77,17 @@ impl Leadership {
     }
 
     /// Records the leader known at `now`, and returns a report if one is due.
-    pub(super) fn update(&mut self, now: Instant, leader: Option<NodeId>) -> Option<Report> {
+    pub(super) fn update(&mut self, now: Instant, contact: Option<Contact>) -> Option<Report> {
+        let leader = contact.map(|contact| contact.leader);
+
+        // Writes have stalled since the last heartbeat, not only since the election timer fired.
+        if let Some(previous) = std::mem::replace(&mut self.last_contact, contact)
+            && Some(previous.leader) != leader
+        {
+            self.missing_since = Some(previous.at);
+            self.report_at = previous.at.after(self.report_delay);
+        }
+
         match leader {
             Some(leader) => self.on_leader(now, leader),
             None => self.on_no_leader(now),
@@ -87,11 +107,7 @@ impl Leadership {
     }
 
     fn on_no_leader(&mut self, now: Instant) -> Option<Report> {
-        let Some(missing_since) = self.missing_since else {
-            self.missing_since = Some(now);
-            self.report_at = now.after(self.report_delay);
-            return None;
-        };
+        let missing_since = self.missing_since?;
         if now < self.report_at {
             return None;
         }
@@ -114,9 +130,15 @@ impl<M: Machine> Driver<M> {
             self.leadership.founders_missing.clone_from(&founders_missing);
         }
 
-        let Some(report) = self.leadership.update(now, leader) else { return };
+        // Each heartbeat sets the election timer. A leader and a learner have no such timer.
+        let heard_at = self.replica.raft().election_timer().map_or(now, |timer| timer.set_at);
+        let contact = leader.map(|leader| Contact { leader, at: heard_at });
+
+        let Some(report) = self.leadership.update(now, contact) else { return };
         match report {
             Report::Back { leader, outage } => {
+                self.shared.status.publish_outage(self.replica.raft().term().value(), outage);
+
                 let leader = self.shared.peers.name(leader);
                 let outage = HumanDuration(outage);
                 tracing::info!("{leader} leads, after {outage} without a leader");
@@ -269,6 +291,10 @@ mod tests {
         Instant::new(Duration::from_millis(millis))
     }
 
+    fn heard(leader: NodeId, millis: u64) -> Option<Contact> {
+        Some(Contact { leader, at: at(millis) })
+    }
+
     fn missing(millis: u64) -> Option<Report> {
         Some(Report::Missing(Duration::from_millis(millis)))
     }
@@ -276,7 +302,8 @@ mod tests {
     #[test]
     fn a_missing_leader_is_reported_again_and_again_until_there_is_one() {
         let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
-        assert_eq!(leadership.update(at(900), Some(ONE)), None, "the first election is not logged");
+        assert_eq!(leadership.update(at(900), heard(ONE, 900)), None, "a start is not logged");
+        assert_eq!(leadership.update(at(10_000), heard(ONE, 10_000)), None);
         assert_eq!(leadership.deadline(), Instant::NEVER);
 
         assert_eq!(leadership.update(at(10_000), None), None);
@@ -290,8 +317,23 @@ mod tests {
         assert_eq!(leadership.deadline(), at(170_000), "at least once a minute");
 
         let back = Report::Back { leader: TWO, outage: Duration::from_secs(101) };
-        assert_eq!(leadership.update(at(111_000), Some(TWO)), Some(back));
-        assert_eq!(leadership.update(at(111_001), Some(TWO)), None);
+        assert_eq!(leadership.update(at(111_000), heard(TWO, 111_000)), Some(back));
+        assert_eq!(leadership.update(at(111_001), heard(TWO, 111_000)), None);
+    }
+
+    #[test]
+    fn an_outage_begins_at_the_last_heartbeat() {
+        for notices_loss in [true, false] {
+            let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
+            leadership.update(at(1_000), heard(ONE, 1_000));
+            leadership.update(at(2_700), heard(ONE, 1_000));
+            if notices_loss {
+                leadership.update(at(2_746), None);
+            }
+
+            let back = Report::Back { leader: TWO, outage: Duration::from_millis(1_750) };
+            assert_eq!(leadership.update(at(2_750), heard(TWO, 2_750)), Some(back));
+        }
     }
 
     #[test]
@@ -300,7 +342,7 @@ mod tests {
         assert_eq!(leadership.update(at(5_000), None), missing(5_000));
 
         let back = Report::Back { leader: ONE, outage: Duration::from_secs(6) };
-        assert_eq!(leadership.update(at(6_000), Some(ONE)), Some(back));
+        assert_eq!(leadership.update(at(6_000), heard(ONE, 6_000)), Some(back));
     }
 
     #[test]
