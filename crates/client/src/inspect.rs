@@ -25,13 +25,15 @@ impl Client {
         self.pool.read(|it| async { InspectClient::new(it).usage(request.clone()).await }).await
     }
 
-    /// Returns the recent load on one member.
+    /// Returns the recent load on the member `member_id`, for which `endpoint` asks that member.
+    /// With 0, returns the load on `endpoint` itself.
     ///
     /// # Errors
     ///
     /// See [`Error`].
-    pub async fn top(&self, endpoint: &Endpoint) -> Result<TopResponse, Error> {
-        let call = |channel| async { InspectClient::new(channel).top(TopRequest {}).await };
+    pub async fn top(&self, endpoint: &Endpoint, member_id: u64) -> Result<TopResponse, Error> {
+        let request = TopRequest { member_id };
+        let call = |channel| async move { InspectClient::new(channel).top(request).await };
         self.pool.read_at(endpoint, call).await
     }
 

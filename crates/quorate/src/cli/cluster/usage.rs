@@ -221,7 +221,7 @@ impl Top {
         if responses.iter().all(Result::is_err)
             && let Some(Err(error)) = responses.first()
         {
-            return Err(Failure::new(format!("no member answered at its client URL: {error}")));
+            return Err(Failure::new(format!("no member reports its load: {error}")));
         }
 
         let mut sums = Sums::default();
@@ -237,17 +237,22 @@ impl Top {
     }
 }
 
-/// Requests a member's load at each of its client URLs in turn. Fails with the last cause.
+/// Requests a member's load through each endpoint, and then at the member's own client URLs. Fails
+/// with the first cause.
 async fn fetch_top(client: &Client, member: &Member) -> Result<TopResponse, String> {
-    let mut last_cause = "it has no client URL".to_owned();
-    for endpoint in valid_endpoints(member) {
-        match client.top(&endpoint).await {
-            Ok(response) => return Ok(response),
-            Err(error) => last_cause = cause(&error),
+    let mut first_cause = None;
+
+    for endpoint in client.endpoints().cloned().chain(valid_endpoints(member)) {
+        // A member of release 0.2.0 names no member, and reports its own load.
+        let is_own_url = valid_endpoints(member).any(|own| own == endpoint);
+        match client.top(&endpoint, member.id).await {
+            Ok(load) if load.member_id == member.id || is_own_url => return Ok(load),
+            Ok(_) => {}
+            Err(error) => first_cause = first_cause.or_else(|| Some(cause(&error))),
         }
     }
 
-    Err(last_cause)
+    Err(first_cause.unwrap_or_else(|| "it has no client URL".to_owned()))
 }
 
 /// The reads, writes and bytes in one second.

@@ -29,6 +29,9 @@ use crate::common::{Error, KeyRange, NO_END, prefix_range};
 use crate::member::{Call, LocalMember};
 use crate::metrics::load::LoadReport;
 
+/// The peer call that requests a member's load. No protobuf message begins with a zero byte.
+pub(crate) const LOAD_CALL: Bytes = Bytes::from_static(b"\0load");
+
 const ROWS_MAX: usize = 1000;
 const ROWS_DEFAULT: usize = 20;
 const NAME_BYTES_MAX: usize = 1024;
@@ -422,31 +425,64 @@ fn lock_name(key: &[u8], lease: i64) -> Option<&[u8]> {
     key.strip_suffix(&suffix[..])
 }
 
-/// Returns the recent load on this member for the prefixes that the caller may read. Root also
+/// Returns the recent load on a member for the prefixes that the caller may read. Root also
 /// receives the load of each client and user, and the slowest watchers.
-pub(crate) async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
+pub(crate) async fn top(call: &Call, request: TopRequest) -> Result<TopResponse, Error> {
     call.catch_up().await?;
     call.authorize_read(Access::AnyUser).await?;
 
-    let LoadReport { period, mut prefixes, mut clients, mut users } =
-        call.member.telemetry.load.report(Instant::now());
-    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+    let member = &call.member;
+    let mut load = if request.member_id == 0 || request.member_id == member.identity.id {
+        own_load(member)
+    } else {
+        let load = peer_load(member, request.member_id).await?;
 
-    prefixes.retain(|row| {
+        // The peer may know keys and users whose permissions this member has not applied yet.
+        call.linearize().await?;
+        call.authorize_read(Access::AnyUser).await?;
+        load
+    };
+
+    load.prefixes.retain(|row| {
         let KeyRange { start, end } = prefix_range(&row.name);
         call.is_allowed(Access::Read(&start, &end))
     });
-    prefixes.truncate(ROWS_DEFAULT);
+    load.prefixes.truncate(ROWS_DEFAULT);
 
     // The other lists name addresses and users, which only root may see.
     if !call.is_allowed(Access::Admin) {
-        return Ok(TopResponse { period_ms, prefixes, ..TopResponse::default() });
+        load.clients.clear();
+        load.users.clear();
+        load.watchers.clear();
     }
+    Ok(load)
+}
 
+/// Returns the recent load on this member, with all prefixes.
+pub(crate) fn own_load(member: &LocalMember) -> TopResponse {
+    let LoadReport { period, prefixes, mut clients, mut users } =
+        member.telemetry.load.report(Instant::now());
     clients.truncate(ROWS_DEFAULT);
     users.truncate(ROWS_DEFAULT);
-    let watchers = slowest_watchers(&call.member);
-    Ok(TopResponse { period_ms, prefixes, clients, users, watchers })
+
+    TopResponse {
+        period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX),
+        prefixes,
+        clients,
+        users,
+        watchers: slowest_watchers(member),
+        member_id: member.identity.id,
+    }
+}
+
+/// Requests the result of [`own_load`] from another member.
+async fn peer_load(member: &LocalMember, id: u64) -> Result<TopResponse, Error> {
+    let answer = member.ask_peer(id, LOAD_CALL).await;
+    let load = answer.ok().and_then(|answer| TopResponse::decode(answer).ok());
+
+    // The code of an unavailable member would make the client repeat the call.
+    let name = &member.identity.name;
+    load.ok_or_else(|| Error::Conflict(format!("quorate: the member does not respond to {name}")))
 }
 
 /// Returns the watchers that lag most, with at most one for each stream.
