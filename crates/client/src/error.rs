@@ -19,7 +19,7 @@ pub enum Error {
         attempts: Vec<Attempt>,
     },
     /// The server rejected the request; nothing has changed.
-    #[error("{endpoint}: {message} ({code:?})")]
+    #[error("{endpoint}: {message} ({code:?}){}", explanation(.cause.as_deref()))]
     Rejected {
         /// The endpoint that rejected the request.
         endpoint: Endpoint,
@@ -27,6 +27,8 @@ pub enum Error {
         code: Code,
         /// The server's own text. Use [`Error::kind`] to recognise it.
         message: String,
+        /// The details that etcd's fixed text omits, such as the permission that a user lacks.
+        cause: Option<String>,
     },
     /// No endpoint answered a read before its deadline.
     #[error("{endpoint}: {message} ({code:?})")]
@@ -64,6 +66,10 @@ pub enum Error {
     /// A lease, a lock or a leadership is lost.
     #[error(transparent)]
     Lost(#[from] Loss),
+}
+
+fn explanation(cause: Option<&str>) -> String {
+    cause.map(|cause| format!(": {cause}")).unwrap_or_default()
 }
 
 /// The reason why a lease, a lock or a leadership is lost.
@@ -189,7 +195,8 @@ mod tests {
     use super::*;
 
     fn rejected(code: Code, message: &str) -> Error {
-        Error::Rejected { endpoint: "n1:2379".parse().unwrap(), code, message: message.to_owned() }
+        let endpoint = "n1:2379".parse().unwrap();
+        Error::Rejected { endpoint, code, message: message.to_owned(), cause: None }
     }
 
     #[test]

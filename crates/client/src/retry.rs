@@ -494,6 +494,7 @@ impl<'a> RetryState<'a> {
                     endpoint: slot.endpoint.clone(),
                     code: status.code(),
                     message: text(status),
+                    cause: cause(status),
                 }))
             }
             FailureKind::Unknown => Some(Err(outcome_unknown(slot, status))),
@@ -523,6 +524,12 @@ fn outcome_unknown(slot: &Slot, status: &Status) -> Error {
         code: status.code(),
         message: text(status),
     }
+}
+
+/// Returns the details that quorate sends beside one of etcd's texts.
+fn cause(status: &Status) -> Option<String> {
+    let cause = status.metadata().get("quorate-cause")?;
+    cause.to_str().ok().map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -31,13 +31,26 @@ pub(super) fn serve(
     let trace = call.measurements.begin_trace(&telemetry.slow_log, &request, client);
 
     async move {
-        let response = run(&call, method, request).await.unwrap_or_else(Status::into_http);
+        let response = match run(&call, method, request).await {
+            Ok(response) => response,
+            Err(status) => with_cause(&call, status).into_http(),
+        };
         authenticate::audit(&call, &response);
 
         let traffic = call.member.telemetry.metrics.clone();
         let response = Metered::grpc_response(trace.attach(response), metrics, traffic);
         Ok(response.map(Body::new))
     }
+}
+
+/// Adds the details of a denial for quorate's own clients. etcd's clients compare the text.
+fn with_cause(call: &Call, mut status: Status) -> Status {
+    if let Some(cause) = call.caller.denial_cause()
+        && let Ok(cause) = cause.parse()
+    {
+        status.metadata_mut().insert("quorate-cause", cause);
+    }
+    status
 }
 
 /// Admits a call, reads its request and calls its adapter, while the member can serve it.

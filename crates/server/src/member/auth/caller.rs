@@ -16,6 +16,7 @@ use quorate_tls::Certificate;
 use tokio::sync::OnceCell;
 
 use super::audit::Audit;
+use super::audit::denials::explain_denial;
 use super::login::{self, Credentials};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
@@ -56,6 +57,8 @@ struct Context {
     /// The owner of a caller without valid credentials, once it has proved to be no anonymous
     /// caller.
     admitted: OnceLock<Owner>,
+    /// The user and the permission behind the first denial, which etcd's text omits.
+    denial_cause: OnceLock<String>,
     audit: Option<Audit>,
 }
 
@@ -193,7 +196,20 @@ impl Caller {
         member: &LocalMember,
         access: Access<'_>,
     ) -> Result<Option<Identity>, Error> {
-        self.evaluate(member, access).map_err(|error| self.denial(error))
+        let result = self.evaluate(member, access);
+
+        if let (Err(Denial::PermissionDenied), Some(context)) = (&result, &self.context)
+            && let Ok(Some(Identity { user, .. })) = self.identity()
+        {
+            let exists = member.access.auth.view().user(&user).is_some();
+            context.denial_cause.get_or_init(|| explain_denial(&user, exists, access));
+        }
+        result.map_err(|error| self.denial(error))
+    }
+
+    /// Returns the user and the permission behind a denial. It has only printable ASCII.
+    pub(crate) fn denial_cause(&self) -> Option<&str> {
+        self.context.as_ref()?.denial_cause.get().map(String::as_str)
     }
 
     /// Records a denial in the audit log, and returns it.
@@ -270,7 +286,15 @@ impl Context {
 
         let verdict = if credentials.is_empty() { Some(Ok(None)) } else { None };
         let verified = OnceCell::new_with(verdict);
-        Self { row, source, credentials, verified, admitted: OnceLock::new(), audit }
+        Self {
+            row,
+            source,
+            credentials,
+            verified,
+            admitted: OnceLock::new(),
+            denial_cause: OnceLock::new(),
+            audit,
+        }
     }
 
     /// Verifies the credentials. An error is temporary, so it is no verdict and is not remembered.

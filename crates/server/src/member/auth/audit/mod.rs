@@ -7,6 +7,7 @@
 //! query strings and error texts, because they can quote a request.
 
 mod changes;
+pub(super) mod denials;
 mod queue;
 mod writer;
 
