@@ -33,14 +33,12 @@ pub use limits::inline::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 pub use limits::memory::Memory;
 pub use limits::volume::Volume;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
-pub use member::shortage::Shortage;
 pub use net::cors::WebAccess;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use net::fuzzing;
 #[doc(hidden)]
 pub use net::listing::Route;
-pub use quorate_backup::Problem as BackupProblem;
 pub use quorate_http::listen::{ClientListener, Scope};
 pub use quorate_state::tasks::AutoCompaction;
 pub use quorate_state::time::CLOCK_TOLERANCE;
@@ -48,6 +46,14 @@ pub use server::first_start::FirstStartError;
 pub use server::host::Host;
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::root_reset::{ResetError, reset_root};
+
+/// The reports of a member to its operators, and the verdict on a cluster's health.
+pub mod report {
+    pub use crate::metrics::events::EventKind;
+    pub use crate::status::events::{Event, Events};
+    pub use crate::status::model::*;
+    pub use crate::status::verdict::{Check, Finding, Health, Severity, Verdict};
+}
 
 /// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
 pub const API_VERSION: &str = "3.7.5";

@@ -95,7 +95,10 @@ pub enum Event<'a> {
     /// A connection was closed to make room for others.
     Evicted,
     /// A TLS handshake has succeeded.
-    Handshake,
+    Handshake {
+        /// The client's verified certificate, if it has sent one.
+        certificate: Option<&'a Certificate>,
+    },
     /// A TLS handshake has failed.
     FailedHandshake {
         /// The client.

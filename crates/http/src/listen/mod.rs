@@ -318,11 +318,12 @@ impl Listener {
         let on_failure =
             |error: &_| self.handler.on_event(Event::FailedHandshake { address, error });
         let mut stream = acceptor.accept(socket).await.inspect_err(on_failure)?;
-        self.handler.on_event(Event::Handshake);
+        let certificate = stream.certificate();
+        self.handler.on_event(Event::Handshake { certificate: certificate.as_deref() });
 
         // The certificate's common name may act as a user only with `client_cert_auth`.
         if acceptor.tls.config().client_cert_auth {
-            client.certificate = stream.certificate();
+            client.certificate = certificate;
         }
 
         let outdated = stream.outdated().boxed();

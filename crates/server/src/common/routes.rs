@@ -44,6 +44,8 @@ pub(crate) const TABLE: &[Row] = &[
     Row::new("GET /login", Diagnostic),
     Row::new("GET /status", Diagnostic),
     Row::new("GET /cluster", Diagnostic),
+    Row::new("GET /events", Diagnostic),
+    Row::new("GET /figures", Diagnostic),
     Row::new("GET /version", Public),
     Row::new("GET /health", Public),
     Row::new("GET /metrics", Public),
@@ -58,6 +60,12 @@ pub(crate) const TABLE: &[Row] = &[
 
 /// The probe paths, which are served to all clients and under any load.
 const PROBES: [&str; 5] = ["/health", "/livez", "/metrics", "/readyz", "/version"];
+
+/// Returns whether `path` is a report about the cluster. Every client port serves it, even while
+/// the member drains, and the dashboards of the other members may read it.
+pub(crate) fn is_report(path: &str) -> bool {
+    matches!(path, "/status" | "/cluster" | "/events" | "/figures")
+}
 
 /// Returns whether `path` is a probe, or a single check of one.
 pub(crate) fn is_probe(path: &str) -> bool {

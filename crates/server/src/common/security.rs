@@ -2,13 +2,14 @@
 //!
 //! A warning never makes a member unhealthy, so it is not among the errors in etcd's status.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
-use quorate_tls::Tls;
+use quorate_tls::{Certificate, EXPIRY_WARNING, Tls};
 use tokio::time::Instant;
 
 /// The interval between checks of the certificates.
@@ -21,6 +22,13 @@ const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 const FAILURES_LOGGED_MAX: u64 = 10;
 const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 
+/// The number of clients with expiring certificates that a member remembers.
+const EXPIRING_CLIENTS_MAX: usize = 20;
+
+/// The time after its expiry for which a client's certificate is reported. The client may have
+/// been retired, or may use only other members with its new certificate.
+const EXPIRED_TIME_MAX: Duration = Duration::from_hours(24);
+
 /// The transport security of one member.
 #[derive(Debug)]
 pub(crate) struct Security {
@@ -31,6 +39,8 @@ pub(crate) struct Security {
     /// True if clients that use TLS need a certificate.
     pub(crate) requires_client_certificate: bool,
     window: Mutex<FailureWindow>,
+    /// The end of each expiring certificate that a client has used last, by its common name.
+    expiring_clients: Mutex<BTreeMap<String, SystemTime>>,
 }
 
 /// The TLS settings for clients or for peers.
@@ -84,6 +94,7 @@ impl Security {
             exposures,
             requires_client_certificate: client.is_some_and(Tls::requires_client_certificate),
             window: Mutex::new(FailureWindow::begin()),
+            expiring_clients: Mutex::default(),
         })
     }
 
@@ -102,6 +113,33 @@ impl Security {
         warnings.sort();
         warnings.dedup();
         warnings
+    }
+
+    /// Notes whether the certificate with which a client has connected expires soon.
+    pub(crate) fn on_client(&self, certificate: &Certificate) {
+        let name = certificate.common_name().unwrap_or_default();
+        let not_after = certificate.not_after();
+        let mut expiring = self.expiring_clients.lock();
+
+        if SystemTime::now() + EXPIRY_WARNING < not_after {
+            expiring.remove(name);
+        } else if expiring.len() < EXPIRING_CLIENTS_MAX || expiring.contains_key(name) {
+            expiring.insert(name.to_owned(), not_after);
+        }
+    }
+
+    /// Returns the warnings about the certificates of the clients that have connected.
+    pub(crate) fn client_warnings(&self) -> Vec<String> {
+        let now = SystemTime::now();
+        let mut expiring = self.expiring_clients.lock();
+        expiring.retain(|_, not_after| now < *not_after + EXPIRED_TIME_MAX);
+
+        let warning = |(name, not_after): (&String, &SystemTime)| {
+            let verb = if *not_after < now { "expired" } else { "expires" };
+            let time = humantime::format_rfc3339_seconds(*not_after);
+            format!("the certificate of the client {name:?} {verb} at {time}; renew it")
+        };
+        expiring.iter().map(warning).collect()
     }
 
     /// Logs each warning about a certificate when it appears or changes, and then daily.

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use quorate_backup::{Error, Observations, Problem, Progress, Target, Task};
 use quorate_state::Backups;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use crate::backup::archive::{ArchiveConfig, BackupConfig};
+use crate::metrics::events::millis;
 
 /// The state that the thread of the backup shares with the rest of the member.
 #[derive(Debug)]
@@ -28,19 +29,31 @@ pub(crate) struct BackupState {
 }
 
 /// The field `backup` of `GET /status`. Only administrators see `url`, `archive` and `error`.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct BackupStatus {
-    url: Option<String>,
-    is_encrypted: bool,
-    is_uploader: bool,
-    archive: Option<String>,
-    pub(crate) age_ms: Option<u64>,
-    first_revision: Option<i64>,
-    pub(crate) revision: Option<i64>,
-    retention_ms: Option<u64>,
-    pub(crate) checkpoint_age_ms: Option<u64>,
-    problems: Vec<&'static str>,
-    error: Option<String>,
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct BackupStatus {
+    /// The value of `--backup-url`.
+    pub url: Option<String>,
+    /// True if the member has a key.
+    pub is_encrypted: bool,
+    /// True on the leader. Other members have no ages.
+    pub is_uploader: bool,
+    /// The URL of the folder that receives the uploads.
+    pub archive: Option<String>,
+    /// The time since the archive last had all writes.
+    pub age_ms: Option<u64>,
+    /// The revision from which every point up to `revision` can be restored.
+    pub first_revision: Option<i64>,
+    /// The latest revision that can be restored.
+    pub revision: Option<i64>,
+    /// The retention of the cluster.
+    pub retention_ms: Option<u64>,
+    /// The age of the newest checkpoint.
+    pub checkpoint_age_ms: Option<u64>,
+    /// The names of the failures and warnings that this member knows.
+    pub problems: Vec<String>,
+    /// The reason why the uploads fail.
+    pub error: Option<String>,
 }
 
 impl BackupState {
@@ -123,7 +136,7 @@ impl BackupState {
             revision: period.map(|period| period.last_revision),
             retention_ms: retention.map(millis),
             checkpoint_age_ms: progress.and_then(|progress| progress.checkpoint_age).map(millis),
-            problems: problems.iter().map(|problem| problem.name()).collect(),
+            problems: problems.iter().map(|problem| problem.name().to_owned()).collect(),
             error,
         })
     }
@@ -155,8 +168,4 @@ fn is_flush_over(progress: Option<&Progress>, begun: Duration) -> bool {
     let is_failing = [Task::Log, Task::Check].iter().any(|task| progress.errors.contains_key(task));
     let is_complete = progress.complete_at.is_some_and(|complete_at| complete_at >= begun);
     is_failing || is_complete
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::TryFutureExt;
 use quorate_node::{Error as NodeError, RawNode};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
@@ -37,9 +38,13 @@ use self::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Tel
 use self::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::common::Error;
 use crate::common::security::Security;
+use crate::metrics::events::{Observation, millis};
 
 /// The pause between two steps of a defragmentation, which leaves the store's lock to the writer.
 const DEFRAGMENT_PAUSE: Duration = Duration::from_millis(1);
+
+/// The time for which a diagnostic request waits for another member.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
 ///
@@ -131,6 +136,27 @@ impl LocalMember {
 
             // The box keeps the future of every other request small.
             Box::pin(sleep(RETRY_PAUSE)).await;
+        }
+    }
+
+    /// Adds an event that happens now to the member's record.
+    pub(crate) fn record(&self, event: Observation) {
+        self.record_earlier(event, Duration::ZERO);
+    }
+
+    /// Adds an event that is `age` old to the member's record.
+    pub(crate) fn record_earlier(&self, event: Observation, age: Duration) {
+        let has_local_time = self.clock.now().is_none();
+        let at_ms = millis(self.clock.best_time().saturating_sub(age));
+        self.telemetry.events.push(Observation { at_ms, has_local_time, ..event });
+    }
+
+    /// Requests a diagnostic document from another member. Fails with the cause, at the latest
+    /// after [`PEER_TIMEOUT`].
+    pub(crate) async fn ask_peer(&self, id: u64, request: Bytes) -> Result<Bytes, String> {
+        match timeout(PEER_TIMEOUT, self.node.call_large(id, request)).await {
+            Ok(answer) => answer.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no response within {PEER_TIMEOUT:?}")),
         }
     }
 

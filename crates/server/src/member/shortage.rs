@@ -9,46 +9,15 @@ use quorate_state::tasks::Resource;
 use super::LocalMember;
 use crate::limits::volume::{Volume, quota_for};
 
-/// A problem among the `errors` of a status that does not stop the member from serving.
-///
-/// etcd defines that field as a list of texts, so each problem has a fixed beginning.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shortage {
-    /// The member has raised an alarm for its quota of memory.
-    Memory,
-    /// The member has raised an alarm for its quota of stored data.
-    Disk,
-    /// A damaged file has lost values, and no peer has replaced them yet.
-    LostValues,
-}
-
-impl Shortage {
-    /// Returns the problem that one of the `errors` of a status reports, if it is one of these.
-    #[must_use]
-    pub fn from_status_error(error: &str) -> Option<Self> {
-        let all = [Self::Memory, Self::Disk, Self::LostValues];
-        all.into_iter().find(|shortage| error.starts_with(shortage.prefix()))
-    }
-
-    const fn prefix(self) -> &'static str {
-        match self {
-            Self::Memory => "memory is short",
-            Self::Disk => "disk space is short",
-            Self::LostValues => "a damaged file has lost",
-        }
-    }
-}
-
 impl LocalMember {
     /// Names the resource that has caused this member's alarm. etcd's text of an alarm does not.
     pub(crate) fn describe_shortage(&self) -> Option<String> {
         match self.data.quota.alarms().of(self.identity.id)? {
             Cause::Quota(quota) => Some(format!(
-                "{}: the keys and the small values need more than {quota} bytes",
-                Shortage::Memory.prefix()
+                "memory is short: the keys and the small values need more than {quota} bytes"
             )),
             Cause::Disk(quota) => {
-                Some(format!("{}: the stored data exceeds {quota} bytes", Shortage::Disk.prefix()))
+                Some(format!("disk space is short: the stored data exceeds {quota} bytes"))
             }
             Cause::Operator => None,
         }
@@ -85,8 +54,8 @@ impl LocalMember {
         let count = self.data.reader.lost_values().len();
         let noun = if count == 1 { "value" } else { "values" };
 
-        let prefix = Shortage::LostValues.prefix();
-        let text = format!("{prefix} {count} {noun}; the member's log names the keys");
+        let text =
+            format!("a damaged file has lost {count} {noun}; the member's log names the keys");
         (0 < count).then_some(text)
     }
 }

@@ -5,12 +5,15 @@
 
 pub(crate) mod calls;
 pub(crate) mod compaction;
+pub(crate) mod events;
+pub(crate) mod figures;
 pub(crate) mod keys;
 pub(crate) mod load;
 pub(crate) mod page;
 pub(crate) mod probes;
 pub(crate) mod process;
 pub(crate) mod slow;
+pub(crate) mod syncs;
 
 use quorate_node::metric_table;
 use quorate_node::metrics::doubling;

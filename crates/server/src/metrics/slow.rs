@@ -13,6 +13,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
 use quorate_node::Stages;
+use quorate_node::metrics::Histogram;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -28,11 +29,18 @@ const WINDOW: Duration = Duration::from_secs(1);
 pub(crate) struct SlowLog {
     threshold: Duration,
     limiter: Mutex<Limiter>,
+    /// The durations of all traced requests, for the member's figures.
+    pub(crate) durations: Histogram,
 }
 
 impl SlowLog {
     pub(crate) fn new(threshold: Duration) -> Arc<Self> {
-        Arc::new(Self { threshold, limiter: Mutex::default() })
+        // Steps of a quarter keep the error of a percentile small, from 0.1 ms to over a minute.
+        let first = Duration::from_micros(100);
+        let bounds = std::iter::successors(Some(first), |bound| Some(*bound * 5 / 4));
+        let durations = Histogram::new(bounds.take(62));
+
+        Arc::new(Self { threshold, limiter: Mutex::default(), durations })
     }
 
     /// Starts the trace of a request whose headers have just arrived.
@@ -141,6 +149,7 @@ impl Trace {
     pub(crate) fn end(self, keys: &Keys) {
         let now = Instant::now();
         let total = now - self.begun;
+        self.log.durations.record(total);
         if total <= self.log.threshold {
             return;
         }

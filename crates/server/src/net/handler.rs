@@ -55,7 +55,10 @@ impl Handler for ClientHandler {
         let member = &self.router.member;
         match event {
             Event::Evicted => member.telemetry.metrics.displaced_connections.increment(),
-            Event::Handshake => member.telemetry.metrics.handshakes.increment(),
+            Event::Handshake { certificate } => {
+                member.telemetry.metrics.handshakes.increment();
+                certificate.inspect(|certificate| member.security.on_client(certificate));
+            }
             Event::FailedHandshake { address, error } => {
                 let failures = &member.telemetry.metrics.failed_handshakes;
                 failures.increment();

@@ -148,7 +148,8 @@ pub(super) async fn skip_body(member: &LocalMember, request: Request) {
 /// Returns true for a path that shows the state of a member, and so must work while it is draining.
 fn is_diagnostic(path: &str) -> bool {
     is_probe(path)
-        || matches!(path, "/status" | "/cluster" | "/login" | "/logout" | "/openapi.json")
+        || routes::is_report(path)
+        || matches!(path, "/login" | "/logout" | "/openapi.json")
         || dashboard::is_asset(path)
 }
 

@@ -7,7 +7,8 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use quorate_proto::lessor::Expiry;
 use quorate_proto::v1::{AppendRequest, TransactRequest};
 use quorate_state::Operation;
-use serde::Serialize;
+
+use super::model::Entry;
 
 /// The maximum number of characters shown for a key.
 const KEY_CHARS_MAX: usize = 40;
@@ -15,15 +16,6 @@ const KEY_CHARS_MAX: usize = 40;
 /// The number of bytes that certainly contain one character more than are shown. A character has
 /// at most 4 bytes in UTF-8.
 const KEY_BYTES_MAX: usize = 4 * (KEY_CHARS_MAX + 1);
-
-/// A log entry in the status response.
-#[derive(Debug, Serialize)]
-pub(crate) struct Entry {
-    index: u64,
-    term: u64,
-    committed: bool,
-    entry: String,
-}
 
 /// Converts an entry of the log to its form in the status.
 pub(crate) fn shown(detail: &EntryDetail) -> Entry {

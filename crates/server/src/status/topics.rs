@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use quorate_proto::v1::Topic;
 use quorate_queue::FREE_SPACE_FACTOR;
 use quorate_state::Cause;
-use serde::Serialize;
 
+use super::model::TopicWarning;
 use crate::member::LocalMember;
 
 /// The number of warnings in a status.
@@ -49,16 +49,28 @@ pub(super) struct Survey {
 }
 
 /// A condition of one topic that needs attention.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(super) struct Warning {
     topic: String,
     kind: Kind,
     text: String,
 }
 
+impl From<Warning> for TopicWarning {
+    fn from(Warning { topic, kind, text }: Warning) -> Self {
+        let kind = match kind {
+            Kind::Quota => "quota",
+            Kind::Full => "full",
+            Kind::NearlyFull => "nearly_full",
+            Kind::DeadLetters => "dead_letters",
+            Kind::OldBacklog => "old_backlog",
+        };
+        Self { topic, kind: kind.to_owned(), text }
+    }
+}
+
 /// The kinds of warnings, the most urgent first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Quota,
     Full,

@@ -254,6 +254,8 @@ fn status(generator: Generator<'_>) -> Vec<Shape> {
     vec![
         Shape::new("GET /status", "plain"),
         Shape::new("GET /cluster", "plain"),
+        Shape::new("GET /events", "all events").query("limit=100000"),
+        Shape::new("GET /figures", "a day").query("span=86400"),
         Shape::new("GET /openapi.json", "plain"),
         Shape::new("GET /", "plain"),
         Shape::new("GET /dashboard/{file}", "plain").variable("app.js"),

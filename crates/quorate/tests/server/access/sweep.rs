@@ -157,6 +157,8 @@ owner! POST /txn {"ack":[{"topic":"$","delivery":1}]}
 owner DELETE /topic/{topic}
 user GET /status
 user GET /cluster
+user GET /events
+user GET /figures
 all GET /version
 all GET /health
 all GET /metrics

@@ -53,6 +53,19 @@ impl SharedClock {
         self.clock.borrow().now(uptime())
     }
 
+    /// Returns the cluster's time, or else that of this host. Use it only for display.
+    pub(crate) fn best_time(&self) -> Duration {
+        let Reading { wall, shared, .. } = self.read();
+        shared.unwrap_or(wall)
+    }
+
+    /// Returns the milliseconds by which the cluster's time is ahead of this host, if it is known.
+    pub(crate) fn offset_ms(&self) -> Option<i64> {
+        let Reading { wall, shared, .. } = self.read();
+        let signed_millis = |time: Duration| i64::try_from(time.as_millis()).ok();
+        Some(signed_millis(shared?)? - signed_millis(wall)?)
+    }
+
     /// Returns the later one of this host's clock and that of its only peer.
     pub(crate) fn latest_wall(&self) -> Duration {
         let behind_ms = self.deviation_ms().min(0).unsigned_abs();

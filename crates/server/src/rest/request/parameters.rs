@@ -89,6 +89,7 @@ fn expected_form(name: &str) -> &'static str {
         "wait_ms" | "ack_within_ms" | "heartbeat_ms" => {
             "a number of milliseconds without a unit, such as 5000"
         }
+        "span" => "a positive number of seconds without a unit, such as span=3600",
         "limit" | "max" | "revision" => "a positive integer",
         "fence_token" => "the integer token of the lock's holder",
         "lease" => "the hexadecimal id from POST /lease",

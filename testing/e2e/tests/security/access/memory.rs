@@ -152,6 +152,8 @@ POST /login /login {"name":"root","password":"PASSWORD"}
 GET /login /login
 GET /status /status
 GET /cluster /cluster
+GET /events /events
+GET /figures /figures?span=86400
 GET /version /version
 GET /health /health
 GET /metrics /metrics

@@ -7,6 +7,7 @@ use quorate_auth::Command;
 use super::Text;
 use crate::common::Error;
 use crate::member::Call;
+use crate::metrics::events::{EventKind, Observation};
 
 /// Proposes a change, and writes it to the member's log. Its line in the audit log is never
 /// displaced. The caller must have passed the rule of its call.
@@ -14,7 +15,12 @@ pub(crate) async fn propose_change(call: &Call, command: Command) -> Result<(), 
     call.caller.audit(|audit| audit.record.lock().is_change = true);
     let mut change = Change { call, description: describe(&command), result: None };
 
+    let is_login = matches!(command, Command::Authenticate { .. } | Command::Logout { .. });
     let result = call.propose(None, command).await;
+    if result.is_ok() && !is_login {
+        change.record();
+    }
+
     change.result = Some(match &result {
         Ok(()) => "OK".to_owned(),
         Err(error) => error.to_string(),
@@ -27,6 +33,21 @@ struct Change<'a> {
     call: &'a Call,
     description: String,
     result: Option<String>,
+}
+
+impl Change<'_> {
+    /// Adds the applied change to the member's events.
+    fn record(&self) {
+        let caller = &self.call.caller;
+        let author = match caller.user() {
+            Some(user) => format!("User {}", Text::of(&*user)),
+            None => "A client".to_owned(),
+        };
+
+        let host = caller.host();
+        let subject = format!("{author} at {host} has changed the users: {}.", self.description);
+        self.call.member.record(Observation::new(EventKind::User, None, subject));
+    }
 }
 
 impl Drop for Change<'_> {

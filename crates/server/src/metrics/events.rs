@@ -1,0 +1,312 @@
+//! A member's record of recent events (docs/operating/events.md).
+//!
+//! The record is not replicated, because it must describe the times in which nothing commits.
+//!
+//! **Invariants**
+//! - The record has at most [`EVENTS_MAX`] events. A flood of one kind displaces only that kind.
+//! - The file is a diagnostic. A member starts and serves even if it is damaged or unwritable.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// The number of events that a member keeps.
+const EVENTS_MAX: usize = 1000;
+
+/// The name of the file among the member's files.
+const FILE: &str = "events.json";
+
+/// The subject of a requested stop. The reason of any other stop follows it.
+pub(crate) const STOPPED: &str = "has stopped";
+
+/// The end of the subject of a start that follows no recorded stop.
+pub(crate) const CRASHED: &str = "after a crash, a kill or a loss of power";
+
+/// An event, as one member has observed it.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Observation {
+    /// The time in milliseconds since 1970. It is the cluster's time, if the member knew that.
+    pub(crate) at_ms: u64,
+    pub(crate) kind: EventKind,
+    /// The name of the member that the event concerns.
+    pub(crate) member: Option<String>,
+    /// The details. They are equal on all members that observe the event.
+    pub(crate) subject: String,
+    /// The length of the period that the event ends.
+    pub(crate) duration_ms: Option<u64>,
+    /// True while `at_ms` is the time of this host's clock.
+    #[serde(skip)]
+    pub(crate) has_local_time: bool,
+}
+
+/// The kind of an event.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    /// A member has won an election.
+    Leader,
+    /// The observers have had no leader for longer than an ordinary election.
+    NoLeader,
+    /// A member has stopped responding to the observers.
+    Unreachable,
+    /// That member responds again.
+    Reachable,
+    /// A member has started.
+    Started,
+    /// A member has stopped, and has had the time to record that.
+    Stopped,
+    /// A member's process did not run for a while.
+    Paused,
+    /// A finding has appeared, such as an alarm or a full disk.
+    Problem,
+    /// That finding has ended.
+    Recovered,
+    /// The membership has changed.
+    Member,
+    /// The cluster version has risen.
+    Version,
+    /// Users or roles have changed. Only administrators see these events.
+    User,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl EventKind {
+    /// Returns whether every user may see such events. An unknown kind may be private.
+    pub(crate) const fn is_public(self) -> bool {
+        !matches!(self, Self::User | Self::Other)
+    }
+}
+
+impl Observation {
+    /// Creates an event without a time. [`crate::member::LocalMember::record`] adds that.
+    pub(crate) fn new(kind: EventKind, member: Option<&str>, subject: impl Into<String>) -> Self {
+        Self {
+            at_ms: 0,
+            kind,
+            member: member.map(str::to_owned),
+            subject: subject.into(),
+            duration_ms: None,
+            has_local_time: false,
+        }
+    }
+
+    /// Returns whether the event reports a fault.
+    pub(crate) fn is_problem(&self) -> bool {
+        match self.kind {
+            EventKind::NoLeader
+            | EventKind::Unreachable
+            | EventKind::Paused
+            | EventKind::Problem => true,
+            EventKind::Started => self.subject.ends_with(CRASHED),
+            EventKind::Stopped => self.subject != STOPPED,
+            EventKind::Leader
+            | EventKind::Reachable
+            | EventKind::Recovered
+            | EventKind::Member
+            | EventKind::Version
+            | EventKind::User
+            | EventKind::Other => false,
+        }
+    }
+
+    /// Makes this event the end of a period.
+    pub(crate) fn after(self, duration: Duration) -> Self {
+        Self { duration_ms: Some(millis(duration)), ..self }
+    }
+}
+
+/// The events of this run and of earlier ones.
+#[derive(Debug)]
+pub(crate) struct EventLog {
+    state: Mutex<State>,
+    /// The file. The lock is held while it is written.
+    path: Mutex<PathBuf>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The events in the order of their recording.
+    events: VecDeque<Observation>,
+    is_saved: bool,
+    /// True if any event has [`Observation::has_local_time`].
+    has_local_times: bool,
+}
+
+impl EventLog {
+    /// Reads the events of the earlier runs. `directory` has the member's files.
+    pub(crate) fn load(directory: &Path) -> Self {
+        let path = directory.join(FILE);
+        let events = read(&path).unwrap_or_else(|error| {
+            let path = path.display();
+            tracing::warn!(%error, "the events in {path} are lost; a new record begins");
+            VecDeque::new()
+        });
+
+        let state = State { events, is_saved: true, has_local_times: false };
+        Self { state: Mutex::new(state), path: Mutex::new(path) }
+    }
+
+    pub(crate) fn push(&self, event: Observation) {
+        let mut state = self.state.lock();
+        state.is_saved = false;
+        state.has_local_times |= event.has_local_time;
+        state.events.push_back(event);
+
+        while state.events.len() > EVENTS_MAX {
+            remove_oldest_of_largest_kind(&mut state.events);
+        }
+    }
+
+    /// Returns all events in the order of their recording.
+    pub(crate) fn all(&self) -> Vec<Observation> {
+        self.state.lock().events.iter().cloned().collect()
+    }
+
+    /// Moves the events with this host's time to the cluster's time, which is `offset_ms` later.
+    pub(crate) fn correct_times(&self, offset_ms: i64) {
+        let mut state = self.state.lock();
+        if !std::mem::take(&mut state.has_local_times) {
+            return;
+        }
+
+        state.is_saved = false;
+        for event in state.events.iter_mut().filter(|event| event.has_local_time) {
+            event.at_ms = event.at_ms.saturating_add_signed(offset_ms);
+            event.has_local_time = false;
+        }
+    }
+
+    /// Returns whether the file has all events.
+    pub(crate) fn is_saved(&self) -> bool {
+        self.state.lock().is_saved
+    }
+
+    /// Replaces the file. This blocks on the disk, but never delays a new event.
+    pub(crate) fn save(&self) -> io::Result<()> {
+        let path = self.path.lock();
+
+        // An event that arrives from here on needs another call.
+        self.state.lock().is_saved = true;
+        let result = write(&path, &self.all());
+
+        if result.is_err() {
+            self.state.lock().is_saved = false;
+        }
+        result
+    }
+}
+
+/// Returns a duration in whole milliseconds.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn remove_oldest_of_largest_kind(events: &mut VecDeque<Observation>) {
+    let mut counts = BTreeMap::<EventKind, usize>::new();
+    for event in &*events {
+        *counts.entry(event.kind).or_default() += 1;
+    }
+
+    let largest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(kind, _)| kind);
+    if let Some(oldest) = events.iter().position(|event| Some(event.kind) == largest) {
+        events.remove(oldest);
+    }
+}
+
+fn read(path: &Path) -> io::Result<VecDeque<Observation>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(VecDeque::new()),
+        Err(error) => Err(error),
+    }
+}
+
+fn write(path: &Path, events: &[Observation]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+
+    let written = (|| {
+        // Like all files of a member, it is private to its user.
+        let mut options = File::options();
+        let options = options.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = options.open(&temporary)?;
+        file.write_all(&serde_json::to_vec(events)?)?;
+
+        // Without the sync, a loss of power could replace all earlier events by an empty file.
+        file.sync_data()?;
+        fs::rename(&temporary, path)
+    })();
+
+    if written.is_err() {
+        // The partial file must not keep the last space of a full disk.
+        fs::remove_file(&temporary).ok();
+    }
+    written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(kind: EventKind, at_ms: u64) -> Observation {
+        Observation { at_ms, ..Observation::new(kind, Some("n1"), "subject") }
+    }
+
+    #[test]
+    fn a_flood_of_one_kind_displaces_only_its_own_oldest_events() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = EventLog::load(directory.path());
+
+        log.push(event(EventKind::Leader, 0));
+        for at_ms in 1..=1001 {
+            log.push(event(EventKind::User, at_ms));
+        }
+
+        let events = log.all();
+        assert_eq!(events.len(), EVENTS_MAX);
+        assert_eq!(events[..2], [event(EventKind::Leader, 0), event(EventKind::User, 3)]);
+    }
+
+    #[test]
+    fn the_events_survive_a_restart_and_a_damaged_file_begins_a_new_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = EventLog::load(directory.path());
+        log.push(event(EventKind::Started, 7));
+        log.save().unwrap();
+
+        assert!(log.is_saved());
+        assert_eq!(EventLog::load(directory.path()).all(), log.all());
+
+        fs::write(directory.path().join(FILE), "[{").unwrap();
+        assert_eq!(EventLog::load(directory.path()).all(), []);
+    }
+
+    #[test]
+    fn a_failed_save_is_repeated() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = EventLog::load(&directory.path().join("missing"));
+        log.push(event(EventKind::Started, 7));
+
+        log.save().unwrap_err();
+        assert!(!log.is_saved());
+    }
+
+    #[test]
+    fn only_local_times_are_corrected_and_only_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = EventLog::load(directory.path());
+        log.push(event(EventKind::Stopped, 100));
+        log.push(Observation { has_local_time: true, ..event(EventKind::Started, 9000) });
+
+        log.correct_times(-8800);
+        log.correct_times(-8800);
+        assert_eq!(log.all(), [event(EventKind::Stopped, 100), event(EventKind::Started, 200)]);
+    }
+}

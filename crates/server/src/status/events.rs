@@ -1,0 +1,311 @@
+//! `GET /events`: the records of all members, merged into one (docs/operating/events.md).
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
+use bytes::Bytes;
+use quorate_auth::Access;
+use serde::{Deserialize, Serialize};
+
+use super::{Shared, gather};
+use crate::member::{Call, LocalMember};
+use crate::metrics::events::{EventKind, Observation};
+use crate::rest::error::ApiError;
+use crate::rest::request::parameters;
+use crate::rest::response;
+
+/// The peer call that requests a member's record. No protobuf message begins with a zero byte.
+pub(crate) const EVENTS_CALL: Bytes = Bytes::from_static(b"\0events");
+
+/// The number of events in a response, unless the request has a limit.
+const LIMIT_DEFAULT: usize = 200;
+
+/// The time within which equal observations of different members are one event. Members notice a
+/// silent peer at different times, because only the leader expects regular messages.
+const MERGE_WINDOW_MS: u64 = 10_000;
+
+/// The body of `GET /events`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Events {
+    /// The events, oldest first.
+    pub events: Vec<Event>,
+    /// The names of the members whose records were unavailable.
+    pub missing: Vec<String>,
+}
+
+/// An event in the cluster.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Event {
+    /// The time of its first observation, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Its kind.
+    pub kind: EventKind,
+    /// True if it reports a fault.
+    pub is_problem: bool,
+    /// The name of the member that it concerns.
+    pub member: Option<String>,
+    /// Its description, as a sentence.
+    pub text: String,
+    /// The length of the period that it ends.
+    pub duration_ms: Option<u64>,
+    /// The names of the members that have recorded it.
+    pub observers: Vec<String>,
+}
+
+/// The answer to [`EVENTS_CALL`].
+#[derive(Deserialize, Serialize)]
+struct Record {
+    events: Vec<Observation>,
+    auth_revision: Option<u64>,
+}
+
+/// The events of all members, before their reduction for a caller.
+pub(super) struct Merged {
+    events: Events,
+    /// The newest revision of the users that any member knows.
+    auth_revision: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Parameters {
+    limit: Option<NonZeroUsize>,
+}
+
+/// Handles `GET /events`, which needs no leader.
+pub(super) async fn show(
+    State(shared): State<Arc<Shared>>,
+    call: Call,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    let Parameters { limit } = parameters::query(&uri)?;
+    let limit = limit.map_or(LIMIT_DEFAULT, usize::from);
+
+    let build = || async {
+        let merged = shared.events.get(0, gather_all(&shared.member)).await?;
+        call.authorize_read(Access::AnyUser).await?;
+
+        // A member that is behind cannot decide who may see newer changes of the users.
+        let is_current = merged.auth_revision <= call.member.access.auth_revision();
+        let is_admin = is_current && call.is_allowed(Access::Admin);
+
+        let all = merged.events.events.iter();
+        let visible = all.filter(|event| is_admin || event.kind.is_public());
+        let mut events: Vec<_> = visible.rev().take(limit).cloned().collect();
+        events.reverse();
+
+        let body = Events { events, missing: merged.events.missing.clone() };
+        Ok(Bytes::from(response::line_of(&body)))
+    };
+
+    let body = super::build_in_budget(&call, &shared.events_bytes, build).await?;
+    Ok(response::of_bytes(StatusCode::OK, body))
+}
+
+/// Answers [`EVENTS_CALL`].
+pub(crate) fn answer(member: &LocalMember) -> Bytes {
+    response::line_of(&own_record(member)).into()
+}
+
+fn own_record(member: &LocalMember) -> Record {
+    let events = member.telemetry.events.all();
+    let mut auth_revision = member.access.auth_revision();
+
+    // A restarted member has events about users before it has applied those users again.
+    if !member.lifecycle.has_caught_up() && member.access.expects_users {
+        auth_revision = Some(u64::MAX);
+    }
+    Record { events, auth_revision }
+}
+
+async fn gather_all(member: &LocalMember) -> Result<Merged, ApiError> {
+    let gathered = gather::from_all(member, EVENTS_CALL, own_record(member)).await?;
+    let records = &gathered.documents;
+
+    let auth_revision = records.iter().filter_map(|(_, record)| record.auth_revision).max();
+    let observations = records.iter().flat_map(|(name, record)| {
+        record.events.iter().map(move |observation| (name.as_str(), observation))
+    });
+
+    let events = Events { events: merge(observations.collect()), missing: gathered.missing };
+    Ok(Merged { events, auth_revision })
+}
+
+/// The equal observations of several members.
+struct Group<'a> {
+    first: &'a Observation,
+    /// The observers, each with the duration that it has measured.
+    observers: Vec<(&'a str, Option<u64>)>,
+}
+
+/// Combines the observations, each with its observer, into events in the order of their times.
+fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
+    observations.sort_by_key(|(_, observation)| observation.at_ms);
+
+    let mut groups: Vec<Group<'_>> = Vec::new();
+    let mut elections = BTreeSet::new();
+    for (observer, observation) in observations {
+        let is_recent =
+            |group: &&mut Group<'_>| observation.at_ms - group.first.at_ms <= MERGE_WINDOW_MS;
+        let mut recent = groups.iter_mut().rev().take_while(is_recent);
+
+        let measurement = (observer, observation.duration_ms);
+        if let Some(group) = recent.find(|group| group.accepts(observer, observation)) {
+            group.observers.push(measurement);
+            continue;
+        }
+
+        // A member that returns learns of an election long after it.
+        let is_known_election =
+            observation.kind == EventKind::Leader && !elections.insert(&observation.subject);
+        if !is_known_election {
+            groups.push(Group { first: observation, observers: vec![measurement] });
+        }
+    }
+
+    groups.into_iter().map(Group::into_event).collect()
+}
+
+impl Group<'_> {
+    /// Returns whether another member's observation is the same event.
+    fn accepts(&self, observer: &str, observation: &Observation) -> bool {
+        let Observation { kind, member, subject, .. } = self.first;
+        let is_equal = (kind, member, subject)
+            == (&observation.kind, &observation.member, &observation.subject);
+
+        is_equal
+            && *kind != EventKind::User
+            && self.observers.iter().all(|(own, _)| *own != observer)
+    }
+
+    /// Returns the duration that the best informed observer has measured.
+    fn duration_ms(&self) -> Option<u64> {
+        // A voter that was cut off has waited longer for the new leader than the cluster has.
+        let concerned = self.first.member.as_deref();
+        let own = self.observers.iter().find(|(observer, _)| Some(*observer) == concerned);
+
+        // A winner that has just started has measured nothing.
+        let longest = self.observers.iter().filter_map(|(_, duration_ms)| *duration_ms).max();
+        own.and_then(|(_, duration_ms)| *duration_ms).or(longest)
+    }
+
+    fn into_event(mut self) -> Event {
+        self.observers.sort_unstable();
+        let observers: Vec<_> = self.observers.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let duration_ms = self.duration_ms();
+
+        Event {
+            at_ms: self.first.at_ms,
+            kind: self.first.kind,
+            is_problem: self.first.is_problem(),
+            member: self.first.member.clone(),
+            text: describe(self.first, &observers, duration_ms),
+            duration_ms,
+            observers,
+        }
+    }
+}
+
+/// Returns the text of an event.
+fn describe(event: &Observation, observers: &[String], duration_ms: Option<u64>) -> String {
+    let member = event.member.as_deref().unwrap_or("A member");
+    let subject = &event.subject;
+    let verb = if observers.len() == 1 { "has" } else { "have" };
+    let observers = observers.join(", ");
+    let duration = duration_ms.map(format_duration);
+    let length = duration.as_deref().unwrap_or("an unknown time");
+
+    match event.kind {
+        EventKind::Leader if duration.is_none() => format!("{member} leads in {subject}."),
+        EventKind::Leader => {
+            format!("{member} leads in {subject}, after {length} without a leader.")
+        }
+        EventKind::NoLeader => format!("{observers} {verb} no leader."),
+        EventKind::Unreachable => format!("{member} does not respond to {observers}."),
+        EventKind::Reachable => format!("{member} responds to {observers} again, after {length}."),
+        EventKind::Paused => format!(
+            "{member} did not run for at least {length}; its process was frozen, or its host was \
+             overloaded."
+        ),
+        EventKind::Recovered => format!("Resolved after {length}: {subject}"),
+        EventKind::Started | EventKind::Stopped | EventKind::Member => {
+            format!("{member} {subject}.")
+        }
+        EventKind::Problem | EventKind::Version | EventKind::User | EventKind::Other => {
+            subject.clone()
+        }
+    }
+}
+
+/// Formats a duration with about two digits: `36 ms`, `1.8 s`, `2m 5s`.
+fn format_duration(millis: u64) -> String {
+    match millis {
+        0..1000 => format!("{millis} ms"),
+        1000..60_000 => format!("{:.1} s", Duration::from_millis(millis).as_secs_f64()),
+        60_000.. => humantime::format_duration(Duration::from_secs(millis / 1000)).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(
+        at_ms: u64,
+        kind: EventKind,
+        member: &str,
+        subject: &str,
+        duration_ms: u64,
+    ) -> Observation {
+        let duration_ms = Some(duration_ms).filter(|duration_ms| *duration_ms > 0);
+        Observation { at_ms, duration_ms, ..Observation::new(kind, Some(member), subject) }
+    }
+
+    fn texts(records: &[(&str, Observation)]) -> Vec<String> {
+        let observations = records.iter().map(|(observer, event)| (*observer, event)).collect();
+        merge(observations).into_iter().map(|event| event.text).collect()
+    }
+
+    #[test]
+    fn an_election_appears_once_with_the_gap_that_its_winner_has_measured() {
+        let election = |at_ms, gap_ms| at(at_ms, EventKind::Leader, "n2", "term 5", gap_ms);
+        let records = [
+            ("n3", election(1000, 9000)),
+            ("n2", election(1001, 1760)),
+            ("n1", election(90_000, 0)),
+        ];
+
+        assert_eq!(texts(&records), ["n2 leads in term 5, after 1.8 s without a leader."]);
+
+        let after_restart = [("n3", election(1000, 9000)), ("n2", election(1001, 0))];
+        assert_eq!(texts(&after_restart), ["n2 leads in term 5, after 9.0 s without a leader."]);
+    }
+
+    #[test]
+    fn the_observers_of_an_outage_are_combined_but_repeated_outages_are_not() {
+        let lost = |at_ms| at(at_ms, EventKind::Unreachable, "n3", "", 0);
+        let back = |at_ms, duration_ms| at(at_ms, EventKind::Reachable, "n3", "", duration_ms);
+        let records = [
+            ("n2", lost(1900)),
+            ("n1", lost(1000)),
+            ("n1", back(3000, 2000)),
+            ("n2", back(3100, 1200)),
+            ("n1", lost(5000)),
+            ("n2", lost(200_000)),
+            ("n2", back(325_000, 125_000)),
+        ];
+
+        let expected = [
+            "n3 does not respond to n1, n2.",
+            "n3 responds to n1, n2 again, after 2.0 s.",
+            "n3 does not respond to n1.",
+            "n3 does not respond to n2.",
+            "n3 responds to n2 again, after 2m 5s.",
+        ];
+        assert_eq!(texts(&records), expected);
+    }
+}

@@ -1,0 +1,363 @@
+//! The task that fills the member's record of events, and its figures (docs/operating/events.md).
+//!
+//! It compares the member's state once in each second, together with the other periodic work. An
+//! idle member therefore wakes up no more often. Only an election is recorded at once.
+
+mod outages;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::{Halted, Impairment, MemberInfo, NodeId, Version};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+use self::outages::{Outages, PeerSample};
+use super::collect;
+use super::health::public_reason;
+use super::model::{Role, Status};
+use super::verdict::{Check, Finding, Severity, findings_of};
+use crate::member::LocalMember;
+use crate::member::clock::CLOCK_CALL;
+use crate::metrics::events::{CRASHED, EventKind, Observation, STOPPED, millis};
+use crate::metrics::figures::{Buckets, Point, Sample, Space};
+
+/// The longest time between two looks at the member.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The delay of a look from which the process counts as paused.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+
+/// The time after a start in which it is ordinary to catch up, in election timeouts.
+const START_TIMEOUTS: u32 = 5;
+
+/// The time for which a look waits for a silent peer.
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The time for which a stop waits for the file of events.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Records the member's start, and then its events and figures until the node stops.
+pub(crate) async fn run(member: Arc<LocalMember>) {
+    record_start(&member);
+
+    // The loops are separate, because a hung disk or driver must not stop the observations.
+    tokio::join!(
+        follow_elections(&member),
+        follow_members(&member),
+        observe(&member),
+        save_changes(&member),
+    );
+}
+
+/// Records that the member has stopped, and saves its events. Later calls only wait for the first.
+pub(crate) async fn record_stop(member: &Arc<LocalMember>, halted: &Halted) {
+    let record = || async {
+        let subject = if *halted == Halted::Requested {
+            STOPPED.to_owned()
+        } else {
+            format!("{STOPPED}: {}", public_reason(halted))
+        };
+
+        member.record(Observation::new(EventKind::Stopped, Some(&member.identity.name), subject));
+        timeout(SAVE_TIMEOUT, save(member)).await.ok();
+    };
+
+    member.telemetry.has_recorded_stop.get_or_init(record).await;
+}
+
+fn record_start(member: &LocalMember) {
+    let is_lifecycle =
+        |event: &&Observation| matches!(event.kind, EventKind::Started | EventKind::Stopped);
+    let events = member.telemetry.events.all();
+
+    let release = env!("CARGO_PKG_VERSION");
+    let subject = match events.iter().rfind(is_lifecycle).map(|event| event.kind) {
+        None => format!("has started with release {release}, and has no earlier events"),
+        Some(EventKind::Started) => format!("has started with release {release}, {CRASHED}"),
+        Some(_) => format!("has started with release {release}"),
+    };
+    member.record(Observation::new(EventKind::Started, Some(&member.identity.name), subject));
+}
+
+/// Records each new leader with the time for which there was none.
+async fn follow_elections(member: &LocalMember) {
+    let mut leadership = member.node.leadership();
+    let mut recorded_term = 0;
+
+    loop {
+        let current = *leadership.borrow_and_update();
+        if let Some(leader) = current.leader
+            && current.term != recorded_term
+        {
+            recorded_term = current.term;
+            let name = member.data.names.of(NodeId::new(leader));
+            let subject = format!("term {}", current.term);
+
+            let duration_ms = member.node.outage_before(current.term).map(millis);
+            let event = Observation::new(EventKind::Leader, Some(&name), subject);
+            member.record(Observation { duration_ms, ..event });
+        }
+
+        let Ok(()) = leadership.changed().await else { return };
+    }
+}
+
+/// Records the changes of the members and of the cluster version.
+async fn follow_members(member: &LocalMember) {
+    let mut known: Option<Composition> = None;
+    let mut applied_index = 0;
+
+    loop {
+        member.lease_timers.until_idle_check().await;
+
+        // A member that is behind would record the changes late. The others have their true times.
+        let impairment = member.availability().impairment();
+        if matches!(impairment, Some(Impairment::CatchingUp | Impairment::NoLeader)) {
+            known = None;
+            continue;
+        }
+
+        // Only an entry changes them, so an idle member need not wake its driver.
+        let node = member.node.status();
+        if known.is_some() && node.applied_index == applied_index {
+            continue;
+        }
+
+        let Ok(members) = member.node.members().await else { return };
+        let voters = members.iter().filter(|info| info.is_voter).map(|info| info.id);
+        *member.telemetry.voters.lock() = voters.collect();
+
+        let current = Composition::new(member, members, node.cluster_version);
+        for event in known.iter().flat_map(|known| current.changes_since(known)) {
+            member.record(event);
+        }
+        known = Some(current);
+        applied_index = node.applied_index;
+    }
+}
+
+/// The members with their names, and the cluster version.
+struct Composition {
+    members: BTreeMap<u64, (String, MemberInfo)>,
+    version: Version,
+}
+
+impl Composition {
+    fn new(member: &LocalMember, members: Vec<MemberInfo>, version: Version) -> Self {
+        let named =
+            |info: MemberInfo| (info.id, (member.data.names.of(NodeId::new(info.id)), info));
+        Self { members: members.into_iter().map(named).collect(), version }
+    }
+
+    fn changes_since(&self, earlier: &Self) -> Vec<Observation> {
+        let change = |name: &str, subject| Observation::new(EventKind::Member, Some(name), subject);
+        let mut events = Vec::new();
+
+        for (id, (name, info)) in &self.members {
+            let urls = info.urls.join(",");
+            let before = earlier.members.get(id).map(|(_, before)| before);
+
+            match before {
+                None => events.push(change(name, format!("was added at {urls}"))),
+                Some(before) if before.urls != info.urls => {
+                    events.push(change(name, format!("has moved to {urls}")));
+                }
+                Some(_) => {}
+            }
+            if info.is_voter && !before.is_some_and(|before| before.is_voter) {
+                events.push(change(name, "has become a voter".to_owned()));
+            }
+        }
+
+        let removed = earlier.members.iter().filter(|(id, _)| !self.members.contains_key(id));
+        events.extend(removed.map(|(_, (name, _))| change(name, "was removed".to_owned())));
+
+        if self.version != earlier.version {
+            let subject = format!("The cluster version has risen to {}.", self.version);
+            events.push(Observation::new(EventKind::Version, None, subject));
+        }
+        events
+    }
+}
+
+/// Looks at the member in each second.
+async fn observe(member: &LocalMember) {
+    let mut outages = Outages::new(member.settings.election_timeout);
+    let mut problems = Problems::default();
+
+    loop {
+        let slept_at = Instant::now();
+        member.lease_timers.until_idle_check().await;
+
+        let delay = slept_at.elapsed().saturating_sub(INTERVAL);
+        if delay >= PAUSE_MIN {
+            let name = member.identity.name.as_str();
+            member.record(Observation::new(EventKind::Paused, Some(name), "").after(delay));
+
+            // The silence of the peers has no meaning, because this member could not listen.
+            outages.on_paused();
+        }
+
+        if let Some(offset_ms) = member.clock.offset_ms() {
+            member.telemetry.events.correct_times(offset_ms);
+        }
+        member.telemetry.recent_syncs.add(&member.node.metrics().syncs);
+
+        let status = collect::health(member);
+        problems.update(member, &status);
+
+        let peers = peer_samples(member, &outages).await;
+        for (event, age) in outages.update(Instant::now(), &peers) {
+            member.record_earlier(event, age);
+        }
+        member.telemetry.figures.add(sample(member, &status, &outages));
+    }
+}
+
+async fn peer_samples(member: &LocalMember, outages: &Outages) -> Vec<PeerSample> {
+    let leader = member.node.status().leader;
+    let is_leader = leader == Some(member.identity.id);
+
+    let mut samples = Vec::new();
+    for peer in member.node.peer_metrics() {
+        let id = peer.id.value();
+
+        // A leader sends heartbeats, and its peers respond. Followers exchange nothing, so only a
+        // call shows that a silent one is back.
+        let sends_regularly = is_leader || leader == Some(id);
+        let needs_call = !sends_regularly && peer.is_connected && outages.has(id);
+
+        samples.push(PeerSample {
+            id,
+            name: member.data.names.of(peer.id),
+            is_connected: peer.is_connected,
+            received_bytes: peer.received.bytes.value(),
+            has_answered: needs_call && answers_call(member, id).await,
+            sends_regularly,
+        });
+    }
+    samples
+}
+
+async fn answers_call(member: &LocalMember, id: u64) -> bool {
+    matches!(timeout(CALL_TIMEOUT, member.node.call(id, CLOCK_CALL)).await, Ok(Ok(_)))
+}
+
+fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Sample {
+    let quota = status.quotas.map(|quotas| quotas.fullest());
+    let space = quota.and_then(|quota| Some(Space { used: quota.used, limit: quota.limit? }));
+
+    // Each start begins without a leader, which says nothing about the cluster.
+    let has_caught_up = member.lifecycle.has_caught_up();
+    let is_leader = status.role == Role::Leader && has_caught_up;
+    let has_leader = member.node.status().leader.is_some();
+    let is_follower = has_leader && has_caught_up && !is_leader;
+    let tolerated = tolerated_failures(member, outages);
+
+    let gauges = Point {
+        at_ms: millis(member.clock.best_time()),
+        space,
+        tolerated_failures: tolerated.filter(|_| is_leader),
+        tolerated_estimate: tolerated.filter(|_| is_follower).map(|voters| voters.max(0)),
+        lacked_leader: has_caught_up && !has_leader,
+        backup_age_ms: status.backup.as_ref().and_then(|backup| backup.age_ms),
+        ..Point::default()
+    };
+
+    let (bounds, total) = member.telemetry.slow_log.durations.buckets();
+    Sample { gauges, durations: Buckets { bounds, total } }
+}
+
+/// Returns the number of further voters that may fail, once the voters are known.
+fn tolerated_failures(member: &LocalMember, outages: &Outages) -> Option<i8> {
+    let full = member.node.members_without_space();
+    let can_store = |id: u64| !outages.has(id) && !full.contains(&NodeId::new(id));
+
+    let voters = member.telemetry.voters.lock();
+    let available = i8::try_from(voters.iter().filter(|id| can_store(**id)).count()).ok()?;
+    let majority = i8::try_from(voters.len() / 2 + 1).ok()?;
+    (!voters.is_empty()).then_some((available - majority).max(-1))
+}
+
+/// The findings about this member that have begun and not ended.
+#[derive(Default)]
+struct Problems {
+    active: Vec<(Finding, Instant)>,
+    lacks_leader: bool,
+}
+
+impl Problems {
+    /// Records the findings that have begun or ended.
+    fn update(&mut self, member: &LocalMember, status: &Status) {
+        let lacks_leader = status.impairment() == Some(Impairment::NoLeader);
+        if lacks_leader && !self.lacks_leader {
+            member.record(Observation::new(EventKind::NoLeader, None, ""));
+        }
+        self.lacks_leader = lacks_leader;
+
+        let mut current = findings_of(status);
+        current.retain(|finding| is_worth_recording(member, status, finding));
+
+        // A cause may contain a number that changes, so the remedy identifies a finding.
+        let is_same =
+            |one: &Finding, other: &Finding| one.check == other.check && one.remedy == other.remedy;
+        let event = |kind, finding: &Finding| {
+            Observation::new(kind, Some(&status.name), finding.cause.clone())
+        };
+
+        let has_ended = |(active, _): &mut (Finding, Instant)| {
+            !current.iter().any(|finding| is_same(finding, active))
+        };
+        for (finding, begun_at) in self.active.extract_if(.., has_ended) {
+            member.record(event(EventKind::Recovered, &finding).after(begun_at.elapsed()));
+        }
+
+        for finding in current {
+            if !self.active.iter().any(|(active, _)| is_same(&finding, active)) {
+                member.record(event(EventKind::Problem, &finding));
+                self.active.push((finding, Instant::now()));
+            }
+        }
+    }
+}
+
+fn is_worth_recording(member: &LocalMember, status: &Status, finding: &Finding) -> bool {
+    // Each member records only its own alarm.
+    if finding.member.as_ref() != Some(&status.name) {
+        return false;
+    }
+    if finding.check != Check::Members {
+        return finding.severity > Severity::Advice || finding.check == Check::Disk;
+    }
+
+    let start_time = member.settings.election_timeout * START_TIMEOUTS;
+    match status.impairment() {
+        // These have their own events.
+        Some(Impairment::NoLeader | Impairment::Stopping) => false,
+        Some(Impairment::CatchingUp | Impairment::AwaitingVote) => {
+            member.telemetry.started_at.elapsed() > start_time
+        }
+        Some(_) | None => true,
+    }
+}
+
+/// Saves the events at most once in each second.
+async fn save_changes(member: &Arc<LocalMember>) {
+    loop {
+        if !member.telemetry.events.is_saved() {
+            save(member).await;
+        }
+        member.lease_timers.until_idle_check().await;
+    }
+}
+
+async fn save(member: &LocalMember) {
+    let events = member.telemetry.events.clone();
+
+    // A full or failing disk has its own reports, and the next second brings another attempt.
+    if let Ok(Err(error)) = spawn_blocking(move || events.save()).await {
+        tracing::debug!(%error, "cannot save the events");
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides when a peer has stopped responding, and when it responds again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::metrics::events::{EventKind, Observation};
+
+/// The time in which a new peer must connect, in election timeouts.
+const CONNECT_TIMEOUTS: u32 = 5;
+
+/// The state of one peer at one moment.
+#[derive(Clone, Debug)]
+pub(super) struct PeerSample {
+    pub(super) id: u64,
+    pub(super) name: String,
+    pub(super) is_connected: bool,
+    /// The size of all Raft messages from the peer.
+    pub(super) received_bytes: u64,
+    /// True if the peer has just answered a call.
+    pub(super) has_answered: bool,
+    /// True if a running peer would send a message in each heartbeat interval.
+    pub(super) sends_regularly: bool,
+}
+
+/// The peers that do not respond.
+#[derive(Debug)]
+pub(super) struct Outages {
+    election_timeout: Duration,
+    peers: BTreeMap<u64, Peer>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Peer {
+    received_bytes: u64,
+    /// The last time at which nothing spoke against the peer.
+    trusted_at: Instant,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The peer is new to this member, and may still be connecting.
+    Connecting,
+    Responding,
+    /// The peer has an outage since `trusted_at`, but its connection has stayed open.
+    Silent,
+    /// The peer has an outage since `trusted_at`, and has lost its connection.
+    Disconnected,
+}
+
+impl Outages {
+    pub(super) fn new(election_timeout: Duration) -> Self {
+        Self { election_timeout, peers: BTreeMap::new() }
+    }
+
+    /// Returns whether the member with this id has an outage.
+    pub(super) fn has(&self, id: u64) -> bool {
+        let state = self.peers.get(&id).map(|peer| peer.state);
+        matches!(state, Some(State::Silent | State::Disconnected))
+    }
+
+    /// Forgets the silence of the responding peers, because this member did not run.
+    pub(super) fn on_paused(&mut self) {
+        self.peers.retain(|_, peer| matches!(peer.state, State::Silent | State::Disconnected));
+    }
+
+    /// Returns the outages that have begun or ended, each with the time since that happened.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        samples: &[PeerSample],
+    ) -> Vec<(Observation, Duration)> {
+        self.peers.retain(|id, _| samples.iter().any(|sample| sample.id == *id));
+
+        let mut events = Vec::new();
+        for sample in samples {
+            let had_outage = self.has(sample.id);
+            let new = Peer { received_bytes: 0, trusted_at: now, state: State::Connecting };
+            let peer = self.peers.entry(sample.id).or_insert(new);
+
+            let absence = now - peer.trusted_at;
+            peer.update(now, sample, self.election_timeout);
+
+            let event = |kind| Observation::new(kind, Some(&sample.name), "");
+            match (had_outage, self.has(sample.id)) {
+                (false, true) => events.push((event(EventKind::Unreachable), absence)),
+                (true, false) => {
+                    events.push((event(EventKind::Reachable).after(absence), Duration::ZERO));
+                }
+                (false, false) | (true, true) => {}
+            }
+        }
+        events
+    }
+}
+
+impl Peer {
+    fn update(&mut self, now: Instant, sample: &PeerSample, election_timeout: Duration) {
+        let has_sent = sample.has_answered || sample.received_bytes != self.received_bytes;
+        self.received_bytes = sample.received_bytes;
+
+        // A silent peer stays suspect when this member stops leading, because nothing has changed.
+        let must_send = sample.sends_regularly || self.state == State::Silent;
+        if sample.is_connected && (has_sent || !must_send) {
+            self.state = State::Responding;
+            self.trusted_at = now;
+            return;
+        }
+
+        let absence = now - self.trusted_at;
+        self.state = match self.state {
+            State::Connecting if absence < election_timeout * CONNECT_TIMEOUTS => State::Connecting,
+            State::Connecting | State::Responding | State::Silent | State::Disconnected
+                if !sample.is_connected =>
+            {
+                State::Disconnected
+            }
+            State::Responding if absence < election_timeout => State::Responding,
+            State::Connecting | State::Responding => State::Silent,
+            outage @ (State::Silent | State::Disconnected) => outage,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Passes one sample for each second, and returns the events with the seconds of their times.
+    /// `m` is a message, `-` is silence, `x` is no connection, and `f` is silence among followers.
+    /// `a` is a follower that answers a call.
+    fn events(seconds: &str) -> Vec<(EventKind, u64, Option<u64>)> {
+        let start = Instant::now();
+        let mut outages = Outages::new(Duration::from_secs(1));
+        let mut received_bytes = 0;
+
+        let mut found = Vec::new();
+        for (second, sign) in (0..).zip(seconds.chars()) {
+            received_bytes += u64::from(sign == 'm');
+            let sample = PeerSample {
+                id: 2,
+                name: "n2".to_owned(),
+                is_connected: sign != 'x',
+                received_bytes,
+                has_answered: sign == 'a',
+                sends_regularly: !matches!(sign, 'f' | 'a'),
+            };
+
+            for (event, age) in outages.update(start + Duration::from_secs(second), &[sample]) {
+                found.push((event.kind, second - age.as_secs(), event.duration_ms));
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn an_outage_lasts_from_the_last_message_until_the_next_one() {
+        let expected = [(EventKind::Unreachable, 1, None), (EventKind::Reachable, 5, Some(4000))];
+        for seconds in ["mm---m", "mmxxxm", "mm-x-m", "mm-ffm", "mm-ffa", "ffxxxf"] {
+            assert_eq!(events(seconds), expected, "{seconds}");
+        }
+    }
+
+    #[test]
+    fn followers_may_be_silent_and_a_new_peer_has_time_to_connect() {
+        assert_eq!(events("xxxxmffffm"), []);
+        assert_eq!(events("xxxxxx"), [(EventKind::Unreachable, 0, None)]);
+    }
+}

@@ -1,0 +1,219 @@
+//! The checks that need the status of only one member.
+//!
+//! Every user sees the warnings and the failures, so none names a topic, a key or a user.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use quorate_backup::Problem as BackupProblem;
+use quorate_node::Impairment;
+use quorate_state::time::CLOCK_TOLERANCE;
+
+use super::{Check, Finding, Severity};
+use crate::status::model::{Alarm, Quota, Role, Status, Syncs};
+
+/// The share of a quota that may be used, in percent. The default retention stays below it unless
+/// the live data is large.
+const QUOTA_PERCENT_MAX: u64 = 90;
+
+/// The number of slow syncs in a minute that never cause a finding.
+const SLOW_SYNCS_IGNORED: u64 = 10;
+
+const TOPICS_REMEDY: &str = "Consume or delete the largest topics, which 'quorate du' lists, or \
+    raise --quota-backend-bytes.";
+const MEMORY_REMEDY: &str = "Delete keys and run 'quorate compact --all', or give the members \
+    more memory; 'quorate du' shows the largest prefixes.";
+const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all', or enlarge the volumes, \
+    and --quota-backend-bytes if it is set; 'quorate du' shows the largest prefixes.";
+
+/// Returns the findings that follow from one status.
+pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
+    let mut own = Vec::new();
+    if status.uptime_ms.is_none() {
+        // Release 0.2.0 reports texts instead of the facts that the other checks need.
+        let problems = status.problems.iter();
+        own.extend(problems.map(|text| Finding::of_text(Check::Members, Severity::Warning, text)));
+    }
+
+    own.extend(check_impairment(status));
+    own.extend(check_lost_values(status));
+    own.extend(check_syncs(status));
+    own.extend(check_quotas(status));
+    own.extend(check_security(status));
+    own.extend(check_clock(status));
+    own.extend(check_backup(status));
+
+    let mut findings: Vec<_> = own.into_iter().map(|finding| finding.at(&status.name)).collect();
+    findings.extend(status.alarms.iter().map(|alarm| check_alarm(status, alarm)));
+    findings.extend(check_full_topic(status));
+    findings
+}
+
+/// Reports that a topic is full, without its name.
+pub(super) fn check_full_topic(status: &Status) -> Option<Finding> {
+    let cause = "A topic is full, so its producers fail.";
+    let remedy = "Run 'quorate doctor' as a user who may read it.";
+    status.has_full_topic.then(|| Finding::new(Check::Topics, Severity::Failure, cause, remedy))
+}
+
+fn check_impairment(status: &Status) -> Option<Finding> {
+    status.impairment.as_ref()?;
+    let name = &status.name;
+
+    let Some(impairment) = status.impairment() else {
+        let cause = format!("{name} cannot serve.");
+        return Some(Finding::new(Check::Members, Severity::Warning, cause, "Read its log."));
+    };
+
+    let remedy = match impairment {
+        Impairment::DiskFull => "Remove other files from its volume, or enlarge the volume.",
+        Impairment::DiskSlow => "Check its disk, and the other programs that use it.",
+        Impairment::CatchingUp => "If it does not catch up, check its processor and its network.",
+        Impairment::Stalled => "Check the network from it to the leader.",
+        Impairment::AwaitingVote => "Wait until it has caught up; the leader then promotes it.",
+        Impairment::CannotCommit => "Check the disks and the network of the other voters.",
+        Impairment::NoLeader => "Check the network between it and the other members.",
+        Impairment::Stopping => "Start it again after its stop.",
+        Impairment::Unresponsive => "Save its log, and restart it.",
+    };
+
+    let is_failure = impairment == Impairment::CannotCommit || status.role == Role::Leader;
+    let is_starting = impairment == Impairment::CatchingUp && status.revision.is_none();
+    let severity = if is_failure && !is_starting { Severity::Failure } else { Severity::Warning };
+
+    let cause = format!("{name} cannot serve, because {impairment}.");
+    Some(Finding::new(Check::Members, severity, cause, remedy))
+}
+
+fn check_lost_values(status: &Status) -> Option<Finding> {
+    let Status { name, lost_values, .. } = status;
+    let noun = if *lost_values == 1 { "value" } else { "values" };
+
+    let cause = format!("{name} reports that a damaged file has lost {lost_values} {noun}.");
+    let remedy = "Its log names the keys; see 'Lost values' in docs/operating/operations.md.";
+    (*lost_values > 0).then(|| Finding::new(Check::Disk, Severity::Failure, cause, remedy))
+}
+
+/// Reports if more than one percent of the recent syncs were slow. This is only advice, because a
+/// disk that delays clients for long is an impairment.
+fn check_syncs(status: &Status) -> Option<Finding> {
+    let Syncs { all, slow } = status.syncs;
+    if slow <= SLOW_SYNCS_IGNORED.max(all / 100) {
+        return None;
+    }
+
+    let name = &status.name;
+    let cause = format!("{name} needed over 128 ms for {slow} of {all} syncs in a minute.");
+    Some(Finding::new(Check::Disk, Severity::Advice, cause, "Give it its own SSD."))
+}
+
+/// Reports the first quota that is nearly used up, unless the member has raised its alarm.
+fn check_quotas(status: &Status) -> Option<Finding> {
+    let quotas = status.quotas?;
+    if status.alarms.iter().any(|alarm| alarm.member == status.name) {
+        return None;
+    }
+
+    let check = |quota: Quota, resource: &str, remedy: &str| {
+        let limit = quota.limit.filter(|_| quota.percent() >= QUOTA_PERCENT_MAX)?;
+        let cause = format!(
+            "{} uses {} % of its quota of {resource}, which is {}.",
+            status.name,
+            quota.percent(),
+            ByteSize(limit).display().si(),
+        );
+        Some(Finding::new(Check::Quota, Severity::Warning, cause, space_remedy(status, remedy)))
+    };
+
+    let memory = check(quotas.memory, "memory", MEMORY_REMEDY);
+    memory.or_else(|| check(quotas.disk?, "disk space", DISK_REMEDY))
+}
+
+fn check_alarm(status: &Status, alarm: &Alarm) -> Finding {
+    let name = &alarm.member;
+    let exceeds = |resource: &str| {
+        let shortage = if status.topics_fill_quota { "topics fill it" } else { resource };
+        format!("{name} exceeds its quota: {shortage}")
+    };
+
+    let (reason, remedy) = match alarm.cause.as_str() {
+        "memory" => (exceeds("memory is short"), space_remedy(status, MEMORY_REMEDY)),
+        "disk" => (exceeds("disk space is short"), space_remedy(status, DISK_REMEDY)),
+        _ => (format!("an operator raised it for {name}"), "Run 'quorate alarm disarm'."),
+    };
+
+    let cause = format!("Alarm NOSPACE rejects new data, because {reason}.");
+    Finding::new(Check::Quota, Severity::Failure, cause, remedy).at(name)
+}
+
+/// Returns the `remedy` of a quota, unless deleting keys would not help.
+const fn space_remedy<'a>(status: &Status, remedy: &'a str) -> &'a str {
+    if status.topics_fill_quota { TOPICS_REMEDY } else { remedy }
+}
+
+/// Reports the unprotected listeners and the expiring certificates.
+fn check_security(status: &Status) -> Vec<Finding> {
+    let finding = |check, severity, warning: &str| {
+        // A warning ends with its remedy, as in "… expires at …; renew it".
+        let (problem, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "read its log"));
+        let cause = format!("{} reports that {problem}.", status.name);
+        Finding::new(check, severity, cause, &as_sentence(remedy))
+    };
+
+    let mut findings = Vec::new();
+    for warning in &status.warnings {
+        // Release 0.2.0 lacks that list, so its frozen text is the only sign during an upgrade.
+        if status.exposures.contains(warning) || warning.starts_with("the listener") {
+            findings.push(finding(Check::Ports, Severity::Advice, warning));
+        } else {
+            findings.push(finding(Check::Certificates, Severity::Warning, warning));
+        }
+    }
+
+    // This is only advice, because some clients renew their certificates daily.
+    for warning in &status.client_certificates {
+        findings.push(finding(Check::Certificates, Severity::Advice, warning));
+    }
+    findings
+}
+
+fn as_sentence(clause: &str) -> String {
+    let mut characters = clause.chars();
+    let first = characters.next().unwrap_or_default().to_ascii_uppercase();
+    format!("{first}{}.", characters.as_str())
+}
+
+fn check_clock(status: &Status) -> Option<Finding> {
+    let offset = Duration::from_millis(status.clock_offset_ms.unsigned_abs());
+    if offset <= CLOCK_TOLERANCE {
+        return None;
+    }
+
+    let name = &status.name;
+    let seconds = offset.as_secs_f64();
+    let direction = if status.clock_offset_ms < 0 { "behind" } else { "ahead of" };
+    let cause = format!("The clock of {name} is {seconds:.0} s {direction} the cluster's time.");
+    Some(Finding::new(Check::Clocks, Severity::Warning, cause, "Synchronize it."))
+}
+
+/// Checks that the archive can restore the cluster, whichever member leads.
+fn check_backup(status: &Status) -> Vec<Finding> {
+    let Some(backup) = &status.backup else { return Vec::new() };
+    let is_reported =
+        |problem: &BackupProblem| backup.problems.iter().any(|own| own == problem.name());
+
+    let mut findings = Vec::new();
+    for problem in BackupProblem::ALL.into_iter().filter(is_reported) {
+        let text = problem.describe(&status.name);
+
+        findings.push(if problem.is_failure(status.role == Role::Leader) {
+            let text = format!("The backup is failing. {text}");
+            Finding::of_text(Check::Backup, Severity::Failure, &text)
+        } else if problem == BackupProblem::Pending {
+            Finding::of_text(Check::Backup, Severity::Advice, &text)
+        } else {
+            Finding::of_text(Check::Backup, Severity::Warning, &text)
+        });
+    }
+    findings
+}

@@ -1,0 +1,494 @@
+//! The one decision about a cluster's health (docs/operating/status.md).
+//!
+//! [`Verdict::of`] turns the members' statuses into findings. `doctor`, `status`, the dashboard and
+//! the record of events only show them. This file has the checks that compare members, and
+//! `member.rs` has those that need only one status.
+//!
+//! **Invariant:** a verdict reveals only what its statuses contain. It is computed after their
+//! reduction for the caller.
+
+mod member;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use quorate_node::Impairment;
+use serde::Serialize;
+
+pub(super) use self::member::findings_of;
+use super::model::{ClusterStatus, Leader, Member, Status};
+
+/// The number of entries by which a member may be behind.
+const LAG_MAX: u64 = 5000;
+
+/// The time after a start in which a member may still lack connections, in election timeouts.
+const CONNECT_TIMEOUTS: u64 = 5;
+
+/// The state of a cluster, and everything that needs attention.
+#[derive(Clone, Debug, Serialize)]
+pub struct Verdict {
+    /// The state in one word.
+    pub health: Health,
+    /// A few sentences about the leader and the members.
+    pub summary: String,
+    /// The number of further voters that may fail, unless there is no serving majority.
+    pub tolerated_failures: Option<usize>,
+    /// The findings, the most severe first.
+    pub findings: Vec<Finding>,
+}
+
+/// The state of a cluster in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// No finding is more than advice.
+    Healthy,
+    /// The cluster accepts writes, but has a warning or a failure.
+    Degraded,
+    /// There is a leader, but it lacks space or a majority.
+    WritesFail,
+    /// No responding member leads.
+    NoLeader,
+}
+
+/// A problem, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// The subject.
+    pub check: Check,
+    /// The urgency.
+    pub severity: Severity,
+    /// The name of the member that needs attention, unless it is the whole cluster.
+    pub member: Option<String>,
+    /// The problem, as a sentence.
+    pub cause: String,
+    /// The next step, as a sentence.
+    pub remedy: String,
+}
+
+/// The subject of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Check {
+    /// The leader and its majority.
+    Quorum,
+    /// The members that do not respond or cannot serve.
+    Members,
+    /// The connections between running members.
+    Network,
+    /// The members that are far behind.
+    Lag,
+    /// Slow syncs and lost values.
+    Disk,
+    /// The quotas and their alarms.
+    Quota,
+    /// Full topics, dead letters and old backlogs.
+    Topics,
+    /// Different releases, and a pending upgrade.
+    Versions,
+    /// Expiring certificates.
+    Certificates,
+    /// Unprotected listeners.
+    Ports,
+    /// Wrong clocks.
+    Clocks,
+    /// The continuous backup.
+    Backup,
+}
+
+/// The urgency of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The cluster is healthy, but could be safer or faster.
+    Advice,
+    /// A fault exists, and a further one may make requests fail.
+    Warning,
+    /// Requests fail, or data is at risk.
+    Failure,
+}
+
+impl Verdict {
+    /// Examines the statuses of a cluster.
+    #[must_use]
+    pub fn of(cluster: &ClusterStatus) -> Self {
+        let leader = cluster.leader();
+        let quorum = Quorum::of(cluster, leader);
+
+        let mut findings = Vec::from_iter(quorum.finding());
+        for member in &cluster.members {
+            findings.extend(check_member(cluster, member, leader));
+        }
+        findings.extend(check_topics(cluster));
+        findings.extend(check_versions(cluster, leader));
+
+        // Alarms are replicated, so several members report each one.
+        let mut findings = without_repetitions(findings);
+        findings.sort_by_key(|finding| (Reverse(finding.severity), finding.check));
+
+        let is_degraded = findings.iter().any(|finding| finding.severity > Severity::Advice);
+        let health = match leader {
+            None => Health::NoLeader,
+            // A follower's full disk stops only that member, so the leader's report decides.
+            Some(leader) if leader.status.rejects_writes => Health::WritesFail,
+            Some(_) if quorum.tolerated_failures().is_none() => Health::WritesFail,
+            Some(_) if is_degraded => Health::Degraded,
+            Some(_) => Health::Healthy,
+        };
+
+        Self {
+            health,
+            summary: summarize(cluster, leader, &quorum),
+            tolerated_failures: quorum.tolerated_failures(),
+            findings,
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    /// Writes the health and the summary, such as `Healthy: n1 leads in term 4. …`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let health = match self.health {
+            Health::Healthy => "Healthy",
+            Health::Degraded => "Degraded",
+            Health::WritesFail => "Writes fail",
+            Health::NoLeader => "No leader",
+        };
+        write!(f, "{health}: {}", self.summary)
+    }
+}
+
+impl Finding {
+    fn new(check: Check, severity: Severity, cause: impl Into<String>, remedy: &str) -> Self {
+        Self { check, severity, member: None, cause: cause.into(), remedy: remedy.to_owned() }
+    }
+
+    /// Creates a finding from a text whose last sentence is the remedy.
+    fn of_text(check: Check, severity: Severity, text: &str) -> Self {
+        match text.rsplit_once(". ") {
+            Some((cause, remedy)) => Self::new(check, severity, format!("{cause}."), remedy),
+            None => Self::new(check, severity, text, "If this lasts, read the members' logs."),
+        }
+    }
+
+    fn at(self, member: &str) -> Self {
+        Self { member: Some(member.to_owned()), ..self }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.cause, self.remedy)
+    }
+}
+
+/// The voters, and those that help to commit.
+struct Quorum {
+    voters: usize,
+    /// With a leader, the voters that store its entries. Otherwise, those that respond.
+    available: usize,
+    has_leader: bool,
+    /// The initial members for which a new cluster waits.
+    founders_missing: Vec<String>,
+}
+
+impl Quorum {
+    fn of(cluster: &ClusterStatus, leader: Option<Leader<'_>>) -> Self {
+        let voters = || cluster.members.iter().filter(|member| member.is_voter());
+        let is_available = |voter: &&Member| match leader {
+            Some(leader) => supports(voter, leader),
+            // A voter that has lost its disk responds, but has no vote.
+            None => voter.status().is_some_and(|status| !status.is_learner),
+        };
+
+        // A member that has lost its disk waits for founders too, so all members must agree.
+        let is_new = cluster.statuses().all(|status| !status.founders_missing.is_empty());
+        let founder = cluster.statuses().next().filter(|_| is_new);
+
+        Self {
+            voters: voters().count(),
+            available: voters().filter(is_available).count(),
+            has_leader: leader.is_some(),
+            founders_missing: founder.map(|own| own.founders_missing.clone()).unwrap_or_default(),
+        }
+    }
+
+    const fn majority(&self) -> usize {
+        self.voters / 2 + 1
+    }
+
+    fn tolerated_failures(&self) -> Option<usize> {
+        self.available.checked_sub(self.majority()).filter(|_| self.has_leader)
+    }
+
+    fn finding(&self) -> Option<Finding> {
+        let Self { voters, available, .. } = *self;
+        let finding =
+            |severity, cause, remedy| Finding::new(Check::Quorum, severity, cause, remedy);
+
+        if !self.founders_missing.is_empty() {
+            let cause = format!("The cluster is waiting for {}.", self.founders_missing.join(", "));
+            let remedy = "Start all initial members; a new cluster needs each of them once.";
+            return Some(finding(Severity::Failure, cause, remedy));
+        }
+
+        let verb = if self.has_leader { "serve" } else { "are reachable" };
+        let count = format!("{available} of {voters} voters {verb}.");
+        if available < self.majority() {
+            let remedy = "Start or repair the others. If they are lost for good, see 'When a \
+                          majority is lost' in docs/operating/backup.md.";
+            return Some(finding(Severity::Failure, count + " That is no majority.", remedy));
+        }
+        if !self.has_leader {
+            let cause = count + " An election is in progress.";
+            let remedy = "If it lasts over a few seconds, check the network between the members.";
+            return Some(finding(Severity::Failure, cause, remedy));
+        }
+
+        if available > self.majority() {
+            None
+        } else if available == voters {
+            let cause = count + " One failure stops the cluster.";
+            Some(finding(Severity::Advice, cause, "Grow it to three voters."))
+        } else {
+            let cause = count + " One more failure stops the cluster.";
+            Some(finding(Severity::Warning, cause, "Repair the others now."))
+        }
+    }
+}
+
+/// Returns whether a voter stores the entries of `leader`.
+fn supports(voter: &Member, leader: Leader<'_>) -> bool {
+    let Some(status) = voter.status() else { return is_heard(voter, leader) };
+    if status.is_learner || status.leader.as_ref() != Some(&leader.member.id) {
+        return false;
+    }
+
+    match status.impairment() {
+        None | Some(Impairment::CatchingUp | Impairment::Stalled) => true,
+        // These members store entries, but they are too few.
+        Some(Impairment::CannotCommit) => true,
+        Some(
+            Impairment::DiskFull
+            | Impairment::DiskSlow
+            | Impairment::AwaitingVote
+            | Impairment::NoLeader
+            | Impairment::Stopping
+            | Impairment::Unresponsive,
+        ) => false,
+    }
+}
+
+/// Returns whether `leader` receives the responses of a member.
+fn is_heard(member: &Member, leader: Leader<'_>) -> bool {
+    let Status { peers, disconnected, election_timeout_ms, .. } = leader.status;
+    let Some(peer) = peers.iter().find(|peer| peer.id == member.id) else { return false };
+
+    // A new leader counts the silence from its election, so the peer must also have responded.
+    let is_recent = peer.match_index > 0 && peer.silent_ms < election_timeout_ms / 2;
+    is_recent && !disconnected.contains(&member.id)
+}
+
+/// Returns the findings about one member.
+fn check_member(
+    cluster: &ClusterStatus,
+    member: &Member,
+    leader: Option<Leader<'_>>,
+) -> Vec<Finding> {
+    let Some(status) = member.status() else {
+        return vec![check_silent(cluster, member, leader)];
+    };
+    if let Some(finding) = check_same_cluster(cluster, member, status) {
+        return vec![finding];
+    }
+
+    // The finding about the quorum explains why every member lacks a leader.
+    let mut findings = findings_of(status);
+    if leader.is_none() && status.impairment() == Some(Impairment::NoLeader) {
+        findings.retain(|finding| finding.check != Check::Members);
+    }
+
+    // The findings about topics are the same on all members, and `check_topics` adds them.
+    findings.retain(|finding| finding.check != Check::Topics);
+
+    if let Some(leader) = leader {
+        findings.extend(check_follows(member, status, leader));
+    }
+    findings.extend(check_connections(cluster, member, status));
+    findings.extend(check_client_urls(cluster, member));
+    findings
+}
+
+/// Describes a member whose status is missing.
+fn check_silent(cluster: &ClusterStatus, member: &Member, leader: Option<Leader<'_>>) -> Finding {
+    let name = member.name();
+    let collector = cluster.name(&cluster.collected_by);
+    let reason = member.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
+
+    let finding = if leader.is_some_and(|leader| is_heard(member, leader)) {
+        let cause =
+            format!("{name} follows the leader, but does not respond to {collector}{reason}.");
+        let remedy = "Check the network between the two members, and their load.";
+        Finding::new(Check::Network, Severity::Warning, cause, remedy)
+    } else if leader.is_some() && member.client_urls.is_empty() {
+        let cause =
+            format!("{name} was added at {}, but has not started.", member.peer_urls.join(","));
+        Finding::new(Check::Members, Severity::Warning, cause, "Start it, or remove it.")
+    } else {
+        let cause = format!("{name} does not respond to {collector}{reason}.");
+        let remedy = "Start it, or repair its network. Replace it only while a majority serves.";
+        Finding::new(Check::Members, Severity::Warning, cause, remedy)
+    };
+    finding.at(name)
+}
+
+/// Reports a member that does not belong to the cluster of the member that collected the statuses.
+fn check_same_cluster(
+    cluster: &ClusterStatus,
+    member: &Member,
+    status: &Status,
+) -> Option<Finding> {
+    let collector = cluster.member(&cluster.collected_by)?;
+    let own = collector.status()?;
+
+    let reason = if own.cluster != status.cluster {
+        format!("their cluster ids are {} and {}", own.cluster, status.cluster)
+    } else if let (Some(own), Some(other)) = (&own.history, &status.history)
+        && own != other
+    {
+        format!("their histories are {own} and {other}")
+    } else {
+        return None;
+    };
+
+    let name = member.name();
+    let cause = format!("{} and {name} belong to separate clusters: {reason}.", collector.name());
+    let remedy = "If they should be one, see 'Separate clusters' in docs/operating/backup.md.";
+    Some(Finding::new(Check::Members, Severity::Failure, cause, remedy).at(name))
+}
+
+/// Reports a member that has another leader, or is far behind this one.
+fn check_follows(member: &Member, status: &Status, leader: Leader<'_>) -> Option<Finding> {
+    let name = member.name();
+
+    if status.leader.as_ref() != Some(&leader.member.id) {
+        let cause = format!("{name} does not follow the leader {}.", leader.member.name());
+        let remedy = "Check the network between the two members.";
+        return Some(Finding::new(Check::Network, Severity::Warning, cause, remedy).at(name));
+    }
+
+    // This is only advice, because a member whose clients wait for long reports an impairment.
+    let lag = leader.status.commit_index.saturating_sub(status.applied_index);
+    let cause = format!("{name} is {lag} entries behind.");
+    let finding = Finding::new(Check::Lag, Severity::Advice, cause, "Check its disk and network.");
+    (lag > LAG_MAX).then(|| finding.at(name))
+}
+
+/// Reports the running members to which a member has no connection.
+fn check_connections(cluster: &ClusterStatus, member: &Member, status: &Status) -> Option<Finding> {
+    let has_had_time = |status: &Status| {
+        let connect_ms = status.election_timeout_ms.saturating_mul(CONNECT_TIMEOUTS);
+        status.uptime_ms.is_some_and(|uptime_ms| uptime_ms > connect_ms)
+    };
+
+    let peers = status.disconnected.iter().filter_map(|id| cluster.member(id));
+    let running = peers.filter(|peer| peer.status().is_some_and(has_had_time));
+    let names: Vec<_> = running.map(Member::name).collect();
+    if names.is_empty() || !has_had_time(status) {
+        return None;
+    }
+
+    let cause = format!("{} has no connection to {}.", member.name(), names.join(", "));
+    let remedy = "Check the network, the peer URLs and the peer certificates.";
+    Some(Finding::new(Check::Network, Severity::Warning, cause, remedy).at(member.name()))
+}
+
+/// Reports a member that clients cannot tell from an earlier one. A URL for all members, such as
+/// that of a load balancer, is harmless beside one of its own.
+fn check_client_urls(cluster: &ClusterStatus, member: &Member) -> Option<Finding> {
+    let mut earlier = cluster.members.iter().take_while(|other| other.id != member.id);
+    let twin = earlier.find(|other| other.client_urls == member.client_urls)?;
+    let url = member.client_urls.first()?;
+
+    let cause =
+        format!("{} advertises the same client URL as {}: {url}.", member.name(), twin.name());
+    let remedy = "Set --advertise-client-urls to an address of each member.";
+    Some(Finding::new(Check::Members, Severity::Advice, cause, remedy).at(member.name()))
+}
+
+/// Reports the topics as the member with the newest state sees them.
+fn check_topics(cluster: &ClusterStatus) -> Vec<Finding> {
+    let current = cluster.statuses().filter(|status| status.revision.is_some());
+    let Some(status) = current.max_by_key(|status| status.applied_index) else { return Vec::new() };
+
+    let mut findings = Vec::new();
+    for warning in &status.topic_warnings {
+        let severity = match warning.kind.as_str() {
+            "full" => Severity::Failure,
+            "quota" => Severity::Warning,
+            _ => Severity::Advice,
+        };
+        findings.push(Finding::of_text(Check::Topics, severity, &warning.text));
+    }
+
+    // The caller may lack the permission to see the full topic.
+    if findings.iter().all(|finding| finding.severity == Severity::Advice) {
+        findings.extend(member::check_full_topic(status));
+    }
+    findings
+}
+
+/// Reports a pending upgrade, or else members with different releases.
+fn check_versions(cluster: &ClusterStatus, leader: Option<Leader<'_>>) -> Option<Finding> {
+    // Only the leader knows which members delay an upgrade.
+    if let Some(upgrade) = leader.and_then(|leader| leader.status.upgrade.as_ref()) {
+        let remedy = "See docs/deploying/upgrades.md.";
+        return Some(Finding::new(Check::Versions, Severity::Advice, upgrade, remedy));
+    }
+
+    let first = cluster.statuses().next()?;
+    let other = cluster.statuses().find(|status| status.version != first.version)?;
+    let cause = format!(
+        "{} runs {}, but {} runs {}.",
+        first.name, first.version, other.name, other.version
+    );
+    let remedy = "Complete the upgrade, or roll it back.";
+    Some(Finding::new(Check::Versions, Severity::Advice, cause, remedy))
+}
+
+/// Keeps the first finding of each cause.
+fn without_repetitions(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut distinct: Vec<Finding> = Vec::new();
+    for finding in findings {
+        if distinct.iter().all(|known| known.cause != finding.cause) {
+            distinct.push(finding);
+        }
+    }
+    distinct
+}
+
+/// Names the leader, and the members that do not respond.
+fn summarize(cluster: &ClusterStatus, leader: Option<Leader<'_>>, quorum: &Quorum) -> String {
+    let silent = cluster.members.iter().filter(|member| member.status.is_none());
+    let silent: Vec<_> = silent.map(Member::name).collect();
+
+    let members = match (&silent[..], cluster.members.len()) {
+        ([], 1) => "The only member responds.".to_owned(),
+        ([], count) => format!("All {count} members respond."),
+        ([name], _) => format!("{name} does not respond."),
+        (names, _) => format!("{} do not respond.", names.join(", ")),
+    };
+
+    match leader {
+        Some(Leader { member, status }) => {
+            format!("{} leads in term {}. {members}", member.name(), status.term)
+        }
+        None if !quorum.founders_missing.is_empty() => format!("{members} The cluster is new."),
+        None if quorum.available < quorum.majority() => {
+            format!("{members} Start a majority of the voters.")
+        }
+        None => format!("{members} An election is in progress."),
+    }
+}

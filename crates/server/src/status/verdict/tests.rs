@@ -1,0 +1,240 @@
+use super::*;
+use crate::status::model::{Alarm, BackupStatus, Peer, Quota, Quotas, Role, Syncs, TopicWarning};
+
+/// Returns three healthy members, as `n1` sees them. `n3` leads.
+fn healthy() -> ClusterStatus {
+    let member = |id: &str| {
+        let is_leader = id == "3";
+        let peer = |id: &str| Peer { id: id.to_owned(), match_index: 9000, ..Peer::default() };
+        let status = Status {
+            id: id.to_owned(),
+            name: format!("n{id}"),
+            role: if is_leader { Role::Leader } else { Role::Follower },
+            term: 4,
+            leader: Some("3".to_owned()),
+            history: Some("a".to_owned()),
+            uptime_ms: Some(60_000),
+            election_timeout_ms: 1000,
+            commit_index: 9000,
+            applied_index: 9000,
+            revision: Some(1),
+            peers: if is_leader { vec![peer("1"), peer("2")] } else { Vec::new() },
+            ..Status::default()
+        };
+
+        Member {
+            id: id.to_owned(),
+            name: status.name.clone(),
+            client_urls: vec![format!("http://n{id}:2379")],
+            status: Some(status),
+            ..Member::default()
+        }
+    };
+
+    let members = ["1", "2", "3"].map(member).into();
+    ClusterStatus { cluster: String::new(), collected_by: "1".to_owned(), members }
+}
+
+/// Returns the status of the member with this number.
+fn status(cluster: &mut ClusterStatus, number: usize) -> &mut Status {
+    cluster.members[number - 1].status.as_mut().unwrap()
+}
+
+/// Removes the status of a follower, and the leader's connection to it.
+fn kill(cluster: &mut ClusterStatus, number: usize) {
+    cluster.members[number - 1].status = None;
+    status(cluster, 3).disconnected.push(number.to_string());
+}
+
+/// Returns the causes of all findings.
+fn causes(cluster: &ClusterStatus) -> Vec<String> {
+    Verdict::of(cluster).findings.into_iter().map(|finding| finding.cause).collect()
+}
+
+/// Returns the only finding after a change to the status of `n2`, which must name that member.
+fn finding_at_n2(change: impl FnOnce(&mut Status)) -> (Check, Severity) {
+    let mut cluster = healthy();
+    change(status(&mut cluster, 2));
+
+    let verdict = Verdict::of(&cluster);
+    let [finding] = &verdict.findings[..] else { panic!("{verdict:?}") };
+    assert_eq!(finding.member.as_deref(), Some("n2"));
+    assert!(finding.cause.contains("n2") && finding.remedy.ends_with('.'), "{finding:?}");
+    assert_eq!(verdict.health == Health::Healthy, finding.severity == Severity::Advice);
+    (finding.check, finding.severity)
+}
+
+#[test]
+fn a_healthy_cluster_has_no_finding() {
+    let verdict = Verdict::of(&healthy());
+    assert_eq!(verdict.to_string(), "Healthy: n3 leads in term 4. All 3 members respond.");
+    assert_eq!((verdict.tolerated_failures, verdict.findings), (Some(1), Vec::new()));
+}
+
+#[test]
+fn each_check_names_the_member_and_only_advice_leaves_the_cluster_healthy() {
+    use Severity::{Advice, Failure, Warning};
+    type Change = fn(&mut Status);
+
+    let changes: [(Change, Check, Severity); 11] = [
+        (|status| status.set_impairment(Some(Impairment::Stalled)), Check::Members, Warning),
+        (|status| status.impairment = Some("of_a_later_release".into()), Check::Members, Warning),
+        (|status| status.disconnected.push("1".into()), Check::Network, Warning),
+        (|status| status.applied_index = 3999, Check::Lag, Advice),
+        (|status| status.syncs = Syncs { all: 2000, slow: 21 }, Check::Disk, Advice),
+        (|status| status.lost_values = 1, Check::Disk, Failure),
+        (
+            |status| status.warnings.push("a.crt expires; renew it".into()),
+            Check::Certificates,
+            Warning,
+        ),
+        (
+            |status| status.client_certificates.push("app expires".into()),
+            Check::Certificates,
+            Advice,
+        ),
+        (|status| status.warnings.push("the listener is open".into()), Check::Ports, Advice),
+        (|status| status.clock_offset_ms = -30_200, Check::Clocks, Warning),
+        (|status| status.history = Some("b".into()), Check::Members, Failure),
+    ];
+    for (change, check, severity) in changes {
+        assert_eq!(finding_at_n2(change), (check, severity));
+    }
+}
+
+#[test]
+fn a_few_slow_syncs_and_a_member_that_still_connects_are_no_findings() {
+    let mut cluster = healthy();
+    status(&mut cluster, 1).syncs = Syncs { all: 10, slow: 10 };
+    status(&mut cluster, 1).disconnected.push("2".into());
+    status(&mut cluster, 2).uptime_ms = Some(100);
+    assert_eq!(causes(&cluster), [""; 0]);
+}
+
+#[test]
+fn the_quorum_follows_the_lost_members() {
+    let mut cluster = healthy();
+    kill(&mut cluster, 2);
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.to_string(), "Degraded: n3 leads in term 4. n2 does not respond.");
+    assert_eq!(verdict.tolerated_failures, Some(0));
+    assert_eq!(
+        causes(&cluster),
+        ["2 of 3 voters serve. One more failure stops the cluster.", "n2 does not respond to n1."]
+    );
+
+    // The leader has not noticed yet that it has lost its majority.
+    status(&mut cluster, 1).set_impairment(Some(Impairment::DiskFull));
+    let verdict = Verdict::of(&cluster);
+    assert_eq!((verdict.health, verdict.tolerated_failures), (Health::WritesFail, None));
+
+    cluster.members[2].status = None;
+    assert_eq!(Verdict::of(&cluster).health, Health::NoLeader);
+    assert_eq!(causes(&cluster)[0], "1 of 3 voters are reachable. That is no majority.");
+}
+
+#[test]
+fn a_member_that_the_leader_hears_is_not_reported_as_down() {
+    let mut cluster = healthy();
+    cluster.members[1].status = None;
+
+    assert_eq!(causes(&cluster), ["n2 follows the leader, but does not respond to n1."]);
+    assert_eq!(Verdict::of(&cluster).tolerated_failures, Some(1));
+}
+
+#[test]
+fn members_that_catch_up_after_their_start_are_no_outage() {
+    let mut cluster = healthy();
+    for number in 1..=3 {
+        status(&mut cluster, number).set_impairment(Some(Impairment::CatchingUp));
+        status(&mut cluster, number).revision = None;
+    }
+
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.tolerated_failures, Some(1));
+    assert!(verdict.findings.iter().all(|finding| finding.severity == Severity::Warning));
+}
+
+#[test]
+fn an_added_member_does_not_count_before_it_has_its_vote() {
+    let mut cluster = healthy();
+    let peer_urls = vec!["http://n4:2380".to_owned()];
+    let added = Member { id: "4".into(), peer_urls, awaits_promotion: true, ..Member::default() };
+    cluster.members.push(added);
+
+    assert_eq!(causes(&cluster), ["4 was added at http://n4:2380, but has not started."]);
+    assert_eq!(Verdict::of(&cluster).tolerated_failures, Some(1));
+}
+
+#[test]
+fn a_missing_backup_url_is_a_failure_only_on_the_leader() {
+    let unset = || Some(BackupStatus { problems: vec!["unset".into()], ..BackupStatus::default() });
+    assert_eq!(finding_at_n2(|status| status.backup = unset()), (Check::Backup, Severity::Warning));
+
+    let mut cluster = healthy();
+    status(&mut cluster, 3).backup = unset();
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(
+        (verdict.health, verdict.findings[0].severity),
+        (Health::Degraded, Severity::Failure)
+    );
+}
+
+#[test]
+fn a_quota_warns_until_its_alarm_replaces_the_warning() {
+    let memory = Quota { used: 970, limit: Some(1000) };
+    let quotas = Some(Quotas { memory, disk: Some(Quota { used: 970, limit: None }) });
+    assert_eq!(finding_at_n2(|status| status.quotas = quotas), (Check::Quota, Severity::Warning));
+
+    let mut cluster = healthy();
+    status(&mut cluster, 2).quotas = quotas;
+    for number in 1..=3 {
+        let status = status(&mut cluster, number);
+        status.alarms.push(Alarm { member: "n2".into(), cause: "memory".into() });
+        status.rejects_writes = true;
+    }
+
+    assert_eq!(Verdict::of(&cluster).health, Health::WritesFail);
+    assert_eq!(
+        causes(&cluster),
+        ["Alarm NOSPACE rejects new data, because n2 exceeds its quota: memory is short."]
+    );
+}
+
+#[test]
+fn a_full_topic_is_named_only_if_the_status_names_it() {
+    let mut cluster = healthy();
+    status(&mut cluster, 3).has_full_topic = true;
+    assert_eq!(causes(&cluster), ["A topic is full, so its producers fail."]);
+
+    let text = r#"Topic "a. b" is full. Add consumers."#.to_owned();
+    let warning = TopicWarning { topic: "a. b".into(), kind: "full".into(), text };
+    status(&mut cluster, 3).topic_warnings.push(warning);
+    assert_eq!(causes(&cluster), [r#"Topic "a. b" is full."#]);
+}
+
+#[test]
+fn the_problems_of_the_first_release_are_passed_on() {
+    let change = |status: &mut Status| {
+        status.uptime_ms = None;
+        status.problems.push("n2 cannot serve, because its disk is full.".into());
+    };
+    assert_eq!(finding_at_n2(change), (Check::Members, Severity::Warning));
+}
+
+#[test]
+fn another_view_completes_the_statuses_and_reveals_a_separate_cluster() {
+    let mut cluster = healthy();
+    cluster.members[1].status = None;
+    cluster.merge(healthy());
+    assert_eq!(causes(&cluster), [""; 0]);
+
+    let mut other = healthy();
+    other.members.truncate(1);
+    other.cluster = "b".into();
+    other.collected_by = "9".into();
+    other.members[0].id = "9".into();
+    status(&mut other, 1).cluster = "b".into();
+    cluster.merge(other);
+    assert!(causes(&cluster)[0].contains("separate clusters"), "{:?}", causes(&cluster));
+}
