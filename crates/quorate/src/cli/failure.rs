@@ -2,15 +2,22 @@
 
 use std::fmt;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use quorate_client::{Code, Error, ErrorKind, Loss};
+use quorate_client::{Client, Code, Error, ErrorKind, Loss};
+use quorate_server::report::{Check, Finding, Severity, Verdict};
+use tokio::time::timeout;
 
+use super::cluster::survey;
 use crate::output::note;
+
+/// The time for which a failed command looks for the cause. A member waits a second for its peers.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
 
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
-pub(super) const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorate \
+const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorate \
     compact --all', or add memory or disk space; if other files have filled a member's disk, \
     remove them; 'quorate doctor' shows what is short, and 'quorate du' shows the keys and topics \
     that use the quota";
@@ -63,12 +70,61 @@ const HINTS: &[(ErrorKind, &str)] = &[
 pub(super) struct Failure {
     text: String,
     code: u8,
+    /// The failure without its general hint, if the state of the cluster may explain it.
+    symptom: Option<(Symptom, String)>,
+}
+
+/// A kind of failure whose cause the members know, but etcd's texts cannot express.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Symptom {
+    /// A request has received no result.
+    Unavailable,
+    /// A write was rejected because of an alarm or a full disk.
+    NoSpace,
+    /// A change of the members was rejected, because too few would form its quorum.
+    Unhealthy,
+}
+
+impl Symptom {
+    fn of(error: &Error) -> Option<Self> {
+        let has_no_result = matches!(error, Error::NoAnswer { .. } | Error::OutcomeUnknown { .. });
+
+        if error.kind() == Some(ErrorKind::Unhealthy) {
+            Some(Self::Unhealthy)
+        } else if error.kind() == Some(ErrorKind::NoSpace) {
+            Some(Self::NoSpace)
+        } else {
+            (has_no_result || error.kind() == Some(ErrorKind::NoLeader))
+                .then_some(Self::Unavailable)
+        }
+    }
+
+    /// Returns the sentences that a finding adds to the failure, if it explains this symptom.
+    fn explain(self, finding: &Finding) -> Option<String> {
+        let is_failure = finding.severity == Severity::Failure;
+        let is_about = |checks: [Check; 2]| checks.contains(&finding.check);
+
+        match self {
+            Self::Unavailable if is_failure && is_about([Check::Quorum, Check::Members]) => {
+                Some(finding.to_string())
+            }
+            Self::NoSpace if is_failure && is_about([Check::Quota, Check::Members]) => {
+                Some(finding.to_string())
+            }
+            Self::Unhealthy
+                if finding.severity > Severity::Advice && finding.check == Check::Members =>
+            {
+                Some(format!("{} Start or remove that member first.", finding.cause))
+            }
+            Self::Unavailable | Self::NoSpace | Self::Unhealthy => None,
+        }
+    }
 }
 
 impl Failure {
     /// Reports a failed command, with the exit code 1.
     pub(super) fn new(text: impl ToString) -> Self {
-        Self { text: text.to_string(), code: 1 }
+        Self { text: text.to_string(), code: 1, symptom: None }
     }
 
     /// Reports invalid arguments, with the exit code that `clap` uses.
@@ -83,6 +139,22 @@ impl Failure {
 
     pub(super) fn with_code(self, code: u8) -> Self {
         Self { code, ..self }
+    }
+
+    /// Replaces a general hint by the cause that the cluster's verdict names, if there is one.
+    pub(super) async fn diagnose(self, client: &Client) -> Self {
+        let Some((symptom, text)) = &self.symptom else { return self };
+        let Ok(Ok(cluster)) =
+            timeout(DIAGNOSIS_TIMEOUT, survey::cluster_at_endpoints(client)).await
+        else {
+            return self;
+        };
+
+        let findings = Verdict::of(&cluster).findings;
+        match findings.iter().find_map(|finding| symptom.explain(finding)) {
+            Some(cause) => Self::new(format!("{text}. {cause}")).with_code(self.code),
+            None => self,
+        }
     }
 
     /// Prints the message, if there is one, and returns the exit code.
@@ -103,7 +175,7 @@ impl fmt::Display for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if let Error::Rejected { endpoint, code: Code::Unimplemented, message } = &error
+        if let Error::Rejected { endpoint, code: Code::Unimplemented, message, .. } = &error
             && message.is_empty()
         {
             // A gRPC server sends this response if it does not know the service at all.
@@ -113,10 +185,22 @@ impl From<Error> for Failure {
             ));
         }
 
-        match hint(&error) {
-            Some(hint) => Self::new(format!("{error}; {hint}")),
-            None => Self::new(error),
+        let symptom = Symptom::of(&error);
+        if symptom == Some(Symptom::Unhealthy) {
+            // etcd's code for this rejection makes a client consider the outcome unknown.
+            let text = format!("{}: the members are unchanged", ErrorKind::Unhealthy.text());
+            let failure = Self::new(format!("{text}; start or remove the failed members first"));
+            return Self { symptom: Some((Symptom::Unhealthy, text)), ..failure };
         }
+
+        let text = match hint(&error) {
+            Some(hint) => format!("{error}; {hint}"),
+            None => error.to_string(),
+        };
+
+        // A diagnosis never replaces the warning about an unknown outcome.
+        let kept = if error.is_outcome_unknown() { text.clone() } else { error.to_string() };
+        Self { symptom: symptom.map(|symptom| (symptom, kept)), ..Self::new(text) }
     }
 }
 
@@ -171,6 +255,7 @@ mod tests {
             endpoint: "127.0.0.1:2380".parse().unwrap(),
             code: Code::Unimplemented,
             message: String::new(),
+            cause: None,
         };
         let text = Failure::from(error).to_string();
         assert!(text.starts_with("127.0.0.1:2380 does not serve clients"), "{text}");
@@ -183,6 +268,7 @@ mod tests {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,
             message: "etcdserver: mvcc: required revision\nhas been compacted".to_owned(),
+            cause: None,
         };
         let text = Failure::from(error).to_string();
         assert!(!text.contains('\n'), "{text}");
@@ -191,6 +277,7 @@ mod tests {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,
             message: "etcdserver: mvcc: required revision has been compacted".to_owned(),
+            cause: None,
         };
         assert_eq!(
             Failure::from(error).to_string(),

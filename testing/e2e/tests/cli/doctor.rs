@@ -1,13 +1,14 @@
-//! `doctor` and `alarm`, while a cluster loses members and space.
+//! `doctor`, the other reports, and the causes of failures, while a cluster has faults.
 
 use quorate_cluster::clients::metrics::page_where;
 use quorate_cluster::process::run;
-use quorate_cluster::{Cluster, ports};
+use quorate_cluster::{Cluster, ports, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TopicSettings};
+use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
 #[test]
@@ -22,10 +23,10 @@ fn the_exit_status_follows_the_worst_finding() {
         assert!(outcome.code == Some(code) && outcome.stdout.contains(text), "{outcome:?}");
         outcome.stdout
     };
-    // The disk of a busy machine may be slow, but its times must be found.
+    // The disk of a busy machine may be slow.
     let doctor = "doctor --skip disk";
-    assert!(!run(&["doctor", "--endpoints", &url]).stdout.contains("no /metrics"));
-    expect(doctor, 0, "3 of 3 voters serve. The cluster tolerates the failure of 1.");
+    wait_until_published(&cluster);
+    expect(doctor, 0, "The cluster tolerates the failure of 1.");
     assert_eq!(
         [expect("doctor --skip disk --quiet", 0, ""), expect("alarm list", 0, "")],
         ["", ""]
@@ -39,39 +40,121 @@ fn the_exit_status_follows_the_worst_finding() {
         let request = AlarmRequest { action, member_id, alarm };
         MaintenanceClient::new(member.channel()).alarm(request).await.unwrap();
     });
-    expect(doctor, 1, "has alarm NOSPACE");
+    expect(doctor, 1, "Alarm NOSPACE rejects new data, because an operator raised it");
     let listed = expect("alarm list", 0, &format!("{name}, "));
     assert_eq!(expect("alarm disarm", 0, "NOSPACE"), listed);
     assert_eq!(expect("alarm list", 0, ""), "");
 
     cluster.members[(leader + 1) % 3].kill();
     expect(doctor, 3, "2 of 3 voters serve. One more failure stops the cluster.");
-    expect("doctor --skip disk -w json", 3, r#"{"check":"members","level":"warning""#);
+    expect("doctor --skip disk -w json", 3, r#"{"check":"members","severity":"warning""#);
+
+    // A failed command names the cause that the member knows.
+    let fails = |line: &str, text: &str| {
+        let outcome = run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &url])));
+        assert!(outcome.code == Some(1) && outcome.stderr.contains(text), "{outcome:?}");
+        outcome.stderr
+    };
+    let dead = &cluster.members[(leader + 1) % 3].name;
+    let refusal = fails("member add n4 --peer-urls http://127.0.0.1:1", "remove that member first");
+    assert!(refusal.contains(dead) && !refusal.contains("unknown"), "{refusal}");
+
     cluster.members[(leader + 2) % 3].kill();
     expect("doctor --skip quorum", 1, "That is no majority.");
+    fails("put k v --command-timeout 500ms", "1 of 3 voters");
 }
 
-#[test]
-fn a_member_is_neither_mistaken_for_another_nor_for_its_http_port() {
-    let mut cluster = Cluster::new(3);
-    let url = cluster.members[0].client_url();
-    cluster.members[0].flags =
-        vec![format!("--listen-client-http-urls=http://{}", ports::free_address())];
-    cluster.members[2].flags = vec![format!("--advertise-client-urls={url}")];
-    cluster.start_all();
-
-    // A member is ready before its URLs are committed. The read makes n1 apply them.
+/// Waits until each member has applied the client URLs of all, which follow their readiness.
+fn wait_until_published(cluster: &Cluster) {
     for member in &cluster.members {
         member.process.as_ref().unwrap().stderr.wait_for("published local member");
     }
-    assert_eq!(run(&["get", "key", "--endpoints", &url]).stdout, "");
-
-    let outcome = run(&["doctor", "--endpoints", &url]);
-    for text in
-        ["2 of 3 voters serve", "n3 does not respond (its URL reaches", "n1 has no /metrics"]
-    {
-        assert!(outcome.code == Some(3) && outcome.stdout.contains(text), "{outcome:?}");
+    for member in &cluster.members {
+        assert_eq!(run(&["get", "key", "--endpoints", &member.client_url()]).code, Some(0));
     }
+}
+
+/// The advertised URLs are closed, as behind a port-forward. The port serves no REST either.
+#[test]
+fn one_reachable_follower_is_enough_for_each_report() {
+    let mut cluster = Cluster::new(3);
+    for member in &mut cluster.members {
+        member.flags = vec![
+            format!("--advertise-client-urls=http://{}", ports::free_address()),
+            format!("--listen-client-http-urls=http://{}", ports::free_address()),
+        ];
+    }
+    cluster.start_all_slow();
+    wait_until_published(&cluster);
+
+    let leader = Runtime::new().unwrap().block_on(cluster.leader());
+    let url = cluster.members[(leader + 1) % 3].client_url();
+    let at_follower =
+        |line: &str| run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &url])));
+
+    for (line, text) in [
+        ("doctor --skip disk", "All 3 members respond."),
+        ("status --cluster -w table", "| leader "),
+        ("events", "n3 has started"),
+        ("top", ""),
+    ] {
+        let outcome = at_follower(line);
+        assert!(outcome.code == Some(0) && outcome.stdout.contains(text), "{line}: {outcome:?}");
+        assert!(!outcome.stderr.contains("missing"), "{line}: {outcome:?}");
+    }
+
+    let stopped = &mut cluster.members[(leader + 2) % 3];
+    stopped.kill();
+    let text = format!("{} does not respond", stopped.name);
+    let doctor = at_follower("doctor --skip disk");
+    assert!(doctor.code == Some(3) && doctor.stdout.contains(&text), "{doctor:?}");
+    let status = at_follower("status --cluster");
+    assert!(status.stdout.lines().count() == 2 && status.stderr.contains(&text), "{status:?}");
+}
+
+#[test]
+fn a_new_cluster_names_the_founder_for_which_it_waits() {
+    let mut cluster = Cluster::new(3);
+    for member in &mut cluster.members[..2] {
+        member.start();
+    }
+    cluster.members[0].process().stderr.wait_for("or for n3: a new cluster");
+    cluster.members[1].process().stderr.wait_for("or for n3: a new cluster");
+    let url = cluster.members[0].client_url();
+
+    let doctor = run(&["doctor", "--endpoints", &url]);
+    assert!(doctor.code == Some(1) && doctor.stdout.contains("is waiting for n3."), "{doctor:?}");
+    let status = run(&["status", "-w", "table", "--endpoints", &url]);
+    assert!(status.stdout.contains("| waiting") && status.stderr.contains("for n3."), "{status:?}");
+}
+
+#[test]
+fn a_bundle_has_the_reports_but_no_key_and_no_value() {
+    let cluster = Cluster::start(1);
+    let url = cluster.members[0].client_url();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("bundle.json");
+    let save = || run(&["doctor", "--bundle", file.to_str().unwrap(), "--endpoints", &url]);
+
+    run(&["put", "private-key", "private-value", "--endpoints", &url]);
+    assert!(save().stderr.contains("Saved"));
+
+    let bundle = std::fs::read_to_string(&file).unwrap();
+    for part in ["One failure stops", "n1 has started", "step_ms", "etcd_server_has_leader 1"] {
+        assert!(bundle.contains(part), "{part}: {bundle}");
+    }
+    assert!(!bundle.contains("private-"), "{bundle}");
+    assert!(save().stderr.contains("name a new file"));
+}
+
+#[test]
+fn a_lock_names_the_ordinary_key_that_blocks_it() {
+    let cluster = Cluster::start(1);
+    let url = cluster.members[0].client_url();
+    run(&["put", "orders/1", "x", "--endpoints", &url]);
+
+    let outcome = run(&["lock", "orders", "--no-wait", "--endpoints", &url, "--", "true"]);
+    assert!(outcome.code == Some(124) && outcome.stderr.contains("'orders/1'"), "{outcome:?}");
 }
 
 #[test]
@@ -97,4 +180,34 @@ fn doctor_status_and_du_name_a_full_topic() {
     assert!(doctor.code == Some(1) && doctor.stdout.contains(text), "{doctor:?}");
     assert!(status.code == Some(0) && status.stderr.contains(text), "{status:?}");
     assert!(du.stdout.contains(" 0 (topic jobs)\n") && du.stderr.contains("by topics"), "{du:?}");
+}
+
+#[test]
+fn the_events_tell_of_a_frozen_leader_and_a_killed_follower() {
+    let mut cluster = Cluster::start(3);
+    let runtime = Runtime::new().unwrap();
+    let leader = runtime.block_on(cluster.leader());
+    let url = cluster.members[(leader + 1) % 3].client_url();
+    let wait_for_event = |text: String| {
+        let has_event =
+            async || run(&["events", "--endpoints", &url]).stdout.contains(&text).then_some(());
+        runtime.block_on(wait_for(&text, has_event));
+    };
+
+    // A frozen process keeps its connections, so only its silence reveals it.
+    let frozen = &mut cluster.members[leader];
+    frozen.process().signal(Signal::STOP);
+    wait_for_event(format!("! {} does not respond to", frozen.name));
+    frozen.process().signal(Signal::CONT);
+    wait_for_event(format!("{} responds to", frozen.name));
+
+    let killed = &mut cluster.members[(leader + 2) % 3];
+    killed.kill();
+    wait_for_event(format!("! {} does not respond to", killed.name));
+    killed.start();
+    wait_for_event("after a crash, a kill or a loss of power".to_owned());
+
+    killed.stop();
+    killed.start();
+    wait_for_event(format!("  {} has stopped.", killed.name));
 }

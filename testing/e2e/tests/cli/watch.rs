@@ -39,7 +39,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     screen.wait_for("a healthy cluster", |text| {
         let roles = [n1, n2, n3].map(|member| is(text, member, "Leader"));
         text.contains("Healthy:")
-            && text.contains("All 3 members answer.")
+            && text.contains("All 3 members respond.")
             && roles.iter().filter(|leads| **leads).count() == 1
             && roles[leader]
     });
@@ -56,7 +56,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     screen.wait_for("the dead leader", |text| {
-        is(text, &cluster.members[leader], "Down") && text.contains("No leader.")
+        is(text, &cluster.members[leader], "Down") && text.contains("No leader:")
     });
     screenshots.settle(1);
     keep(&screenshots, &screen, "during");

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use quorate_client::message::{AlarmMember, Member, StatusResponse};
+use quorate_client::message::{AlarmMember, Member, ResponseHeader, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions};
 use quorate_config::duration;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_server::report::{self, Check, ClusterStatus, Health, Severity, Verdict};
 use serde::Serialize;
 
-use super::display;
 use super::move_leader::name;
-use super::topic_health::{TopicHealth, no_space_hint};
+use super::{display, doctor, survey};
 use crate::cli::Session;
 use crate::cli::failure::{Failure, TLS_HINT};
 use crate::cli::output::json::Object;
@@ -36,8 +36,8 @@ endpoint, id, etcd API version, data size, is leader, is learner, term, last ind
 errors. If a member does not respond, the others are still shown and the exit status is 1.
 It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
 log, and needs no quorum. The size is '-' until a restarted member has caught up.
-Warnings about alarms, topics, expiring certificates and clear text are printed to stderr, and so is
-the state of a pending upgrade.
+The cluster's health and the findings of 'quorate doctor' are printed to stderr. With --cluster, one
+reachable member is enough; it relays the statuses of the others.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
 Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
@@ -75,23 +75,51 @@ impl Status {
         } else {
             session.client.endpoints().cloned().collect()
         };
-        let Statuses { states, errors } = fetch_statuses(session, endpoints.clone()).await;
+
+        // etcd has no such report, and a caller may lack the permission for it.
+        let (mut statuses, cluster) = tokio::join!(
+            fetch_statuses(session, endpoints.clone()),
+            survey::cluster_at_endpoints(&session.client),
+        );
+        let cluster = cluster.ok();
+        if let Some(cluster) = cluster.as_ref().filter(|_| self.cluster) {
+            statuses.add_relayed(&endpoints, cluster);
+        }
 
         // The endpoints that have responded are shown even if others have failed.
-        if !states.is_empty() {
-            let is_table = session.printer.shows_table();
-            let mut rows = Rows { states, ..Rows::default() };
+        let Statuses { states, errors } = statuses;
+        let has_states = !states.is_empty();
+        let is_table = session.printer.shows_table();
+        let mut rows = Rows { states, ..Rows::default() };
+        if has_states {
             if is_table {
                 rows.complete(session, &endpoints, self.cluster).await;
             }
-
             session.print(&rows)?;
-            let topics = rows.fetch_topic_health(session).await;
-            rows.print_warnings(is_table, topics.as_ref());
-            rows.check_one_cluster()?;
         }
 
+        match &cluster {
+            Some(cluster) => print_verdict(&Verdict::of(cluster), is_table),
+            None => rows.print_warnings(is_table),
+        }
+        rows.check_one_cluster()?;
+
         if errors.is_empty() { Ok(()) } else { Err(summarize_errors(&errors, endpoints.len())) }
+    }
+}
+
+/// Prints the findings to stderr, so that scripts still find their fields in stdout.
+fn print_verdict(verdict: &Verdict, is_table: bool) {
+    if is_table || verdict.health != Health::Healthy {
+        note(&verdict.to_string());
+    }
+
+    for finding in &verdict.findings {
+        // A script that uses a single member needs no advice about its size at each call.
+        let is_about_size = finding.check == Check::Quorum && finding.severity == Severity::Advice;
+        if is_table || !is_about_size {
+            note(&format!("{}: {finding}", doctor::label(finding.severity)));
+        }
     }
 }
 
@@ -159,7 +187,7 @@ async fn cluster_endpoints(session: &Session) -> Result<Vec<Endpoint>, Failure> 
 }
 
 /// Returns the client addresses of these members.
-pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure> {
+fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure> {
     let urls = members.iter().flat_map(|member| &member.client_ur_ls);
     urls.map(|url| url.parse().map_err(|error| Error::Endpoint(error).into())).collect()
 }
@@ -174,6 +202,29 @@ pub(super) fn valid_endpoints(member: &Member) -> impl Iterator<Item = Endpoint>
 pub(in crate::cli) struct Statuses {
     pub(in crate::cli) states: Vec<State>,
     pub(in crate::cli) errors: Vec<Error>,
+}
+
+impl Statuses {
+    /// Replaces the error of each `requested` endpoint by the status that another member relays.
+    fn add_relayed(&mut self, requested: &[Endpoint], cluster: &ClusterStatus) {
+        let has_failed =
+            |endpoint: &&Endpoint| self.states.iter().all(|state| state.endpoint != **endpoint);
+        let failed: Vec<_> = requested.iter().filter(has_failed).collect();
+
+        for (endpoint, error) in failed.into_iter().zip(std::mem::take(&mut self.errors)) {
+            let advertises = |member: &&report::Member| {
+                member
+                    .client_urls
+                    .iter()
+                    .any(|url| url.parse::<Endpoint>().is_ok_and(|own| own == *endpoint))
+            };
+
+            match cluster.members.iter().find(advertises).and_then(report::Member::status) {
+                Some(status) => self.states.push(State::relayed(endpoint.clone(), status)),
+                None => self.errors.push(error),
+            }
+        }
+    }
 }
 
 /// Requests the status of all endpoints concurrently.
@@ -247,12 +298,6 @@ impl Rows {
         }
     }
 
-    /// Requests the findings about the topics. They are replicated, so the newest state suffices.
-    async fn fetch_topic_health(&self, session: &Session) -> Option<TopicHealth> {
-        let newest = self.states.iter().max_by_key(|state| state.status.raft_applied_index)?;
-        TopicHealth::fetch(&session.client, newest).await
-    }
-
     /// Fails if two endpoints cannot belong to one cluster.
     fn check_one_cluster(&self) -> Result<(), Failure> {
         for (position, first) in self.states.iter().enumerate() {
@@ -271,38 +316,16 @@ impl Rows {
         Ok(())
     }
 
-    /// Prints the members' warnings, the state of an upgrade and the alarm NOSPACE. They go to
-    /// stderr, so that scripts still find their fields in stdout.
-    fn print_warnings(&self, is_table: bool, topics: Option<&TopicHealth>) {
+    /// Prints the errors and the warnings of the endpoints, for lack of a verdict.
+    fn print_warnings(&self, is_table: bool) {
         for State { endpoint, status } in &self.states {
             let endpoint = endpoint.as_given();
 
             // Only the table lacks a field for the errors.
-            if is_table {
-                for error in &status.errors {
-                    note(&format!("Warning: {endpoint}: {}", describe(error)));
-                }
+            let errors = status.errors.iter().filter(|_| is_table);
+            for warning in errors.chain(&status.quorate_warnings) {
+                note(&format!("warning: {endpoint}: {}", describe(warning)));
             }
-            for warning in &status.quorate_warnings {
-                note(&format!("Warning: {endpoint}: {warning}"));
-            }
-        }
-
-        // The leader's view of an upgrade is preferred: only it knows which members respond.
-        if let Some(state) = self.states.iter().max_by_key(|state| state.is_leader())
-            && !state.status.quorate_upgrade.is_empty()
-        {
-            note(&state.status.quorate_upgrade);
-        }
-
-        let errors = self.states.iter().flat_map(|state| &state.status.errors);
-        if errors.clone().any(|error| member_without_space(error).is_some()) {
-            let hint = no_space_hint(topics, errors);
-            note(&format!("Warning: alarm NOSPACE rejects writes; {hint}"));
-        }
-
-        for warning in topics.iter().flat_map(|health| &health.topic_warnings) {
-            note(&format!("Warning: {}", warning.text));
         }
     }
 }
@@ -315,13 +338,13 @@ fn name_at<'a>(members: &'a [Member], endpoint: &Endpoint) -> Option<&'a str> {
 }
 
 /// Returns the member's id, if an error of a status is the alarm `NOSPACE`.
-pub(super) fn member_without_space(error: &str) -> Option<u64> {
+fn member_without_space(error: &str) -> Option<u64> {
     let alarm = AlarmMember::from_status_error(error)?;
     if alarm.alarm() == AlarmType::Nospace { Some(alarm.member_id) } else { None }
 }
 
 /// Formats an error of a status. An alarm gets a hexadecimal id, as in the other columns.
-pub(super) fn describe(error: &str) -> String {
+fn describe(error: &str) -> String {
     match member_without_space(error) {
         Some(id) => format!("member {id:x} has alarm NOSPACE: writes are rejected"),
         None => error.to_owned(),
@@ -335,6 +358,45 @@ pub(in crate::cli) struct State {
 }
 
 impl State {
+    /// Converts the status that another member has collected from the member at `endpoint`.
+    fn relayed(endpoint: Endpoint, status: &report::Status) -> Self {
+        let number = |id: &str| u64::from_str_radix(id, 16).unwrap_or(0);
+        let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+
+        let header = ResponseHeader {
+            cluster_id: number(&status.cluster),
+            member_id: number(&status.id),
+            revision: status.revision.unwrap_or(0),
+            raft_term: status.term,
+        };
+        let database = status.quotas.map(|quotas| quotas.disk.unwrap_or(quotas.memory));
+        let used = database.map_or(0, |quota| signed(quota.used));
+
+        let status = StatusResponse {
+            header: Some(header),
+            version: status.etcd_version.clone(),
+            errors: status.problems.clone(),
+            leader: status.leader.as_deref().map_or(0, number),
+            is_learner: status.is_learner,
+            raft_index: status.commit_index,
+            raft_term: status.term,
+            raft_applied_index: status.applied_index,
+            db_size: used,
+            db_size_in_use: used,
+            db_size_quota: database.map_or(0, |quota| signed(quota.limit.unwrap_or(u64::MAX))),
+            quorate_version: status.version.clone(),
+            quorate_cluster_version: status.cluster_version.clone(),
+            quorate_upgrade: status.upgrade.clone().unwrap_or_default(),
+            quorate_warnings: status.warnings.clone(),
+            quorate_last_term: status.last_term,
+            quorate_last_index: status.last_index,
+            quorate_is_stale: status.revision.is_none(),
+            quorate_history: status.history.as_deref().map_or(0, number),
+            ..StatusResponse::default()
+        };
+        Self { endpoint, status }
+    }
+
     /// Returns the member's id, or 0 if the response has no header.
     pub(super) fn id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.member_id)
@@ -349,7 +411,7 @@ impl State {
     }
 
     /// Returns the reason why `other` cannot belong to the same cluster, if any.
-    pub(super) fn conflict(&self, other: &Self) -> Option<String> {
+    fn conflict(&self, other: &Self) -> Option<String> {
         let own_cluster = self.cluster_id();
         let other_cluster = other.cluster_id();
         if own_cluster != other_cluster {
@@ -394,6 +456,9 @@ impl State {
     fn role(&self) -> &'static str {
         if self.is_leader() {
             "leader"
+        } else if self.status.is_learner && self.status.leader == 0 && self.last_index() == 0 {
+            // Before its cluster is founded, a member has neither a vote nor a log.
+            "waiting"
         } else if self.status.is_learner {
             "learner"
         } else {

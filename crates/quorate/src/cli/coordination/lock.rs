@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use quorate_client::{LockGuard, Loss};
+use quorate_client::{LockGuard, Loss, RangeOptions, SortBy, SortOrder};
 use quorate_config::duration;
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -38,6 +38,9 @@ Exit status: that of the command, 124 if the lock was not free in time, 125 if i
 
 /// The exit code if another holder keeps the lock for too long.
 const TIMED_OUT: u8 = 124;
+
+/// The wait after which the command checks whether an ordinary key blocks the lock.
+const EXPLANATION_DELAY: Duration = Duration::from_secs(1);
 
 /// Hold a lock while a command runs
 #[derive(Args, Debug)]
@@ -103,6 +106,7 @@ impl Lock {
             tokio::select! {
                 () = timeout, if time_limit.is_some() => {}
                 signal = signals.next() => received_signal = Some(signal),
+                () = self.warn_of_foreign_key(session) => {}
             }
         };
 
@@ -117,8 +121,38 @@ impl Lock {
         if let Some(signal) = received_signal {
             return Err(interrupted_by(signal));
         }
-        let text = format!("the lock '{}' is held; retry later, or wait longer", self.name);
+
+        let held = || format!("the lock '{}' is held; retry later, or wait longer", self.name);
+        let text = self.describe_foreign_key(session).await.unwrap_or_else(held);
         Err(Failure::new(text).with_code(TIMED_OUT))
+    }
+
+    /// Explains a long wait for a key that no holder will release. Never returns.
+    async fn warn_of_foreign_key(&self, session: &Session) {
+        sleep(EXPLANATION_DELAY).await;
+        if let Some(text) = self.describe_foreign_key(session).await {
+            crate::output::note(&format!("Warning: {text}"));
+        }
+        std::future::pending().await
+    }
+
+    /// Describes the oldest key below the lock's name, unless that is a claim of this lock. As in
+    /// etcd, a lock waits for every older key there.
+    async fn describe_foreign_key(&self, session: &Session) -> Option<String> {
+        let prefix = format!("{}/", self.name);
+        let by_age = RangeOptions::new().sort(SortBy::Create, SortOrder::Ascending);
+        let found = session.client.get(prefix.clone(), by_age.prefix().keys_only().limit(1)).await;
+        let oldest = found.ok()?.kvs.pop()?;
+
+        let claim = format!("{prefix}{:x}", oldest.lease);
+        (oldest.key != claim.as_bytes()).then(|| {
+            format!(
+                "the lock '{}' waits for the key '{}', which is no claim of it; choose a name that \
+                 is no prefix of your keys",
+                self.name,
+                oldest.key.escape_ascii(),
+            )
+        })
     }
 
     /// Runs the command under the lock. Without a command, it holds the lock until a signal.

@@ -6,7 +6,6 @@
 
 mod model;
 mod run;
-mod sample;
 mod view;
 
 pub(super) use run::run;

@@ -2,10 +2,10 @@
 //!
 //! Times are relative to the start of the command.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::sample::{Cluster, Leader, Member, PollResult, Role, Sample, Status};
+use quorate_server::report::{ClusterStatus, Leader, Member, Role, Status, Verdict};
 
 /// The number of throughput values to keep. Each poll adds one value, which fills one column of the
 /// plot.
@@ -20,11 +20,22 @@ const GAP_MAX: Duration = Duration::from_secs(10);
 /// The number of events to keep.
 const EVENTS_MAX: usize = 50;
 
+/// The result of a poll: a sample, or the causes why no member sent one.
+pub(super) type PollResult = Result<Sample, String>;
+
+/// The response to one poll.
+#[derive(Debug)]
+pub(super) struct Sample {
+    /// The endpoint that has responded.
+    pub(super) endpoint: String,
+    pub(super) cluster: ClusterStatus,
+}
+
 /// The state of the display.
 #[derive(Debug, Default)]
 pub(super) struct Model {
     /// The latest sample.
-    cluster: Option<Cluster>,
+    cluster: Option<ClusterStatus>,
     /// The endpoint that sent the latest sample.
     endpoint: String,
     /// The time of the latest sample.
@@ -78,24 +89,6 @@ struct Leadership {
     term: u64,
 }
 
-/// The summary of the cluster in the header.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Banner {
-    pub(super) health: Health,
-    pub(super) text: String,
-}
-
-/// The health of the cluster, which selects the colour of the banner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Health {
-    /// There is a leader, and all members respond without a problem.
-    Healthy,
-    /// There is a leader, but some members do not respond or report a problem.
-    Degraded,
-    /// There is no leader, or it rejects new data.
-    Lost,
-}
-
 impl Model {
     /// Records the result of a poll, unless the display is paused.
     pub(super) fn record(&mut self, at: Duration, result: PollResult) {
@@ -138,7 +131,7 @@ impl Model {
     }
 
     /// Records an event for each member that joined, left, stopped responding or recovered.
-    fn compare_members(&mut self, at: Duration, before: &Cluster, now: &Cluster) {
+    fn compare_members(&mut self, at: Duration, before: &ClusterStatus, now: &ClusterStatus) {
         for member in &now.members {
             let name = member.name();
             let Some(earlier) = before.member(&member.id) else {
@@ -161,7 +154,7 @@ impl Model {
     }
 
     /// Records an event if the leader or its term has changed.
-    fn compare_leaders(&mut self, at: Duration, now: &Cluster) {
+    fn compare_leaders(&mut self, at: Duration, now: &ClusterStatus) {
         let Some(Leader { member, status }) = now.leader() else {
             self.lose_leader();
             return;
@@ -196,7 +189,7 @@ impl Model {
 
     /// Stores the status of each responding member. A silent member keeps its last one until it is
     /// removed.
-    fn record_statuses(&mut self, at: Duration, now: &Cluster) {
+    fn record_statuses(&mut self, at: Duration, now: &ClusterStatus) {
         for member in &now.members {
             if let Some(status) = &member.status {
                 self.last.insert(member.id.clone(), LastStatus { at, status: status.clone() });
@@ -207,7 +200,7 @@ impl Model {
     }
 
     /// Records the commit index and its growth rate.
-    fn record_commit(&mut self, at: Duration, now: &Cluster) {
+    fn record_commit(&mut self, at: Duration, now: &ClusterStatus) {
         // If the most up-to-date member stops responding, the highest reported commit index may
         // fall. Keep the earlier value in that case.
         let reported = now.statuses().map(|status| status.commit_index).max().unwrap_or(0);
@@ -246,12 +239,12 @@ impl Model {
 /// Queries and selection.
 impl Model {
     /// Returns the latest sample, even if later polls have failed.
-    pub(super) fn cluster(&self) -> Option<&Cluster> {
+    pub(super) fn cluster(&self) -> Option<&ClusterStatus> {
         self.cluster.as_ref()
     }
 
     /// Returns the sample of the latest poll, unless that poll has failed.
-    fn current_cluster(&self) -> Option<&Cluster> {
+    fn current_cluster(&self) -> Option<&ClusterStatus> {
         if self.failure.is_some() { None } else { self.cluster.as_ref() }
     }
 
@@ -298,7 +291,7 @@ impl Model {
 
         // The chosen member may have been removed since.
         let chosen = self.chosen.as_deref().and_then(|id| cluster.member(id));
-        chosen.or_else(|| cluster.member(&cluster.polled)).or_else(|| cluster.members.first())
+        chosen.or_else(|| cluster.member(&cluster.collected_by)).or_else(|| cluster.members.first())
     }
 
     /// Returns the number of entries by which a member lags behind the leader. If the leader has no
@@ -314,54 +307,9 @@ impl Model {
         Some(leader.status.last_index.saturating_sub(match_index))
     }
 
-    /// Returns the distinct problems that the members report, such as alarms and full disks.
-    pub(super) fn problems(&self) -> BTreeSet<&str> {
-        let Some(cluster) = self.current_cluster() else { return BTreeSet::new() };
-        cluster.statuses().flat_map(|status| &status.problems).map(String::as_str).collect()
-    }
-
-    /// Returns the health of the cluster, and a text that explains it.
-    pub(super) fn banner(&self) -> Banner {
-        let Some(cluster) = self.current_cluster() else {
-            let cause = self.failure.as_deref().unwrap_or("waiting for the first poll");
-            return Banner { health: Health::Lost, text: format!("No member answers: {cause}") };
-        };
-
-        let silent_text = describe_silent(cluster);
-        let Some(leader) = cluster.leader() else {
-            let advice = if has_responding_majority(cluster) {
-                "An election is in progress."
-            } else {
-                "Start a majority of the voters."
-            };
-            return Banner {
-                health: Health::Lost,
-                text: format!("No leader.{silent_text} {advice}"),
-            };
-        };
-
-        let leader_text = format!("{} leads in term {}.", leader.member.name(), leader.status.term);
-        let faults = describe_not_following(cluster, leader.member) + &silent_text;
-
-        // A follower's full disk stops only that member, so the leader's report decides.
-        if leader.status.rejects_writes {
-            return Banner {
-                health: Health::Lost,
-                text: format!("Writes fail: there is no space. {leader_text}{faults}"),
-            };
-        }
-        if !faults.is_empty() || !self.problems().is_empty() {
-            return Banner {
-                health: Health::Degraded,
-                text: format!("Degraded: {leader_text}{faults}"),
-            };
-        }
-
-        let text = match cluster.members.len() {
-            1 => format!("Healthy: {leader_text}"),
-            count => format!("Healthy: {leader_text} All {count} members answer."),
-        };
-        Banner { health: Health::Healthy, text }
+    /// Returns the verdict on the latest poll, unless that poll has failed.
+    pub(super) fn verdict(&self) -> Option<Verdict> {
+        self.current_cluster().map(Verdict::of)
     }
 
     /// Selects the next or previous member. The selection wraps around at both ends.
@@ -381,40 +329,6 @@ impl Model {
     }
 }
 
-/// Returns a sentence about the members that do not respond, if any. It begins with a space.
-fn describe_silent(cluster: &Cluster) -> String {
-    let names: Vec<&str> =
-        cluster.members.iter().filter(|member| member.status.is_none()).map(Member::name).collect();
-
-    match names[..] {
-        [] => String::new(),
-        [name] => format!(" {name} does not answer."),
-        [_, _, ..] => format!(" {} do not answer.", names.join(", ")),
-    }
-}
-
-/// Returns a sentence for each responding member that does not know `leader` as its leader. Each
-/// sentence begins with a space.
-fn describe_not_following(cluster: &Cluster, leader: &Member) -> String {
-    let mut text = String::new();
-    for member in &cluster.members {
-        if let Some(status) = member.status()
-            && status.leader.as_ref() != Some(&leader.id)
-        {
-            text += &format!(" {} does not follow it.", member.name());
-        }
-    }
-
-    text
-}
-
-/// Returns whether enough voters respond to elect a leader.
-fn has_responding_majority(cluster: &Cluster) -> bool {
-    let voters = cluster.members.iter().filter(|member| !member.is_learner);
-    let responding = voters.clone().filter(|voter| voter.status.is_some());
-    responding.count() * 2 > voters.count()
-}
-
 /// A direction in the member list.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Direction {
@@ -426,17 +340,12 @@ pub(super) enum Direction {
 pub(super) mod tests {
     use super::*;
 
-    #[test]
-    fn a_member_that_answers_but_has_no_leader_degrades_the_cluster() {
-        let mut sample = cluster([Some("Leader"), Some("Follower"), Some("Candidate")], 2, 100);
-        sample.members[2].status.as_mut().unwrap().leader = None;
-
-        let text = Model { cluster: Some(sample), ..Model::default() }.banner().text;
-        assert_eq!(text, "Degraded: n1 leads in term 2. n3 does not follow it.");
-    }
-
     /// Returns a sample of three members. A member without a role does not respond.
-    pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64) -> Cluster {
+    pub(in super::super) fn cluster(
+        roles: [Option<&str>; 3],
+        term: u64,
+        commit: u64,
+    ) -> ClusterStatus {
         let leader = roles.iter().position(|role| *role == Some("Leader"));
         let id = |index: usize| format!("{}", index + 1).repeat(16);
 
@@ -494,12 +403,12 @@ pub(super) mod tests {
         [Some("Follower"), None, Some("Leader")];
 
     /// Returns a successful poll.
-    fn polled(cluster: Cluster) -> PollResult {
+    fn polled(cluster: ClusterStatus) -> PollResult {
         Ok(Sample { endpoint: "10.0.0.1:2379".to_owned(), cluster })
     }
 
     /// Returns a model that has received these samples, half a second apart.
-    pub(in super::super) fn model(samples: &[Cluster]) -> Model {
+    pub(in super::super) fn model(samples: &[ClusterStatus]) -> Model {
         let mut model = Model::default();
         for (sample, half_seconds) in samples.iter().zip(0u32..) {
             let at = half_seconds * Duration::from_millis(500);
@@ -532,27 +441,14 @@ pub(super) mod tests {
             ]
         );
 
-        let Banner { health, text } = model.banner();
-        assert_eq!(health, Health::Degraded);
-        assert_eq!(text, "Degraded: n3 leads in term 8. n2 does not answer.");
+        let verdict = model.verdict().unwrap().to_string();
+        assert_eq!(verdict, "Degraded: n3 leads in term 8. n2 does not respond.");
         assert_eq!(model.lag(&"2".repeat(16)), Some(103 - 90), "the dead one falls behind");
         assert_eq!(model.lag(&"3".repeat(16)), None, "the leader has no lag");
 
         let at = Duration::from_secs(2);
         model.record(at, polled(cluster(HEALTHY.map(|_| Some("Follower")), 8, 101)));
         assert_eq!(events(&model).last(), Some(&"n2 answers again"));
-    }
-
-    #[test]
-    fn without_a_majority_nobody_is_elected() {
-        let one = [Some("Candidate"), None, None];
-        let banner = model(&[cluster(HEALTHY, 7, 100), cluster(one, 9, 100)]).banner();
-        assert_eq!(banner.health, Health::Lost);
-        assert_eq!(banner.text, "No leader. n2, n3 do not answer. Start a majority of the voters.");
-
-        let banner = model(&[cluster(LEADER_DEAD, 8, 100)]).banner();
-        assert_eq!(banner.health, Health::Lost);
-        assert_eq!(banner.text, "No leader. n2 does not answer. An election is in progress.");
     }
 
     #[test]
@@ -576,9 +472,7 @@ pub(super) mod tests {
         let mut model = model(&[cluster(HEALTHY, 7, 100)]);
         model.record(Duration::from_secs(1), Err("connection refused".to_owned()));
         assert_eq!(model.failure(), Some("connection refused"));
-
-        let text = "No member answers: connection refused".to_owned();
-        assert_eq!(model.banner(), Banner { health: Health::Lost, text });
+        assert!(model.verdict().is_none());
 
         let id = "2".repeat(16);
         assert_eq!(model.last_status(&id).unwrap().status.commit_index, 100);

@@ -10,13 +10,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Endpoint, Error};
+use quorate_server::report::ClusterStatus;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::model::{Direction, Model};
-use super::sample::{Cluster, PollResult, Sample};
+use super::model::{Direction, Model, PollResult, Sample};
 use super::view;
-use crate::cli::cluster::status::cause;
+use crate::cli::cluster::survey::{FetchError, fetch};
 use crate::cli::failure::Failure;
 use crate::supervisor::ShutdownSignals;
 
@@ -181,10 +181,7 @@ impl Poller {
                 {
                     return Err(error);
                 }
-                Err(FetchError::Request(error)) => causes.push(cause(&error)),
-                Err(FetchError::Body(error)) => {
-                    causes.push(format!("{url} did not return a valid cluster status: {error}"));
-                }
+                Err(error) => causes.push(error.cause()),
             }
         }
 
@@ -192,7 +189,7 @@ impl Poller {
     }
 
     /// Remembers the URL that has responded, and the members' URLs for a later failover.
-    fn on_response(&mut self, url: String, cluster: &Cluster) {
+    fn on_response(&mut self, url: String, cluster: &ClusterStatus) {
         self.current = url;
         self.discovered = cluster
             .members
@@ -215,19 +212,10 @@ impl Poller {
     }
 }
 
-/// The reason why one URL has not provided a sample.
-enum FetchError {
-    /// The URL is invalid, or the request has failed.
-    Request(Error),
-    /// The response is not the JSON of a cluster.
-    Body(serde_json::Error),
-}
-
 /// Requests `GET /cluster` at one URL.
 async fn fetch_sample(client: &Client, url: &str) -> Result<Sample, FetchError> {
     let endpoint = url.parse::<Endpoint>().map_err(Error::from).map_err(FetchError::Request)?;
-    let body = client.fetch(&endpoint, "/cluster").await.map_err(FetchError::Request)?;
-    let cluster = serde_json::from_slice(&body).map_err(FetchError::Body)?;
+    let cluster = fetch(client, &endpoint, "/cluster").await?;
 
     Ok(Sample { endpoint: endpoint.to_string(), cluster })
 }

@@ -1,5 +1,6 @@
 //! The table of all members.
 
+use quorate_server::report::{ClusterStatus, Member, Role};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Rect};
 use ratatui::style::Stylize;
@@ -8,7 +9,6 @@ use ratatui::widgets::{Cell, Row, Table};
 
 use super::{Badge, bar, pane, quiet};
 use crate::cli::cluster::display::model::Model;
-use crate::cli::cluster::display::sample::{Cluster, Member, Role};
 
 const WIDTHS: [Constraint; 8] = [
     Constraint::Fill(1),
@@ -55,7 +55,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
 }
 
 /// Summarizes the responding members. Each has its own watchers, but all store the same leases.
-fn watchers_and_leases(cluster: &Cluster) -> String {
+fn watchers_and_leases(cluster: &ClusterStatus) -> String {
     let watchers = cluster.statuses().map(|status| status.watchers).fold(0, u64::saturating_add);
     let behind = cluster.statuses().map(|status| status.watch_revisions_behind).max().unwrap_or(0);
 
@@ -71,7 +71,7 @@ fn watchers_and_leases(cluster: &Cluster) -> String {
 /// Returns the row of a member. If it does not respond, the row has its last status, dimmed.
 fn row<'a>(
     model: &'a Model,
-    cluster: &'a Cluster,
+    cluster: &'a ClusterStatus,
     member: &'a Member,
     bar_columns: u16,
 ) -> Row<'a> {

@@ -6,14 +6,16 @@ mod panes;
 
 use std::time::Duration;
 
+use quorate_server::report::{
+    Check, ClusterStatus, Finding, Health, Member, Role, Severity, Verdict,
+};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph};
 
-use super::model::{Banner, Health, Model};
-use super::sample::{Member, Role};
+use super::model::Model;
 
 /// The smallest terminal size at which the display is readable.
 const WIDTH_MIN: u16 = 60;
@@ -94,28 +96,29 @@ fn draw_body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     panes::events(frame, events, model, now);
 }
 
-/// Returns the header lines: the title, the health, the problems, an upgrade and the latest event.
+/// Returns the header lines: the title, the health, the problems and the latest event.
 fn header_lines(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
     let mut lines = vec![title_line(model, width)];
 
-    let Banner { health, text } = model.banner();
-    let (sign, colour) = match health {
-        Health::Healthy => ("●", Color::Green),
-        Health::Degraded => ("▲", Color::Yellow),
-        Health::Lost => ("✕", Color::Red),
+    let verdict = model.verdict();
+    let (sign, colour) = match verdict.as_ref().map(|verdict| verdict.health) {
+        Some(Health::Healthy) => ("●", Color::Green),
+        Some(Health::Degraded) => ("▲", Color::Yellow),
+        Some(Health::WritesFail | Health::NoLeader) | None => ("✕", Color::Red),
+    };
+    let text = match &verdict {
+        Some(verdict) => verdict.to_string(),
+        None => {
+            let cause = model.failure().unwrap_or("waiting for the first poll");
+            format!("No member answers: {cause}")
+        }
     };
     lines.push(Line::from(vec![format!(" {sign} ").fg(colour).bold(), text.bold()]));
 
-    for problem in problem_texts(model) {
-        lines.push(Line::from(problem).fg(colour));
-    }
-
-    // Only the leader knows which members delay an upgrade.
-    if let Some(cluster) = model.cluster()
-        && let Some(leader) = cluster.leader()
-        && let Some(upgrade) = &leader.status.upgrade
-    {
-        lines.push(Line::from(format!("   {upgrade}")));
+    if let Some((verdict, cluster)) = verdict.zip(model.cluster()) {
+        for problem in problem_texts(&verdict, cluster) {
+            lines.push(Line::from(problem).fg(colour));
+        }
     }
 
     lines.push(latest_event_line(model, now));
@@ -126,8 +129,8 @@ fn header_lines(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> 
 fn title_line(model: &Model, width: u16) -> Line<'static> {
     let source = match model.cluster() {
         Some(cluster) => {
-            let polled = cluster.name(&cluster.polled);
-            format!("  cluster {}, seen by {polled} ({})", cluster.id, model.endpoint())
+            let polled = cluster.name(&cluster.collected_by);
+            format!("  cluster {}, seen by {polled} ({})", cluster.cluster, model.endpoint())
         }
         None => "  connecting…".to_owned(),
     };
@@ -143,14 +146,24 @@ fn title_line(model: &Model, width: u16) -> Line<'static> {
 }
 
 /// Returns at most [`PROBLEMS_MAX`] lines. If there are more problems, the last line counts them.
-fn problem_texts(model: &Model) -> Vec<String> {
-    let problems = model.problems();
-    let mut texts: Vec<String> = problems.iter().map(|problem| format!("   {problem}")).collect();
+fn problem_texts(verdict: &Verdict, cluster: &ClusterStatus) -> Vec<String> {
+    let is_silent = |name: &str| {
+        cluster.members.iter().any(|member| member.name() == name && member.status.is_none())
+    };
+
+    // The summary already names the silent members and their effect. A small terminal has no space
+    // for advice, except that about an upgrade.
+    let is_shown = |finding: &&Finding| {
+        let is_summarized =
+            finding.check == Check::Quorum || finding.member.as_deref().is_some_and(is_silent);
+        !is_summarized && (finding.severity > Severity::Advice || finding.check == Check::Versions)
+    };
+    let shown = verdict.findings.iter().filter(is_shown);
+    let mut texts: Vec<String> = shown.map(|finding| format!("   {}", finding.cause)).collect();
 
     if texts.len() > PROBLEMS_MAX {
-        texts.truncate(PROBLEMS_MAX - 1);
-        let hidden = problems.len() - texts.len();
-        texts.push(format!("   {hidden} more problems; see 'quorate status --cluster'."));
+        let hidden = texts.split_off(PROBLEMS_MAX - 1).len();
+        texts.push(format!("   {hidden} more problems; see 'quorate doctor'."));
     }
 
     texts

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_server::report::{ClusterStatus, Entry, Member, Peer, Role, Status, Timer};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
@@ -10,7 +11,6 @@ use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 
 use super::{Badge, age, bar, pane, quiet};
 use crate::cli::cluster::display::model::{Event, Model};
-use crate::cli::cluster::display::sample::{Cluster, Entry, Member, Peer, Role, Status, Timer};
 
 /// The bounds on the height of the throughput and details panes, including their borders.
 const HEIGHT_MIN: u16 = 6;
@@ -80,7 +80,7 @@ pub(super) fn details(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Dur
 /// Returns the detail lines of a follower or a candidate, for a pane of this inner width.
 fn follower_lines(
     model: &Model,
-    cluster: &Cluster,
+    cluster: &ClusterStatus,
     status: &Status,
     width: u16,
 ) -> Vec<Line<'static>> {
@@ -110,7 +110,7 @@ fn timer_text(timer: Timer, width: u16) -> String {
 }
 
 /// Returns the detail lines of a leader, with the progress of each peer.
-fn leader_lines(model: &Model, cluster: &Cluster, status: &Status) -> Vec<Line<'static>> {
+fn leader_lines(model: &Model, cluster: &ClusterStatus, status: &Status) -> Vec<Line<'static>> {
     let mut lines = vec![log_indexes(status)];
     if model.is_zoomed {
         lines.push(term_and_indexes(status));
@@ -121,7 +121,7 @@ fn leader_lines(model: &Model, cluster: &Cluster, status: &Status) -> Vec<Line<'
 }
 
 /// Returns a line with the leader's view of one peer.
-fn peer_line(model: &Model, cluster: &Cluster, peer: &Peer) -> Line<'static> {
+fn peer_line(model: &Model, cluster: &ClusterStatus, peer: &Peer) -> Line<'static> {
     let behind = match model.lag(&peer.id) {
         Some(lag) => lag.to_string(),
         None => "?".to_owned(),

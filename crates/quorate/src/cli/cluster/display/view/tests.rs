@@ -37,7 +37,7 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
         (80, 24),
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)
- ● Healthy: n2 leads in term 7. All 3 members answer.
+ ● Healthy: n2 leads in term 7. All 3 members respond.
    5 s ago: n2 leads in term 7
 ┌ Members ─────────────────────────────────────────────────────────────────────┐
 │  MEMBER   ROLE          TERM VOTE     COMMITTED    APPLIED  BEHIND TIMER     │
@@ -73,7 +73,7 @@ fn a_dead_leader_before_the_next_is_elected() {
         (80, 24),
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)
- ✕ No leader. n2 does not answer. An election is in progress.
+ ✕ No leader: n2 does not respond. An election is in progress.
    4 s ago: n2 does not answer
 ┌ Members ─────────────────────────────────────────────────────────────────────┐
 │  MEMBER   ROLE          TERM VOTE     COMMITTED    APPLIED  BEHIND TIMER     │
@@ -115,7 +115,7 @@ fn a_new_leader_in_the_single_member_view() {
         (100, 24),
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)                             paused
- ▲ Degraded: n3 leads in term 8. n2 does not answer.
+ ▲ Degraded: n3 leads in term 8. n2 does not respond.
    4 s ago: n3 leads in term 8, after less than 1.0 s without a leader
 ┌ Throughput ────────────────────────────┐┌ n3 ────────────────────────────────────────── ◆ Leader ┐
 │3 entries/s, peak 3                     ││log      last 105, durable 105, snapshot 50             │
@@ -163,7 +163,7 @@ fn the_banner_says_that_writes_fail_only_if_the_leader_rejects_them() {
     assert!(!head(&sample).contains("Writes fail"), "{}", head(&sample));
 
     sample.members[1].status.as_mut().unwrap().rejects_writes = true;
-    assert!(head(&sample).contains("✕ Writes fail: there is no space."), "{}", head(&sample));
+    assert!(head(&sample).contains("✕ Writes fail: n2 leads"), "{}", head(&sample));
 }
 
 #[test]
@@ -174,7 +174,8 @@ fn problems_replace_the_word_healthy() {
     }
 
     let head = |sample: &_| screen(&model(std::slice::from_ref(sample)), 80, 24);
-    let expected = "▲ Degraded: n2 leads in term 7.\n   An alarm.\n   5 s ago";
+    let expected =
+        "▲ Degraded: n2 leads in term 7. All 3 members respond.\n   An alarm.\n   5 s ago";
     assert!(head(&sample).contains(expected), "{}", head(&sample));
 
     let problems = &mut sample.members[2].status.as_mut().unwrap().problems;

@@ -1,0 +1,107 @@
+//! Fetches the reports in which one member describes the whole cluster.
+//!
+//! One reachable member is enough, such as the one behind a port-forward. A URL that this client
+//! cannot reach therefore says nothing about its member.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_client::{Client, Endpoint, Error};
+use quorate_server::report::ClusterStatus;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::status::cause;
+use crate::cli::failure::Failure;
+
+/// The time for a member that its peers cannot reach. If it runs, it waits a second for them.
+const MISSING_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason why one URL has not provided a report.
+#[derive(Debug)]
+pub(super) enum FetchError {
+    /// The request has failed.
+    Request(Error),
+    /// The response is not the expected JSON.
+    Body(Endpoint, serde_json::Error),
+}
+
+impl FetchError {
+    /// Describes the failure, for a list of several.
+    pub(super) fn cause(&self) -> String {
+        match self {
+            Self::Request(error) => cause(error),
+            Self::Body(endpoint, error) => format!("{endpoint} sent an invalid report: {error}"),
+        }
+    }
+}
+
+/// Requests the JSON document at `path` from one endpoint.
+pub(super) async fn fetch<T: DeserializeOwned>(
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Result<T, FetchError> {
+    let body = client.fetch(endpoint, path).await.map_err(FetchError::Request)?;
+    serde_json::from_slice(&body).map_err(|error| FetchError::Body(endpoint.clone(), error))
+}
+
+/// Requests the document at `path` from all endpoints. Fails unless at least one sends it.
+pub(super) async fn fetch_from_endpoints<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+) -> Result<Vec<T>, Failure> {
+    let results = join_all(client.endpoints().map(|endpoint| fetch(client, endpoint, path))).await;
+
+    let mut documents = Vec::new();
+    let mut causes = Vec::new();
+    for result in results {
+        match result {
+            Ok(document) => documents.push(document),
+            Err(error) => causes.push(error.cause()),
+        }
+    }
+
+    if documents.is_empty() {
+        return Err(Failure::new(format!(
+            "no endpoint reports on its cluster: {}; --endpoints must name a running member of \
+             quorate",
+            causes.join(", ")
+        )));
+    }
+    Ok(documents)
+}
+
+/// Returns the statuses that the endpoints know together.
+pub(in crate::cli) async fn cluster_at_endpoints(
+    client: &Client,
+) -> Result<ClusterStatus, Failure> {
+    let mut views: Vec<ClusterStatus> = fetch_from_endpoints(client, "/cluster").await?;
+
+    // The view with the newest leader has the current members.
+    let term = |view: &ClusterStatus| view.leader().map(|leader| leader.status.term);
+    views.sort_by_key(|view| std::cmp::Reverse((term(view), view.statuses().count())));
+
+    let mut views = views.into_iter();
+    let mut cluster = views.next().unwrap_or_default();
+    views.for_each(|view| cluster.merge(view));
+    Ok(cluster)
+}
+
+/// Works like [`cluster_at_endpoints`], but also tries the client URLs of the missing members. They
+/// may run on the other side of a partition, or in a separate cluster.
+pub(super) async fn whole_cluster(client: &Client) -> Result<ClusterStatus, Failure> {
+    let mut cluster = cluster_at_endpoints(client).await?;
+
+    let missing = cluster.members.iter().filter(|member| member.status.is_none());
+    let urls = missing.flat_map(|member| &member.client_urls);
+    let mut others: Vec<Endpoint> = urls.filter_map(|url| url.parse().ok()).collect();
+    others.retain(|other| client.endpoints().all(|given| given != other));
+
+    let fetch_view = async |endpoint| {
+        timeout(MISSING_MEMBER_TIMEOUT, fetch(client, endpoint, "/cluster")).await.ok()?.ok()
+    };
+    let views = join_all(others.iter().map(fetch_view)).await;
+    views.into_iter().flatten().for_each(|view| cluster.merge(view));
+    Ok(cluster)
+}
