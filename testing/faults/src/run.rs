@@ -189,6 +189,7 @@ impl Run<'_> {
             Step::Upgrade(step) => self.upgrade(step).await?,
         };
         self.recover().await?;
+        self.check_no_findings().await?;
         Ok(effect)
     }
 

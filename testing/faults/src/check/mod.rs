@@ -6,6 +6,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod failover;
+mod findings;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfers;

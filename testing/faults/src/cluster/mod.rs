@@ -201,13 +201,21 @@ impl Cluster {
 
     /// Returns the value of a counter without labels.
     pub(crate) async fn metric(&self, member: usize, metric: &str) -> Result<u64> {
+        let page = self.get(member, "/metrics").await?;
+        let value = page.lines().find_map(|line| line.strip_prefix(metric)?.trim().parse().ok());
+        value.with_context(|| format!("the member does not report {metric}"))
+    }
+
+    /// Returns the body of a member's response to a `GET` request.
+    pub(crate) async fn get(&self, member: usize, path: &str) -> Result<String> {
         let port = self.members[member].client_port;
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").await?;
+        let request = format!("GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
-        let value =
-            response.lines().find_map(|line| line.strip_prefix(metric)?.trim().parse().ok());
-        value.with_context(|| format!("the member does not report {metric}"))
+        let (_, body) = response.split_once("\r\n\r\n").context("the response has no body")?;
+        Ok(body.to_owned())
     }
 }

@@ -216,6 +216,7 @@ impl Run<'_> {
     /// Lets a fault continue. The other members must serve, also after one of them has restarted.
     async fn hold(&mut self, Active { fault, member, other }: Active) -> Result<Ack> {
         let ack = self.wait_for_others(member).await?;
+        self.check_diagnosis(fault.kind, member, other).await?;
         sleep(fault.duration).await;
         if !fault.kills_other {
             return Ok(ack);
