@@ -667,7 +667,7 @@ where
     }
 
     /// Returns the time from the previous leader's last heartbeat until this member knew the leader
-    /// of `term`. Only the latest outage is known, and the first election after a start is none.
+    /// of `term`. Only the latest outage is known. The first election after a start has none.
     #[must_use]
     pub fn outage_before(&self, term: u64) -> Option<Duration> {
         self.inner.status.outage_before(term)

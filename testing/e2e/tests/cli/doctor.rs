@@ -183,7 +183,7 @@ fn doctor_status_and_du_name_a_full_topic() {
 }
 
 #[test]
-fn the_events_tell_of_a_frozen_leader_and_a_killed_follower() {
+fn the_events_show_a_frozen_leader_and_a_killed_follower() {
     let mut cluster = Cluster::start(3);
     let runtime = Runtime::new().unwrap();
     let leader = runtime.block_on(cluster.leader());
