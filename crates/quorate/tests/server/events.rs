@@ -50,7 +50,7 @@ async fn a_lost_leader_leaves_an_election_with_its_true_gap() {
     let election = event(observer, "without a leader").await;
     assert!(election.member.as_ref() != Some(name));
     assert!(election.duration_ms >= Some(1000), "the gap includes the election timeout");
-    assert_eq!(events(observer).await.missing, [name.clone()]);
+    assert_eq!(events(observer).await.missing, [name.as_str()]);
 
     let cut_off = verdict(&cluster.members[old], "no_leader").await;
     assert_eq!(
@@ -78,6 +78,20 @@ async fn a_full_disk_has_a_beginning_and_an_end() {
     let end = event(member, "Resolved after").await;
     assert!(end.kind == EventKind::Recovered && end.text.ends_with("its disk is full."), "{end:?}");
     verdict(member, "healthy").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_alarm_is_an_event_even_after_the_warning_about_its_quota() {
+    let cluster = Cluster::start_with(1, &["--quota-backend-bytes=1000000"]).await;
+    let member = &cluster.members[0];
+    let client = member.client(WAIT_MAX);
+
+    client.put("a", vec![0; 920_000], PutOptions::new()).await.unwrap();
+    event(member, "of its quota of disk space").await;
+
+    // The alarm may already reject this put.
+    client.put("b", vec![0; 200_000], PutOptions::new()).await.ok();
+    event(member, "Alarm NOSPACE rejects new data, because n1 exceeds its quota").await;
 }
 
 #[tokio::test(start_paused = true)]

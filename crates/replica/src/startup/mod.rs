@@ -164,14 +164,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let is_contested = marker::exists(&disk, CONTESTED)?;
         let cluster = cluster_ids.persist(&disk, &history)?;
+        let memberships = history.iter().map(|(at, entry)| (*at, entry.membership.clone()));
         let restored = Restored {
             hard_state: recovered.hard_state,
             base: recovered.base,
             runs: recovered.runs,
-            memberships: history
-                .iter()
-                .map(|(at, entry)| (*at, entry.membership.clone()))
-                .collect(),
+            memberships: memberships.collect(),
             founders: founders(&setup, &membership.1, &history),
             commit_index: last_included.index,
         };

@@ -119,6 +119,8 @@ struct State {
     before: Buckets,
     /// The durations of the last sample.
     latest: Buckets,
+    /// The beginning of an outage that has ended since the last sample.
+    outage_since_ms: Option<u64>,
 }
 
 impl Figures {
@@ -144,6 +146,17 @@ impl Figures {
         let p99 = durations.p99_since(&state.before);
         point.p99_us = p99.map(|p99| u32::try_from(p99.as_micros()).unwrap_or(u32::MAX));
         state.latest = durations;
+
+        if let Some(since_ms) = state.outage_since_ms.take() {
+            let recent = state.points.iter_mut().rev();
+            let affected = recent.take_while(|point| point.at_ms + STEP_MS > since_ms);
+            affected.for_each(|point| point.lacked_leader = true);
+        }
+    }
+
+    /// Notes that this member has had no leader from `since_ms` until now.
+    pub(crate) fn on_outage(&self, since_ms: u64) {
+        self.state.lock().outage_since_ms.get_or_insert(since_ms);
     }
 
     /// Returns the points from `since_ms`, combined into steps of `step_ms`.
@@ -190,6 +203,20 @@ mod tests {
         let expected = [(0, 100, Some(50_000)), (10, 100, Some(1000)), (20, 0, None)];
         assert_eq!(requests(&figures, STEP_MS), expected);
         assert_eq!(requests(&figures, 2 * STEP_MS), [(0, 200, Some(50_000)), (20, 0, None)]);
+    }
+
+    #[test]
+    fn an_outage_between_two_samples_marks_its_points() {
+        let figures = Figures::default();
+        figures.add(sample(9, 0, 0));
+        figures.add(sample(19, 0, 0));
+        figures.on_outage(19_500);
+        figures.add(sample(21, 0, 0));
+        figures.add(sample(30, 0, 0));
+
+        let points = figures.points(0, STEP_MS);
+        let outages: Vec<_> = points.iter().map(|point| point.lacked_leader).collect();
+        assert_eq!(outages, [false, true, true, false]);
     }
 
     #[test]

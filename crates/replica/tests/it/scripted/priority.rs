@@ -32,7 +32,7 @@ fn leader(priority: u32) -> Member {
         member.replica.greeted(member.now, node(peer), greeting);
     }
 
-    member.replica.finalize_upgrade(member.now).unwrap();
+    member.replica.finalize_upgrade(member.now).expect("all members support the version");
     member.settle();
     member.acknowledge(&[2, 3]);
     assert_eq!(member.replica.cluster_version(), CURRENT);

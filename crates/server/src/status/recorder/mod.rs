@@ -95,7 +95,14 @@ async fn follow_elections(member: &LocalMember) {
             let name = member.data.names.of(NodeId::new(leader));
             let subject = format!("term {}", current.term);
 
-            let duration_ms = member.node.outage_before(current.term).map(millis);
+            // A sample in each second would miss most elections.
+            let outage = member.node.outage_before(current.term);
+            if let Some(outage) = outage.filter(|gap| *gap >= member.settings.election_timeout) {
+                let begun_at = member.clock.best_time().saturating_sub(outage);
+                member.telemetry.figures.on_outage(millis(begun_at));
+            }
+
+            let duration_ms = outage.map(millis);
             let event = Observation::new(EventKind::Leader, Some(&name), subject);
             member.record(Observation { duration_ms, ..event });
         }
@@ -212,7 +219,9 @@ async fn observe(member: &LocalMember) {
         for (event, age) in outages.update(Instant::now(), &peers) {
             member.record_earlier(event, age);
         }
-        member.telemetry.figures.add(sample(member, &status, &outages));
+        if let Some(sample) = sample(member, &status, &outages) {
+            member.telemetry.figures.add(sample);
+        }
     }
 }
 
@@ -245,7 +254,8 @@ async fn answers_call(member: &LocalMember, id: u64) -> bool {
     matches!(timeout(CALL_TIMEOUT, member.node.call(id, CLOCK_CALL)).await, Ok(Ok(_)))
 }
 
-fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Sample {
+/// Returns the current figures, unless the member is starting and knows nothing about its cluster.
+fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Option<Sample> {
     let quota = status.quotas.map(|quotas| quotas.fullest());
     let space = quota.and_then(|quota| Some(Space { used: quota.used, limit: quota.limit? }));
 
@@ -256,18 +266,25 @@ fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Sample {
     let is_follower = has_leader && has_caught_up && !is_leader;
     let tolerated = tolerated_failures(member, outages);
 
+    // A shorter time without a leader may be a transfer. `follow_elections` decides that.
+    let lacked_leader = status.impairment() == Some(Impairment::NoLeader);
+    let knows_voters = (is_leader || is_follower) && tolerated.is_some();
+    if !lacked_leader && !knows_voters {
+        return None;
+    }
+
     let gauges = Point {
         at_ms: millis(member.clock.best_time()),
         space,
         tolerated_failures: tolerated.filter(|_| is_leader),
         tolerated_estimate: tolerated.filter(|_| is_follower).map(|voters| voters.max(0)),
-        lacked_leader: has_caught_up && !has_leader,
+        lacked_leader,
         backup_age_ms: status.backup.as_ref().and_then(|backup| backup.age_ms),
         ..Point::default()
     };
 
     let (bounds, total) = member.telemetry.slow_log.durations.buckets();
-    Sample { gauges, durations: Buckets { bounds, total } }
+    Some(Sample { gauges, durations: Buckets { bounds, total } })
 }
 
 /// Returns the number of further voters that may fail, once the voters are known.
@@ -300,9 +317,10 @@ impl Problems {
         let mut current = findings_of(status);
         current.retain(|finding| is_worth_recording(member, status, finding));
 
-        // A cause may contain a number that changes, so the remedy identifies a finding.
-        let is_same =
-            |one: &Finding, other: &Finding| one.check == other.check && one.remedy == other.remedy;
+        // A cause may contain a number that changes, so the other fields identify a finding.
+        let is_same = |one: &Finding, other: &Finding| {
+            one.check == other.check && one.severity == other.severity && one.remedy == other.remedy
+        };
         let event = |kind, finding: &Finding| {
             Observation::new(kind, Some(&status.name), finding.cause.clone())
         };
