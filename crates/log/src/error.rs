@@ -226,8 +226,9 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-/// Returns the advice for an I/O error.
-pub(crate) fn remedy(error: &io::Error) -> &'static str {
+/// Returns the advice for an I/O error, such as "check the disk".
+#[must_use]
+pub fn remedy(error: &io::Error) -> &'static str {
     if is_out_of_descriptors(error) {
         "raise the limit of open files ('ulimit -n')"
     } else if error.kind() == io::ErrorKind::PermissionDenied {

@@ -4,7 +4,9 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use quorate_log::{CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob};
+use quorate_log::{
+    CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob, remedy,
+};
 use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreError};
 
 use crate::consistency::{CheckOutcome, CheckPolicy};
@@ -591,7 +593,7 @@ pub enum OpenError {
         path: String,
     },
     /// A marker file cannot be read, written or removed.
-    #[error("{path} cannot be used: {error}; check the disk")]
+    #[error("{path} cannot be used: {error}; {}", remedy(error))]
     Mark {
         /// The file.
         path: String,
@@ -599,7 +601,7 @@ pub enum OpenError {
         error: io::Error,
     },
     /// The snapshots cannot be listed or written.
-    #[error("the snapshots cannot be used: {0}; check the disk")]
+    #[error("the snapshots cannot be used: {0}; {}", remedy(.0))]
     Snapshots(#[from] io::Error),
     /// The process cannot open all files of its checkpoint.
     #[error("the checkpoint has too many files; raise the limit of open files ('ulimit -n')")]
