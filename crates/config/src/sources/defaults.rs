@@ -15,8 +15,8 @@ use crate::Problem;
 
 pub(super) const VARIABLE: &str = "QUORATE_DEFAULTS";
 
-/// The settings whose default URLs follow `--certs`, as the built-in ones do.
-const SECURED: [&str; 2] = ["listen-client-urls", "listen-peer-urls-default"];
+/// The default URLs for clients and peers. They follow `--certs`, as the built-in ones do.
+const LISTENERS: [&str; 2] = ["listen-client-urls", "listen-peer-urls-default"];
 
 impl Configuration {
     /// Returns whether a setting has its value from the defaults of an image.
@@ -33,9 +33,14 @@ impl Configuration {
         };
         settings.retain(|setting| !self.given.contains(&setting.name));
 
+        // etcd listens only on localhost. A member that replaces it must not open further ports.
+        if self.flags.settings.has_etcd_defaults {
+            settings.retain(|setting| !LISTENERS.contains(&setting.name.as_str()));
+        }
+
         if self.flags.settings.certs.is_some() {
             for setting in &mut settings {
-                if SECURED.contains(&setting.name.as_str()) {
+                if LISTENERS.contains(&setting.name.as_str()) {
                     let urls = setting.value.to_string_lossy().replace("http://", "https://");
                     setting.value = urls.into();
                 }
