@@ -144,7 +144,7 @@ impl Planned {
             () = announce_readiness => {}
             halted = server.stopped() => return on_halted(&halted, &files_dir, was_ready.get()),
             signal = signals.next() => tracing::info!(signal, "stopping"),
-            () = preparation.until_restore_is_obsolete(&server, &peers) => {
+            () = preparation.until_restore_is_obsolete(&server, &files_dir, &peers) => {
                 server.stop().await;
                 discard(&files_dir)?;
                 restart("the cluster runs without the restored data; restarting to join it");

@@ -1,8 +1,8 @@
 //! The steps around a member's start that depend on its data and on its cluster: joining,
 //! restoring, and returning after a removal.
 //!
-//! **Invariant.** No step records its progress. Each derives it from the data directory and from
-//! the cluster's members, so a member may be killed at any point and started with the same flags.
+//! **Invariant.** Each step derives its progress from the data directory and from the cluster's
+//! members, so a member may be killed at any point and started with the same flags.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -28,6 +28,9 @@ use crate::cli;
 
 /// The file with the members at the time of `--join`, as `--initial-cluster` would list them.
 const JOINED_FILE: &str = "joined";
+
+/// The file that marks a state from `--initial-restore`.
+const RESTORED_FILE: &str = "initial-restore";
 
 /// The index of a restored state. The founding entry follows it.
 const RESTORED_INDEX: u64 = 1;
@@ -58,6 +61,7 @@ impl Preparation {
     pub(super) async fn start(&self, mut config: ServerConfig, host: Host) -> Result<Server> {
         let directory = files(&config.data_dir);
         finish_discarding(&directory)?;
+        self.load_joined(&mut config);
 
         let is_removed = directory.join(REMOVED_FILE).exists() && !config.force_new_cluster;
         if is_removed && self.settings.wait_if_removed == Some(true) {
@@ -90,10 +94,19 @@ impl Preparation {
     ///
     /// The member has then lost its disk while the others were down. They refuse its restored
     /// state. It has acknowledged no entry, so it can discard that state and join them.
-    pub(super) async fn until_restore_is_obsolete(&self, server: &Server, peers: &Peers) {
+    pub(super) async fn until_restore_is_obsolete(
+        &self,
+        server: &Server,
+        directory: &Path,
+        peers: &Peers,
+    ) {
         let awaits_founding = || server.last_index() == RESTORED_INDEX;
 
-        while self.settings.initial_restore.is_some() && awaits_founding() {
+        // An operator's own restore must stay, because it is meant to replace the running cluster.
+        let is_own_restore =
+            self.settings.initial_restore.is_some() && directory.join(RESTORED_FILE).exists();
+
+        while is_own_restore && awaits_founding() {
             let is_running = peers.find().await.is_some();
 
             // A cluster that this member has just founded gets the time to send its first entry.
@@ -126,35 +139,44 @@ impl Preparation {
 
         // An earlier start may have left files without data, which a restore would not replace.
         if directory.exists() {
+            check_no_data(&directory)?;
             discard(&directory)?;
         }
 
         tracing::info!("restoring {source}");
         let restored = cli::restore_founder(source, &self.settings, config).await;
-        Ok(restored.map_err(|cause| Refusal(format!("--initial-restore: {cause}")))?)
+        restored.map_err(|cause| Refusal(format!("--initial-restore: {cause}")))?;
+
+        let marker = directory.join(RESTORED_FILE);
+        fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))
+    }
+
+    /// Uses the members of an earlier `--join` as the initial cluster. A member asks them before it
+    /// replaces a damaged log, and after its removal.
+    fn load_joined(&self, config: &mut ServerConfig) {
+        if self.join_urls.is_empty() || self.settings.initial_cluster.is_some() {
+            return;
+        }
+
+        let stored = fs::read_to_string(files(&config.data_dir).join(JOINED_FILE));
+        if let Ok(cluster) = Cluster::parse(&stored.unwrap_or_default(), self.token()) {
+            config.cluster = cluster;
+        }
+    }
+
+    fn token(&self) -> &str {
+        self.settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster")
     }
 
     /// Adds a member without data to the cluster of `--join`, and returns that cluster's members.
     async fn maybe_join(&self, config: &mut ServerConfig) -> Result<Option<String>> {
-        if self.join_urls.is_empty() {
-            return Ok(None);
-        }
-        let token = self.settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
-
-        if !lacks_identity(&config.data_dir)? {
-            // A member asks the listed peers before it replaces a damaged log.
-            let stored = fs::read_to_string(files(&config.data_dir).join(JOINED_FILE));
-            if self.settings.initial_cluster.is_none()
-                && let Ok(cluster) = Cluster::parse(&stored.unwrap_or_default(), token)
-            {
-                config.cluster = cluster;
-            }
+        if self.join_urls.is_empty() || !lacks_identity(&config.data_dir)? {
             return Ok(None);
         }
 
         let members = Box::pin(cli::join(&self.join_urls, config)).await;
         let members = members.map_err(|cause| Refusal(format!("--join: {cause}")))?;
-        config.cluster = Cluster::parse(&members, token)?;
+        config.cluster = Cluster::parse(&members, self.token())?;
         Ok(Some(members))
     }
 }
@@ -181,16 +203,15 @@ impl Peers {
         }
     }
 
-    /// Returns the id under which a cluster with a quorum lists this member's peer URL, if any.
-    async fn find(&self) -> Option<u64> {
+    /// Returns the answer of a cluster with a quorum that lists this member's peer URL, if any.
+    async fn find(&self) -> Option<Joined> {
         if self.urls.is_empty() {
             return None;
         }
 
         let Self { urls, own_urls, timing, tls, local_address } = self;
         let search = Joined::find(urls, own_urls, *timing, tls.as_ref(), *local_address);
-        let joined = timeout(SEARCH_TIME, search).await.ok()?.ok()?;
-        Some(joined.member.value())
+        timeout(SEARCH_TIME, search).await.ok()?.ok()
     }
 }
 
@@ -221,6 +242,26 @@ pub(super) fn check_writable(data_dir: &Path) -> Result<(), Refusal> {
         data_dir.display(),
         nearest.display(),
     )))
+}
+
+/// Fails if a directory without an identity has a log or a snapshot, which may be the last copy.
+fn check_no_data(directory: &Path) -> Result<()> {
+    let context = || format!("cannot list {}", directory.display());
+
+    for entry in fs::read_dir(directory).with_context(context)? {
+        let name = entry.with_context(context)?.file_name();
+        let is_data = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+
+        if ["log-", "snapshot-"].iter().any(is_data) {
+            return Err(Refusal(format!(
+                "{} has a member's data, but no identity file, and --initial-restore would replace \
+                 that data; see 'quorate snapshot salvage', or move the directory away",
+                directory.display()
+            ))
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Deletes a member's files. After a crash, they are either complete or gone.
@@ -269,11 +310,12 @@ async fn await_addition(config: &mut ServerConfig) -> Result<()> {
     );
 
     let peers = Peers::of(config);
-    loop {
-        let listed = peers.find().await;
-        if listed.is_some() && listed != removed {
-            break;
-        }
+
+    // Only the cluster that has removed this member has the data. Another one may use its URLs.
+    let has_removed = |joined: &Joined| {
+        removed.is_none_or(|own| joined.members.removed.iter().any(|id| id.value() == own))
+    };
+    while !peers.find().await.as_ref().is_some_and(has_removed) {
         sleep(SEARCH_TIME).await;
     }
 

@@ -157,7 +157,14 @@ fn a_join_under_mutual_tls_uses_a_folder_of_a_client() {
     let mut new = newcomer("n2", &cluster.members[0]);
     new.pki = Some(pki.clone());
 
-    let command = || joining(&new, &cluster.members[0].client_url());
+    // With the founder's token, the newcomer derives the founder's id, and so checks its name.
+    let arguments = cluster.members[0].arguments();
+    let token = arguments.chunks(2).filter(|pair| pair[0] == "--initial-cluster-token").flatten();
+    let command = || {
+        let mut command = joining(&new, &cluster.members[0].client_url());
+        command.args(token.clone());
+        command
+    };
     assert_refused(&mut command(), &new, "QUORATE_CLIENT_CERTS");
     start_ready(command().env("QUORATE_CLIENT_CERTS", pki.folder("root")));
 }
@@ -283,4 +290,37 @@ fn a_restore_takes_the_file_of_the_cluster() {
 
     processes[1].stderr.wait_for(READY);
     assert_eq!(call(&members[1], "get key"), "key\nvalue\n");
+}
+
+#[test]
+fn an_initial_restore_keeps_a_log_that_has_lost_its_identity() {
+    let (mut cluster, file) = backup();
+    let member = &mut cluster.members[0];
+    member.kill();
+    fs::remove_file(member.files().join("identity")).unwrap();
+    let file_count = || fs::read_dir(member.files()).unwrap().count();
+    let before = file_count();
+
+    let outcome = run_command(member.command().args(["--initial-restore", &file]));
+    assert!(outcome.code == Some(1) && outcome.stderr.contains("no identity file"), "{outcome:?}");
+    assert_eq!(file_count(), before);
+}
+
+#[test]
+fn a_joined_member_returns_after_its_removal() {
+    let cluster = Cluster::start(1);
+    let founder = &cluster.members[0];
+    let new = newcomer("n2", founder);
+    let command = || {
+        let mut command = joining(&new, &founder.client_url());
+        command.arg("--wait-if-removed");
+        command
+    };
+
+    let mut first_run = start_ready(&mut command());
+    call(founder, &format!("member remove {}", new.peer_url()));
+    assert!(first_run.wait(quorate_cluster::process::WAIT_MAX).success());
+
+    call(founder, &format!("member add n2 --peer-urls {}", new.peer_url()));
+    start_ready(&mut command());
 }

@@ -48,6 +48,7 @@ pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<Strin
             let error = match newcomer.add(url, options.clone()).await {
                 Ok(members) => return Ok(newcomer.initial_cluster(&members)),
                 Err(Obstacle::Conflict(text)) => return Err(text),
+                Err(Obstacle::Starting) => continue,
                 Err(Obstacle::Call(error)) => error,
             };
 
@@ -86,6 +87,8 @@ fn check_temporary(error: &Error) -> Result<(), String> {
 /// The reason why one attempt has failed.
 enum Obstacle {
     Call(Error),
+    /// The member that has responded has not published its name yet.
+    Starting,
     /// The cluster contradicts this member's settings.
     Conflict(String),
 }
@@ -127,7 +130,7 @@ impl Newcomer<'_> {
         let endpoint: Endpoint = url.parse().map_err(Error::from)?;
         let client = Client::connect([url], options)?;
 
-        // etcd would count a voter that can never start, which may cost it its quorum.
+        // etcd would gain a voter that can never start, which may cost it its quorum.
         let status = client.status(&endpoint).await?;
         if status.quorate_version.is_empty() {
             return Err(Obstacle::Conflict(format!(
@@ -138,6 +141,9 @@ impl Newcomer<'_> {
 
         let list = client.member_list(MemberListOptions::new()).await?;
         let responder = list.header.unwrap_or_default().member_id;
+        if list.members.iter().any(|member| member.id == responder && member.name.is_empty()) {
+            return Err(Obstacle::Starting);
+        }
         if self.is_listed(&list.members, responder).map_err(Obstacle::Conflict)? {
             tracing::info!("the cluster at {url} already lists this member");
             return Ok(list.members);
@@ -180,14 +186,15 @@ impl Newcomer<'_> {
         Ok(members.iter().any(|member| self.has_url_of(member)))
     }
 
-    /// Formats the members as `--initial-cluster`. The others get their ids as names, because a
-    /// name may be missing.
+    /// Formats the members as `--initial-cluster`. It omits those without a name, because a peer's
+    /// certificate must match the name in that list.
     fn initial_cluster(self, members: &[Member]) -> String {
         let mut pairs: Vec<_> =
             self.peer_urls.iter().map(|url| format!("{}={url}", self.name)).collect();
 
-        for member in members.iter().filter(|member| !self.has_url_of(member)) {
-            pairs.extend(member.peer_ur_ls.iter().map(|url| format!("{:x}={url}", member.id)));
+        let named = members.iter().filter(|member| !member.name.is_empty());
+        for member in named.filter(|member| !self.has_url_of(member)) {
+            pairs.extend(member.peer_ur_ls.iter().map(|url| format!("{}={url}", member.name)));
         }
 
         pairs.join(",")

@@ -1,7 +1,7 @@
 //! Fetches the reports in which one member describes the whole cluster.
 //!
 //! One reachable member is enough, such as the one behind a port-forward. A URL that this client
-//! cannot reach therefore says nothing about its member.
+//! cannot reach therefore proves nothing about its member.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ pub(super) async fn fetch_from_endpoints<T: DeserializeOwned>(
     if documents.is_empty() {
         return Err(Failure::new(format!(
             "no endpoint reports on its cluster: {}; --endpoints must name a running member of \
-             quorate",
+             quorate, with a release that has this report",
             causes.join(", ")
         )));
     }
