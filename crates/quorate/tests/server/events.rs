@@ -111,7 +111,7 @@ async fn a_change_of_the_members_appears_once() {
 
     let added = async || {
         let mut found = events(member).await.events;
-        found.retain(|event| event.text.ends_with("was added at http://127.0.0.1:4."));
+        found.retain(|event| event.text.ends_with("was added as a learner at http://127.0.0.1:4."));
         found.iter().any(|event| event.observers.len() > 1).then_some(found)
     };
     assert_eq!(wait_for("several observers", added).await.len(), 1);

@@ -28,6 +28,12 @@ pub(crate) const STOPPED: &str = "has stopped";
 /// The end of the subject of a start that follows no recorded stop.
 pub(crate) const CRASHED: &str = "after a crash, a kill or a loss of power";
 
+/// The end of the subject of a start without data.
+pub(crate) const EMPTY: &str = "on an empty data directory";
+
+/// The subject of a member's removal.
+pub(crate) const REMOVED: &str = "was removed";
+
 /// An event, as one member has observed it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Observation {

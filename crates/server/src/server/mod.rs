@@ -37,7 +37,7 @@ use self::node::prepare_data_dir;
 use self::probes::ProbeThread;
 use crate::backup::ImportError;
 use crate::backup::archive::BackupConfig;
-use crate::common::data_dir::files;
+use crate::common::data_dir::{files, is_vacant};
 use crate::common::initial_cluster::{Cluster, ClusterError};
 use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
@@ -242,12 +242,17 @@ impl Server {
         let audit_log = open_audit_log(&config)?;
         prepare_data_dir(&config).await?;
         let first_start = FirstStart::check(&config)?;
+        let start = recorder::Start {
+            is_empty: is_vacant(&config.data_dir),
+            forces_new_cluster: config.force_new_cluster,
+        };
 
         let mut tasks = JoinSet::new();
         let member = assemble::start_member(&mut config, &host, audit_log, &mut tasks).await?;
         let stop_step_timeout = config.timing.election_timeout_max;
         let mut server = Self { member, tasks, probe_thread: None, stop_step_timeout };
 
+        server.tasks.spawn(recorder::run(server.member.clone(), start));
         server.start_catching_up(&mut config, first_start);
         server.start_tasks(&config)?;
         let directory = files(&config.data_dir);
@@ -278,7 +283,6 @@ impl Server {
 
         self.tasks.spawn(marker::maintain(member.clone(), directory.clone()));
         self.tasks.spawn(peer_calls::run(member.clone()));
-        self.tasks.spawn(recorder::run(member.clone()));
         self.tasks.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
         self.tasks.spawn(tasks::quota::run(member.clone()));
         self.tasks.spawn(tasks::root_reset::run(member.clone(), directory.clone()));

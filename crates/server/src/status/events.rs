@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Shared, gather};
 use crate::member::{Call, LocalMember};
-use crate::metrics::events::{EventKind, Observation};
+use crate::metrics::events::{EMPTY, EventKind, Observation, REMOVED};
 use crate::rest::error::ApiError;
 use crate::rest::request::parameters;
 use crate::rest::response;
@@ -28,6 +28,12 @@ const LIMIT_DEFAULT: usize = 200;
 /// The time within which equal observations of different members are one event. Members notice a
 /// silent peer at different times, because only the leader expects regular messages.
 const MERGE_WINDOW_MS: u64 = 10_000;
+
+/// The longest time between a member's stop and the beginning of its outage.
+const STOP_WINDOW_MS: u64 = 2000;
+
+/// The time without a leader from which an election is a fault.
+const STALL_MIN_MS: u64 = 1000;
 
 /// The body of `GET /events`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -51,7 +57,7 @@ pub struct Event {
     pub member: Option<String>,
     /// Its description, as a sentence.
     pub text: String,
-    /// The length of the period that it ends.
+    /// The length of the period that it ends. A pause begins its period instead.
     pub duration_ms: Option<u64>,
     /// The names of the members that have recorded it.
     pub observers: Vec<String>,
@@ -167,7 +173,54 @@ fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
         }
     }
 
-    groups.into_iter().map(Group::into_event).collect()
+    let firsts: Vec<_> = groups.iter().map(|group| group.first).collect();
+    let mut events = Vec::new();
+    for (position, group) in groups.into_iter().enumerate() {
+        let (earlier, later) = firsts.split_at(position);
+        if is_planned_outage(group.first, earlier, later) {
+            continue;
+        }
+
+        let has_lost_disk = has_lost_disk(group.first, earlier);
+        let mut event = group.into_event();
+        if has_lost_disk {
+            event.is_problem = true;
+            event.text +=
+                " It was a member before, so it has lost its data and its earlier events.";
+        }
+        events.push(event);
+    }
+    events
+}
+
+/// Returns whether an event only shows that a member is silent after a requested stop.
+fn is_planned_outage(
+    event: &Observation,
+    earlier: &[&Observation],
+    later: &[&Observation],
+) -> bool {
+    // The two times come from different members, and either may be the earlier one.
+    let is_near = |other: &&&Observation| other.at_ms.abs_diff(event.at_ms) <= STOP_WINDOW_MS;
+    let mut near = earlier.iter().rev().take_while(is_near).chain(later.iter().take_while(is_near));
+
+    event.kind == EventKind::Unreachable
+        && near.any(|other| {
+            other.kind == EventKind::Stopped && other.member == event.member && !other.is_problem()
+        })
+}
+
+/// Returns whether an event is the start without data of a member that had some.
+fn has_lost_disk(event: &Observation, earlier: &[&Observation]) -> bool {
+    if event.kind != EventKind::Started || !event.subject.ends_with(EMPTY) {
+        return false;
+    }
+
+    // A new member has no name in earlier events, and a founder starts before the first election.
+    let Some(founded) = earlier.iter().position(|other| other.kind == EventKind::Leader) else {
+        return false;
+    };
+    let last_mention = earlier[founded..].iter().rfind(|other| other.member == event.member);
+    last_mention.is_some_and(|other| other.subject != REMOVED)
 }
 
 impl Group<'_> {
@@ -188,20 +241,21 @@ impl Group<'_> {
         let concerned = self.first.member.as_deref();
         let own = self.observers.iter().find(|(observer, _)| Some(*observer) == concerned);
 
-        // A winner that has just started has measured nothing.
-        let longest = self.observers.iter().filter_map(|(_, duration_ms)| *duration_ms).max();
-        own.and_then(|(_, duration_ms)| *duration_ms).or(longest)
+        // A winner that has just started has measured nothing. Later observers were late themselves.
+        let first = self.observers.iter().find_map(|(_, duration_ms)| *duration_ms);
+        own.and_then(|(_, duration_ms)| *duration_ms).or(first)
     }
 
     fn into_event(mut self) -> Event {
+        let duration_ms = self.duration_ms();
         self.observers.sort_unstable();
         let observers: Vec<_> = self.observers.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let duration_ms = self.duration_ms();
+        let is_stall = self.first.kind == EventKind::Leader && duration_ms >= Some(STALL_MIN_MS);
 
         Event {
             at_ms: self.first.at_ms,
             kind: self.first.kind,
-            is_problem: self.first.is_problem(),
+            is_problem: is_stall || self.first.is_problem(),
             member: self.first.member.clone(),
             text: describe(self.first, &observers, duration_ms),
             duration_ms,
@@ -224,14 +278,14 @@ fn describe(event: &Observation, observers: &[String], duration_ms: Option<u64>)
         EventKind::Leader => {
             format!("{member} leads in {subject}, after {length} without a leader.")
         }
-        EventKind::NoLeader => format!("{observers} {verb} no leader."),
+        EventKind::NoLeader => format!("{observers} {verb} no leader{subject}."),
         EventKind::Unreachable => format!("{member} does not respond to {observers}."),
         EventKind::Reachable => format!("{member} responds to {observers} again, after {length}."),
         EventKind::Paused => format!(
             "{member} did not run for at least {length}; its process was frozen, or its host was \
              overloaded."
         ),
-        EventKind::Recovered => format!("Resolved after {length}: {subject}"),
+        EventKind::Recovered => format!("Resolved after {length}. Until then: {subject}"),
         EventKind::Started | EventKind::Stopped | EventKind::Member => {
             format!("{member} {subject}.")
         }
@@ -283,6 +337,29 @@ mod tests {
 
         let after_restart = [("n3", election(1000, 9000)), ("n2", election(1001, 0))];
         assert_eq!(texts(&after_restart), ["n2 leads in term 5, after 9.0 s without a leader."]);
+    }
+
+    #[test]
+    fn a_requested_stop_is_no_outage() {
+        let stop = |at_ms| at(at_ms, EventKind::Stopped, "n3", "has stopped", 0);
+        let lost = at(9000, EventKind::Unreachable, "n3", "", 0);
+
+        assert_eq!(texts(&[("n1", lost.clone()), ("n3", stop(9300))]), ["n3 has stopped."]);
+        assert_eq!(texts(&[("n1", lost), ("n3", stop(1000))]).len(), 2);
+    }
+
+    #[test]
+    fn only_a_known_member_without_data_has_lost_its_disk() {
+        let election = ("n1", at(1000, EventKind::Leader, "n1", "term 1", 0));
+        let start = |at_ms| ("n3", at(at_ms, EventKind::Started, "n3", EMPTY, 0));
+        let lost = |at_ms| ("n1", at(at_ms, EventKind::Unreachable, "n3", "", 0));
+        let removal = ("n1", at(3000, EventKind::Member, "n3", REMOVED, 0));
+        let reports_loss = |records: &[_]| texts(records).concat().contains("has lost its data");
+
+        assert!(reports_loss(&[election.clone(), lost(2000), start(4000)]));
+        assert!(!reports_loss(&[election.clone(), start(4000)]), "a new member");
+        assert!(!reports_loss(&[lost(100), start(500), election.clone()]), "a late founder");
+        assert!(!reports_loss(&[election, lost(2000), removal, start(4000)]), "a reused name");
     }
 
     #[test]

@@ -40,12 +40,14 @@ fn the_exit_status_follows_the_worst_finding() {
         let request = AlarmRequest { action, member_id, alarm };
         MaintenanceClient::new(member.channel()).alarm(request).await.unwrap();
     });
+    wait_for_doctor(&url, "Writes fail");
     expect(doctor, 1, "Alarm NOSPACE rejects new data, because an operator raised it");
     let listed = expect("alarm list", 0, &format!("{name}, "));
     assert_eq!(expect("alarm disarm", 0, "NOSPACE"), listed);
     assert_eq!(expect("alarm list", 0, ""), "");
 
     cluster.members[(leader + 1) % 3].kill();
+    wait_for_doctor(&url, "does not respond");
     expect(doctor, 3, "2 of 3 voters serve. One more failure stops the cluster.");
     expect("doctor --skip disk -w json", 3, r#"{"check":"members","severity":"warning""#);
 
@@ -60,8 +62,15 @@ fn the_exit_status_follows_the_worst_finding() {
     assert!(refusal.contains(dead) && !refusal.contains("unknown"), "{refusal}");
 
     cluster.members[(leader + 2) % 3].kill();
+    wait_for_doctor(&url, "do not respond");
     expect("doctor --skip quorum", 1, "That is no majority.");
     fails("put k v --command-timeout 500ms", "1 of 3 voters");
+}
+
+/// Waits until `doctor` prints a text. A member caches the statuses for a moment.
+fn wait_for_doctor(url: &str, text: &str) {
+    let prints = async || run(&["doctor", "--endpoints", url]).stdout.contains(text).then_some(());
+    Runtime::new().unwrap().block_on(wait_for(text, prints));
 }
 
 /// Waits until each member has applied the client URLs of all, which follow their readiness.
@@ -106,6 +115,7 @@ fn one_reachable_follower_is_enough_for_each_report() {
     let stopped = &mut cluster.members[(leader + 2) % 3];
     stopped.kill();
     let text = format!("{} does not respond", stopped.name);
+    wait_for_doctor(&url, &text);
     let doctor = at_follower("doctor --skip disk");
     assert!(doctor.code == Some(3) && doctor.stdout.contains(&text), "{doctor:?}");
     let status = at_follower("status --cluster");

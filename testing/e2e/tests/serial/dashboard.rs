@@ -46,7 +46,8 @@ fn the_page_is_served_with_its_headers() {
 /// Waits until a member knows the names and URLs of all members. Each publishes its own when ready.
 fn wait_for_names(member: &Member) {
     let begun = Instant::now();
-    let is_known = |member: &Value| member["name"] != "" && !member["status"].is_null();
+    let is_known =
+        |member: &Value| member["client_urls"][0].is_string() && !member["status"].is_null();
     while !cluster_at(member)["members"].as_array().unwrap().iter().all(is_known) {
         assert!(begun.elapsed() < WAIT_MAX, "{}", cluster_at(member));
         std::thread::sleep(Duration::from_millis(20));

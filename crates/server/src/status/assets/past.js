@@ -16,6 +16,9 @@ const TIMEOUT = 5_000;
 /** The number of events that are listed at first. */
 const EVENTS_SHOWN = 10;
 
+/** The heading of a day. It names the time zone, because a member's log may use another one. */
+const DAY_FORMAT = { weekday: "long", month: "long", day: "numeric", timeZoneName: "short" };
+
 /** The number of steps that each arrow key moves the cursor. */
 const CURSOR_STEPS = { ArrowLeft: -1, ArrowRight: 1 };
 
@@ -211,8 +214,9 @@ function drawCharts() {
     const all = figures.points.map((point) => ({ ...periodOf(point), value: value(point) }));
     const steps = all.filter((step) => step.value !== null);
     const max = Math.max(scaleMin, ...steps.map((step) => step.value));
+    const maxLabel = `scale: ${format(max)}`;
 
-    const chart = figureChart({ steps, max, maxLabel: format(max), outages }, axis, cursor);
+    const chart = figureChart({ steps, max, maxLabel, outages }, axis, cursor);
     places[position].append(chart);
   }
 
@@ -222,9 +226,10 @@ function drawCharts() {
   places.at(-1).append(eventChart(periods, axis, cursor, (at) => clock(at, "short")));
 }
 
-/** Returns `{ from, to, tone }`. An event with a duration ends its period. */
-function eventPeriod({ at_ms: to, duration_ms: millis, is_problem: isProblem }) {
-  const from = to - (millis ?? 0);
+/** Returns `{ from, to, tone }`. A pause begins its period, and any other event ends it. */
+function eventPeriod({ at_ms: at, kind, duration_ms: millis, is_problem: isProblem }) {
+  const from = kind === "paused" ? at : at - (millis ?? 0);
+  const to = from + (millis ?? 0);
   if (isProblem) return { from, to, tone: "problem" };
   return { from, to, tone: millis ? "period" : "" };
 }
@@ -270,7 +275,7 @@ function drawEvents() {
   const all = record?.events.toReversed() ?? [];
   const shown = showsAllEvents ? all : all.slice(0, EVENTS_SHOWN);
 
-  const dayOf = (event) => new Date(event.at_ms).toLocaleDateString([], { dateStyle: "full" });
+  const dayOf = (event) => new Date(event.at_ms).toLocaleDateString([], DAY_FORMAT);
   const days = [...new Set(shown.map(dayOf))].map((day) => [
     element("h3", {}, day),
     element("ol.events", {}, shown.filter((event) => dayOf(event) === day).map(eventItem)),
@@ -284,6 +289,7 @@ function drawEvents() {
 
   patch($("events"),
     days,
+    !record && !isStale && hint("Loading the events…"),
     record && all.length === 0 && hint("There are no events."),
     hint(describeGaps(record)),
     all.length > EVENTS_SHOWN && element("p.bar", { key: "bar" }, toggle),

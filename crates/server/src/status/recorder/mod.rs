@@ -20,13 +20,13 @@ use super::model::{Role, Status};
 use super::verdict::{Check, Finding, Severity, findings_of};
 use crate::member::LocalMember;
 use crate::member::clock::CLOCK_CALL;
-use crate::metrics::events::{CRASHED, EventKind, Observation, STOPPED, millis};
+use crate::metrics::events::{CRASHED, EMPTY, EventKind, Observation, REMOVED, STOPPED, millis};
 use crate::metrics::figures::{Buckets, Point, Sample, Space};
 
 /// The longest time between two looks at the member.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The delay of a look from which the process counts as paused.
+/// A look that is this late shows that the process was paused.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// The time after a start in which it is ordinary to catch up, in election timeouts.
@@ -38,9 +38,17 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for which a stop waits for the file of events.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The circumstances of a member's start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Start {
+    /// True if the data directory had no data.
+    pub(crate) is_empty: bool,
+    pub(crate) forces_new_cluster: bool,
+}
+
 /// Records the member's start, and then its events and figures until the node stops.
-pub(crate) async fn run(member: Arc<LocalMember>) {
-    record_start(&member);
+pub(crate) async fn run(member: Arc<LocalMember>, start: Start) {
+    record_start(&member, start);
 
     // The loops are separate, because a hung disk or driver must not stop the observations.
     tokio::join!(
@@ -67,21 +75,28 @@ pub(crate) async fn record_stop(member: &Arc<LocalMember>, halted: &Halted) {
     member.telemetry.has_recorded_stop.get_or_init(record).await;
 }
 
-fn record_start(member: &LocalMember) {
+fn record_start(member: &LocalMember, start: Start) {
     let is_lifecycle =
         |event: &&Observation| matches!(event.kind, EventKind::Started | EventKind::Stopped);
     let events = member.telemetry.events.all();
 
     let release = env!("CARGO_PKG_VERSION");
     let subject = match events.iter().rfind(is_lifecycle).map(|event| event.kind) {
+        _ if start.is_empty => format!("has started with release {release} {EMPTY}"),
         None => format!("has started with release {release}, and has no earlier events"),
         Some(EventKind::Started) => format!("has started with release {release}, {CRASHED}"),
         Some(_) => format!("has started with release {release}"),
     };
-    member.record(Observation::new(EventKind::Started, Some(&member.identity.name), subject));
+
+    let name = Some(member.identity.name.as_str());
+    member.record(Observation::new(EventKind::Started, name, subject));
+    if start.forces_new_cluster {
+        let subject = "has removed all other members, because of --force-new-cluster";
+        member.record(Observation::new(EventKind::Member, name, subject));
+    }
 }
 
-/// Records each new leader with the time for which there was none.
+/// Records each new leader with the time that passed without one.
 async fn follow_elections(member: &LocalMember) {
     let mut leadership = member.node.leadership();
     let mut recorded_term = 0;
@@ -167,7 +182,11 @@ impl Composition {
             let before = earlier.members.get(id).map(|(_, before)| before);
 
             match before {
-                None => events.push(change(name, format!("was added at {urls}"))),
+                None => {
+                    let will_vote = info.is_voter || info.awaits_promotion;
+                    let kind = if will_vote { "member" } else { "learner" };
+                    events.push(change(name, format!("was added as a {kind} at {urls}")));
+                }
                 Some(before) if before.urls != info.urls => {
                     events.push(change(name, format!("has moved to {urls}")));
                 }
@@ -179,7 +198,7 @@ impl Composition {
         }
 
         let removed = earlier.members.iter().filter(|(id, _)| !self.members.contains_key(id));
-        events.extend(removed.map(|(_, (name, _))| change(name, "was removed".to_owned())));
+        events.extend(removed.map(|(_, (name, _))| change(name, REMOVED.to_owned())));
 
         if self.version != earlier.version {
             let subject = format!("The cluster version has risen to {}.", self.version);
@@ -201,7 +220,8 @@ async fn observe(member: &LocalMember) {
         let delay = slept_at.elapsed().saturating_sub(INTERVAL);
         if delay >= PAUSE_MIN {
             let name = member.identity.name.as_str();
-            member.record(Observation::new(EventKind::Paused, Some(name), "").after(delay));
+            let pause = Observation::new(EventKind::Paused, Some(name), "").after(delay);
+            member.record_earlier(pause, delay);
 
             // The silence of the peers has no meaning, because this member could not listen.
             outages.on_paused();
@@ -213,7 +233,7 @@ async fn observe(member: &LocalMember) {
         member.telemetry.recent_syncs.add(&member.node.metrics().syncs);
 
         let status = collect::health(member);
-        problems.update(member, &status);
+        problems.update(member, &status, &outages);
 
         let peers = peer_samples(member, &outages).await;
         for (event, age) in outages.update(Instant::now(), &peers) {
@@ -259,7 +279,7 @@ fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Option<Sa
     let quota = status.quotas.map(|quotas| quotas.fullest());
     let space = quota.and_then(|quota| Some(Space { used: quota.used, limit: quota.limit? }));
 
-    // Each start begins without a leader, which says nothing about the cluster.
+    // Each start begins without a leader, which proves nothing about the cluster.
     let has_caught_up = member.lifecycle.has_caught_up();
     let is_leader = status.role == Role::Leader && has_caught_up;
     let has_leader = member.node.status().leader.is_some();
@@ -307,10 +327,10 @@ struct Problems {
 
 impl Problems {
     /// Records the findings that have begun or ended.
-    fn update(&mut self, member: &LocalMember, status: &Status) {
+    fn update(&mut self, member: &LocalMember, status: &Status, outages: &Outages) {
         let lacks_leader = status.impairment() == Some(Impairment::NoLeader);
         if lacks_leader && !self.lacks_leader {
-            member.record(Observation::new(EventKind::NoLeader, None, ""));
+            member.record(Observation::new(EventKind::NoLeader, None, reach(member, outages)));
         }
         self.lacks_leader = lacks_leader;
 
@@ -339,6 +359,17 @@ impl Problems {
             }
         }
     }
+}
+
+/// Describes the voters that this member reaches, or nothing if it does not know them yet.
+fn reach(member: &LocalMember, outages: &Outages) -> String {
+    let voters = member.telemetry.voters.lock();
+    if voters.is_empty() {
+        return String::new();
+    }
+
+    let reachable = voters.iter().filter(|id| !outages.has(**id)).count();
+    format!(", with {reachable} of {} voters reachable", voters.len())
 }
 
 fn is_worth_recording(member: &LocalMember, status: &Status, finding: &Finding) -> bool {

@@ -81,11 +81,15 @@ impl Outages {
             let peer = self.peers.entry(sample.id).or_insert(new);
 
             let absence = now - peer.trusted_at;
+            let is_new = peer.state == State::Connecting;
             peer.update(now, sample, self.election_timeout);
+
+            // The outage of a new member must not precede its addition.
+            let age = if is_new { Duration::ZERO } else { absence };
 
             let event = |kind| Observation::new(kind, Some(&sample.name), "");
             match (had_outage, self.has(sample.id)) {
-                (false, true) => events.push((event(EventKind::Unreachable), absence)),
+                (false, true) => events.push((event(EventKind::Unreachable), age)),
                 (true, false) => {
                     events.push((event(EventKind::Reachable).after(absence), Duration::ZERO));
                 }
@@ -166,6 +170,6 @@ mod tests {
     #[test]
     fn followers_may_be_silent_and_a_new_peer_has_time_to_connect() {
         assert_eq!(events("xxxxmffffm"), []);
-        assert_eq!(events("xxxxxx"), [(EventKind::Unreachable, 0, None)]);
+        assert_eq!(events("xxxxxx"), [(EventKind::Unreachable, 5, None)]);
     }
 }

@@ -286,7 +286,7 @@ fn is_heard(member: &Member, leader: Leader<'_>) -> bool {
     let Status { peers, disconnected, election_timeout_ms, .. } = leader.status;
     let Some(peer) = peers.iter().find(|peer| peer.id == member.id) else { return false };
 
-    // A new leader counts the silence from its election, so the peer must also have responded.
+    // A new leader times the silence from its election, so the peer must also have responded.
     let is_recent = peer.match_index > 0 && peer.silent_ms < election_timeout_ms / 2;
     is_recent && !disconnected.contains(&member.id)
 }
@@ -405,8 +405,8 @@ fn check_connections(cluster: &ClusterStatus, member: &Member, status: &Status) 
     Some(Finding::new(Check::Network, Severity::Warning, cause, remedy).at(member.name()))
 }
 
-/// Reports a member that clients cannot tell from an earlier one. A URL for all members, such as
-/// that of a load balancer, is harmless beside one of its own.
+/// Reports a member that clients cannot distinguish from an earlier one. A URL for all members,
+/// such as that of a load balancer, is harmless beside one of its own.
 fn check_client_urls(cluster: &ClusterStatus, member: &Member) -> Option<Finding> {
     let mut earlier = cluster.members.iter().take_while(|other| other.id != member.id);
     let twin = earlier.find(|other| other.client_urls == member.client_urls)?;
