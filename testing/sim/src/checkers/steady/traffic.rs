@@ -87,6 +87,10 @@ impl<W: Workload> World<W> {
         // After an offer, the leader probes for the end of the peer's log, and the peer rejects.
         let links = &mut steady.traffic.links;
         let may_probe = links[from][to].has_offered || links[to][from].has_offered;
+
+        // A member that waits for a snapshot cannot see that its proposals have been committed.
+        let needs_snapshot = links[to][from].has_offered;
+
         let link = &mut links[from][to];
         let is_repair = match &message.body {
             Body::Append(append) => {
@@ -98,7 +102,7 @@ impl<W: Workload> World<W> {
             }
             Body::Proposals(proposals) => {
                 let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;
-                is_resent && !steady.traffic.has_rejected
+                is_resent && !steady.traffic.has_rejected && !needs_snapshot
             }
             Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
                 let Settings { election_timeout, latency, .. } = self.schedule.settings;
