@@ -601,7 +601,7 @@ pub enum OpenError {
         error: io::Error,
     },
     /// The snapshots cannot be listed or written.
-    #[error("the snapshots cannot be used: {0}; {}", remedy(.0))]
+    #[error("the snapshots cannot be used: {0}; {remedy}", remedy = remedy(.0))]
     Snapshots(#[from] io::Error),
     /// The process cannot open all files of its checkpoint.
     #[error("the checkpoint has too many files; raise the limit of open files ('ulimit -n')")]

@@ -106,7 +106,8 @@ impl Preparation {
         let is_own_restore =
             self.settings.initial_restore.is_some() && directory.join(RESTORED_FILE).exists();
 
-        while is_own_restore && awaits_founding() {
+        // The index is zero until the member has published its first status.
+        while is_own_restore && server.last_index() <= RESTORED_INDEX {
             let is_running = peers.find().await.is_some();
 
             // A cluster that this member has just founded gets the time to send its first entry.
@@ -139,16 +140,13 @@ impl Preparation {
 
         // An earlier start may have left files without data, which a restore would not replace.
         if directory.exists() {
-            check_no_data(&directory)?;
+            check_no_data(&directory, "--initial-restore")?;
             discard(&directory)?;
         }
 
         tracing::info!("restoring {source}");
-        let restored = cli::restore_founder(source, &self.settings, config).await;
-        restored.map_err(|cause| Refusal(format!("--initial-restore: {cause}")))?;
-
-        let marker = directory.join(RESTORED_FILE);
-        fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))
+        let restored = cli::restore_founder(source, &self.settings, config, RESTORED_FILE).await;
+        Ok(restored.map_err(|cause| Refusal(format!("--initial-restore: {cause}")))?)
     }
 
     /// Uses the members of an earlier `--join` as the initial cluster. A member asks them before it
@@ -245,7 +243,8 @@ pub(super) fn check_writable(data_dir: &Path) -> Result<(), Refusal> {
 }
 
 /// Fails if a directory without an identity has a log or a snapshot, which may be the last copy.
-fn check_no_data(directory: &Path) -> Result<()> {
+/// `flag` is the one that would delete them.
+fn check_no_data(directory: &Path, flag: &str) -> Result<()> {
     let context = || format!("cannot list {}", directory.display());
 
     for entry in fs::read_dir(directory).with_context(context)? {
@@ -254,8 +253,8 @@ fn check_no_data(directory: &Path) -> Result<()> {
 
         if ["log-", "snapshot-"].iter().any(is_data) {
             return Err(Refusal(format!(
-                "{} has a member's data, but no identity file, and --initial-restore would replace \
-                 that data; see 'quorate snapshot salvage', or move the directory away",
+                "{} has a member's data, but no identity file, and {flag} would replace that \
+                 data; see 'quorate snapshot salvage', or move the directory away",
                 directory.display()
             ))
             .into());
@@ -303,19 +302,37 @@ fn lacks_identity(data_dir: &Path) -> Result<bool> {
 async fn await_addition(config: &mut ServerConfig) -> Result<()> {
     let directory = files(&config.data_dir);
     let removed = StoredIdentity::load(&directory, None)?.map(|stored| stored.member.value());
-    tracing::warn!(
-        "this member was removed from the cluster; it keeps its data until it is added again. To \
-         start without that data, empty {}",
-        config.data_dir.display()
-    );
+    if removed.is_none() {
+        check_no_data(&directory, "--wait-if-removed")?;
+    }
 
     let peers = Peers::of(config);
+    let data_dir = config.data_dir.display();
+    tracing::warn!(
+        peers = peers.urls.join(","),
+        "this member was removed from the cluster; it keeps its data until it is added again. To \
+         start without that data, or if these peers have left too, empty {data_dir}"
+    );
 
     // Only the cluster that has removed this member has the data. Another one may use its URLs.
     let has_removed = |joined: &Joined| {
         removed.is_none_or(|own| joined.members.removed.iter().any(|id| id.value() == own))
     };
-    while !peers.find().await.as_ref().is_some_and(has_removed) {
+
+    let mut has_warned = false;
+    loop {
+        match peers.find().await {
+            Some(joined) if has_removed(&joined) => break,
+            Some(_) if !has_warned => {
+                tracing::warn!(
+                    "a cluster lists this member's peer URL, but has no record of its removal. It \
+                     may be a restored or another cluster, so the data stays. To join it, empty \
+                     {data_dir}"
+                );
+                has_warned = true;
+            }
+            Some(_) | None => {}
+        }
         sleep(SEARCH_TIME).await;
     }
 

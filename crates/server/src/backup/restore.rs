@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
 use bytesize::ByteSize;
-use quorate_log::{Identity, Options, RealDisk, is_full};
+use quorate_log::{Disk, DiskFile, Identity, Options, RealDisk, is_full};
 use quorate_node::{Peer, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
@@ -119,6 +119,24 @@ impl RestoreOptions {
 pub fn restore_member(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
     let _lock = lock_database(&options.data_dir)?;
     write_member(backup, options, true, bootstrap)
+}
+
+/// Restores like [`restore_member`], and adds an empty file with the name `marker` to the member's
+/// files. After a crash, the marker exists exactly if they do.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_marked_member(
+    backup: Backup,
+    options: &RestoreOptions,
+    marker: &str,
+) -> Result<Status, RestoreError> {
+    let _lock = lock_database(&options.data_dir)?;
+
+    write_member(backup, options, true, |disk, identity, members, state| {
+        bootstrap(disk, identity, members, state)?;
+        disk.create(marker)?.sync_data()
+    })
 }
 
 /// Opens etcd's database if the data directory has one, and locks it as etcd does.

@@ -296,7 +296,6 @@ fn a_restore_takes_the_file_of_the_cluster() {
 fn an_initial_restore_keeps_a_log_that_has_lost_its_identity() {
     let (mut cluster, file) = backup();
     let member = &mut cluster.members[0];
-    member.kill();
     fs::remove_file(member.files().join("identity")).unwrap();
     let file_count = || fs::read_dir(member.files()).unwrap().count();
     let before = file_count();
@@ -304,6 +303,18 @@ fn an_initial_restore_keeps_a_log_that_has_lost_its_identity() {
     let outcome = run_command(member.command().args(["--initial-restore", &file]));
     assert!(outcome.code == Some(1) && outcome.stderr.contains("no identity file"), "{outcome:?}");
     assert_eq!(file_count(), before);
+}
+
+#[test]
+fn a_removed_member_keeps_a_log_that_has_lost_its_identity() {
+    let mut cluster = Cluster::start(2);
+    let mut removed = cluster.members.remove(1);
+    call(&cluster.members[0], "member remove n2");
+    assert!(removed.ended().success());
+    fs::remove_file(removed.files().join("identity")).unwrap();
+
+    let outcome = run_command(removed.command().arg("--wait-if-removed"));
+    assert!(outcome.code == Some(1) && outcome.stderr.contains("no identity file"), "{outcome:?}");
 }
 
 #[test]

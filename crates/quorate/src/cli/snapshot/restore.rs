@@ -237,10 +237,12 @@ impl Restore {
 }
 
 /// Restores `source`, the value of `--initial-restore`, into the data directory of `config`.
+/// The member's files include the empty file `marker`.
 pub(crate) async fn restore_founder(
     source: &str,
     settings: &Settings,
     config: &ServerConfig,
+    marker: &'static str,
 ) -> Result<(), String> {
     let options = options_of(config, None);
     let backup = load_initial(source, settings, Scratch::near(&options.data_dir)).await;
@@ -250,7 +252,7 @@ pub(crate) async fn restore_founder(
     }
 
     // The member's thread must stay free for a shutdown signal.
-    let writer = spawn_blocking(move || backup::restore_member(backup, &options));
+    let writer = spawn_blocking(move || backup::restore_marked_member(backup, &options, marker));
     let written = writer.await.map_err(|error| error.to_string())?;
     let status = written.map_err(|error| error.to_string())?;
 
