@@ -7,6 +7,12 @@ use crate::cluster::name;
 use crate::run::Run;
 use crate::schedule::Kind;
 
+/// The line that a member logs when its backup skips entries.
+const GAP: &str = "the backup has a gap";
+
+/// A part of the finding that follows such a gap.
+const GAP_CAUSE: &str = "archive does not reach back";
+
 /// The part of `GET /cluster` that the checks need.
 #[derive(Deserialize)]
 struct Body {
@@ -40,15 +46,23 @@ impl Run<'_> {
             finding.member.as_ref() == Some(&name) && finding.cause.contains(cause)
         };
         let event = format!("a finding that {name} {cause}");
-        self.wait_for_findings(&event, observer, |findings| findings.iter().any(is_named)).await
+        self.wait_for_findings(&event, observer, |_, findings| findings.iter().any(is_named)).await
     }
 
-    /// Waits until no member reports more than advice.
+    /// Waits until no member reports more than advice, or a gap that the backup really has.
     pub(crate) async fn check_no_findings(&mut self) -> Result<()> {
-        let is_healthy =
-            |findings: &[Finding]| findings.iter().all(|finding| finding.severity == "advice");
+        let members = self.load.members();
 
-        for observer in 0..self.load.members() {
+        // The members keep only short logs, so a fault can leave a gap, which no healing closes.
+        let is_healthy = |run: &Self, findings: &[Finding]| {
+            let has_gap = || (0..members).any(|member| run.cluster.logged(member, GAP).is_some());
+
+            findings.iter().all(|finding| {
+                finding.severity == "advice" || (finding.cause.contains(GAP_CAUSE) && has_gap())
+            })
+        };
+
+        for observer in 0..members {
             self.wait_for_findings("the end of all findings", observer, is_healthy).await?;
         }
         Ok(())
@@ -58,7 +72,7 @@ impl Run<'_> {
         &mut self,
         event: &str,
         observer: usize,
-        holds: impl Fn(&[Finding]) -> bool,
+        holds: impl Fn(&Self, &[Finding]) -> bool,
     ) -> Result<()> {
         // During an upgrade, the members need a login, and those of release 0.2.0 have no verdict.
         if self.plan.options.upgrade {
@@ -72,7 +86,7 @@ impl Run<'_> {
             let Ok(Body { verdict }) = serde_json::from_str(&body) else { return Ok(None) };
 
             last = verdict.findings;
-            Ok(holds(&last).then_some(()))
+            Ok(holds(run, &last).then_some(()))
         };
 
         let result = self.wait_for(event, poll).await;
