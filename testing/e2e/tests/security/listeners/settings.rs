@@ -169,10 +169,15 @@ fn dev_creates_certificates_and_prints_a_working_command() {
         Process::spawn(command.args(flags).current_dir(&directory))
     };
     let secure = dev(&["--certs", "certs"]);
+    let export = secure.stdout.wait_for("export ");
+    let (variable, endpoints) =
+        export.trim().trim_start_matches("export ").split_once('=').unwrap();
+    assert_eq!(endpoints, format!("https://{HOST}:{port}"));
+
     let line = secure.stdout.wait_for("put greeting");
-    assert!(line.contains(&format!("https://{HOST}:{port}")), "{line}");
     let words: Vec<_> = line[line.find("--certs").unwrap()..].split_whitespace().collect();
-    assert_eq!(run_command(quorate(&words).current_dir(&directory)).stdout, "OK\n");
+    let put = run_command(quorate(&words).env(variable, endpoints).current_dir(&directory));
+    assert_eq!(put.stdout, "OK\n");
     assert!(!secure.stdout.wait_for("To monitor").contains("browser"));
     drop(secure);
     dev(&[]).stderr.wait_for("was created with --certs");
