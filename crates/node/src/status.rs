@@ -47,6 +47,8 @@ pub struct NodeStatus {
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
     /// of a majority.
     pub rejects_writes: bool,
+    /// True if a further snapshot would free much space, which only the previous one still uses.
+    pub has_replaced_files: bool,
     /// The cluster version as of the applied index.
     pub cluster_version: Version,
 }
@@ -94,12 +96,16 @@ pub(crate) struct SharedStatus {
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
+    has_replaced_files: AtomicBool,
     cluster_version: AtomicU64,
     upgrade: Mutex<Upgrade>,
+    priorities: Mutex<Priorities>,
     /// The members whose disks are full, as far as this one knows.
     full: Mutex<Vec<NodeId>>,
     /// The initial members that must start before the cluster can be founded.
     founders_missing: Mutex<Vec<NodeId>>,
+    /// The term in which the last outage has ended, and its duration.
+    outage: Mutex<Option<(u64, Duration)>>,
 }
 
 /// The disk space in the cluster, as far as this member knows.
@@ -109,8 +115,19 @@ pub(crate) struct Space {
     pub(crate) disk_full: bool,
     /// This member rejects proposals because a disk is full.
     pub(crate) rejects_writes: bool,
+    /// A further snapshot would free much space.
+    pub(crate) has_replaced_files: bool,
     /// The members whose disks are full.
     pub(crate) full: Vec<NodeId>,
+}
+
+/// The leader priorities, as far as this member knows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Priorities {
+    pub(crate) priority: u32,
+    pub(crate) is_used: bool,
+    /// The end of the last suspension, which may be in the past.
+    pub(crate) suspended_until: Option<tokio::time::Instant>,
 }
 
 /// The value of `leader` while no leader is known.
@@ -148,6 +165,7 @@ impl SharedStatus {
     pub(crate) fn publish_space(&self, space: &Space) {
         self.disk_full.store(space.disk_full, Ordering::Relaxed);
         self.rejects_writes.store(space.rejects_writes, Ordering::Relaxed);
+        self.has_replaced_files.store(space.has_replaced_files, Ordering::Relaxed);
         self.full.lock().clone_from(&space.full);
     }
 
@@ -158,6 +176,14 @@ impl SharedStatus {
 
     pub(crate) fn upgrade(&self) -> Upgrade {
         self.upgrade.lock().clone()
+    }
+
+    pub(crate) fn publish_priorities(&self, priorities: Priorities) {
+        *self.priorities.lock() = priorities;
+    }
+
+    pub(crate) fn priorities(&self) -> Priorities {
+        *self.priorities.lock()
     }
 
     /// Returns the members whose disks are known to be full.
@@ -171,6 +197,15 @@ impl SharedStatus {
 
     pub(crate) fn founders_missing(&self) -> Vec<NodeId> {
         self.founders_missing.lock().clone()
+    }
+
+    pub(crate) fn publish_outage(&self, term: u64, outage: Duration) {
+        *self.outage.lock() = Some((term, outage));
+    }
+
+    pub(crate) fn outage_before(&self, term: u64) -> Option<Duration> {
+        let (ended_in, outage) = (*self.outage.lock())?;
+        (ended_in == term).then_some(outage)
     }
 
     /// Returns the published status. The fields may be from slightly different moments.
@@ -190,6 +225,7 @@ impl SharedStatus {
             awaits_vote: member_kind & AWAITS_VOTE != 0,
             disk_full: self.disk_full.load(Ordering::Relaxed),
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
+            has_replaced_files: self.has_replaced_files.load(Ordering::Relaxed),
             cluster_version: Version::from_number(self.cluster_version.load(Ordering::Relaxed)),
         }
     }

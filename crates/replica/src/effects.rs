@@ -4,7 +4,9 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use quorate_log::{CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob};
+use quorate_log::{
+    CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob, remedy,
+};
 use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreError};
 
 use crate::consistency::{CheckOutcome, CheckPolicy};
@@ -34,6 +36,8 @@ pub struct Setup {
     pub checks: CheckPolicy,
     /// The settings for upgrades.
     pub upgrades: UpgradePolicy,
+    /// The leader priority. A leader transfers its leadership to a healthy voter with a higher one.
+    pub leader_priority: u32,
     /// The founding members, identified by member number. Ignored once the log has entries. Empty
     /// if this member is not a founder.
     pub founders: Members,
@@ -268,6 +272,13 @@ pub enum Notice {
         /// The time that a majority needed to persist the entry.
         others: Duration,
     },
+    /// This leader is transferring leadership to a voter with a higher priority.
+    Preferred {
+        /// The voter.
+        member: NodeId,
+        /// Its priority.
+        priority: u32,
+    },
     /// The members' states differ.
     StatesDiffer {
         /// The index of the check request.
@@ -287,6 +298,7 @@ impl Notice {
             Self::Taken { .. }
             | Self::Installed { .. }
             | Self::Upgraded { .. }
+            | Self::Preferred { .. }
             | Self::ValuesRepaired { .. } => false,
             Self::Log(_)
             | Self::Quarantined { .. }
@@ -470,6 +482,9 @@ impl fmt::Display for Notice {
                 "the disk has not stored an entry after {own:?}, but the other members stored it \
                  within {others:?}; transferring leadership. Check the disk"
             ),
+            Self::Preferred { priority, .. } => {
+                write!(f, "a healthy voter has the higher leader priority {priority}")
+            }
             Self::StatesDiffer { index, digests, outcome } => {
                 write!(f, "the members' states differ before entry {index}: ")?;
                 for (member, digest) in digests {
@@ -578,7 +593,7 @@ pub enum OpenError {
         path: String,
     },
     /// A marker file cannot be read, written or removed.
-    #[error("{path} cannot be used: {error}; check the disk")]
+    #[error("{path} cannot be used: {error}; {}", remedy(error))]
     Mark {
         /// The file.
         path: String,
@@ -586,10 +601,10 @@ pub enum OpenError {
         error: io::Error,
     },
     /// The snapshots cannot be listed or written.
-    #[error("the snapshots cannot be used: {0}; check the disk")]
+    #[error("the snapshots cannot be used: {0}; {remedy}", remedy = remedy(.0))]
     Snapshots(#[from] io::Error),
     /// The process cannot open all files of its checkpoint.
-    #[error("the checkpoint needs too many open files; raise their limit, which 'ulimit -n' shows")]
+    #[error("the checkpoint has too many files; raise the limit of open files ('ulimit -n')")]
     Descriptors,
     /// The directory to bootstrap already contains data.
     #[error("{path} already contains a member's data; choose an empty directory")]

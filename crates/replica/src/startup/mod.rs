@@ -18,6 +18,7 @@ pub(crate) mod marker;
 mod replace_log;
 pub(crate) mod salvage;
 pub(crate) mod survivor;
+pub(crate) mod upgrade_delay;
 
 use bytes::Bytes;
 use quorate_log::{
@@ -41,6 +42,7 @@ use crate::snapshot::{SnapshotPolicy, Snapshots};
 use crate::startup::contested::{CONTESTED, Contest};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
+use crate::startup::upgrade_delay::Run;
 use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
 
 /// The contents of a data directory.
@@ -156,16 +158,18 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             force,
         )?);
 
+        let directory = setup.identity.directory;
+        let run = Run { directory, incarnation: recovered.incarnation, supported };
+        let earlier_time = run.take_running_time(&disk);
+
         let is_contested = marker::exists(&disk, CONTESTED)?;
         let cluster = cluster_ids.persist(&disk, &history)?;
+        let memberships = history.iter().map(|(at, entry)| (*at, entry.membership.clone()));
         let restored = Restored {
             hard_state: recovered.hard_state,
             base: recovered.base,
             runs: recovered.runs,
-            memberships: history
-                .iter()
-                .map(|(at, entry)| (*at, entry.membership.clone()))
-                .collect(),
+            memberships: memberships.collect(),
             founders: founders(&setup, &membership.1, &history),
             commit_index: last_included.index,
         };
@@ -200,7 +204,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             membership_history: MembershipHistory::new(history),
             applied_proposals,
             checks,
-            versions: Versions::new(supported, setup.upgrades.delay, election_timeout, now),
+            versions: Versions::new(run, earlier_time, setup.upgrades, election_timeout, now),
+            leader_priority: setup.leader_priority,
             incarnation: setup.incarnation,
             election_timeout,
             proposals_max: setup.proposals_max,
@@ -295,9 +300,7 @@ impl<D: Disk> LogOpener<'_, D> {
                 Ok(checkpoint) => {
                     machine.set_version(meta.membership.1.version);
 
-                    let values = &checkpoint.values;
-                    let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, values);
-                    let older = found.find_map(|found| found.file.and_then(open).ok());
+                    let older = open_older(disk, identity, found, &checkpoint)?;
                     let restored = Some(checkpoint);
                     return Ok(Some(StartSnapshot { last_included, meta, restored, older }));
                 }
@@ -311,6 +314,22 @@ impl<D: Disk> LogOpener<'_, D> {
 
         Ok(damaged)
     }
+}
+
+/// Opens the first usable checkpoint of those that were `found` before the `newest` one.
+fn open_older<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    found: impl Iterator<Item = FoundSnapshot<D>>,
+    newest: &StoredCheckpoint<D>,
+) -> Result<Option<StoredCheckpoint<D>>, OpenError> {
+    for FoundSnapshot { file, .. } in found {
+        let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, &newest.values);
+        if let Ok(older) = check_descriptors(file.and_then(open))? {
+            return Ok(Some(older));
+        }
+    }
+    Ok(None)
 }
 
 /// Ends the start if a file was not opened because too many are open. Treating it as damaged would

@@ -209,6 +209,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Checks a member's notice and records its coverage mark.
+    #[expect(clippy::too_many_lines, reason = "one arm for each notice")]
     pub(crate) fn on_note(&mut self, member: usize, note: &Notice) {
         self.observe(|| Observation::of_notice(note));
         if self.trace.is_enabled() {
@@ -285,6 +286,10 @@ impl<W: Workload> World<W> {
             Notice::SlowDisk { own, others } => {
                 self.check_slow_disk(member, *own, *others);
                 Mark::TransferForSpeed
+            }
+            Notice::Preferred { member: target, .. } => {
+                self.check_preferred(member, *target);
+                Mark::TransferForPriority
             }
             Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
             Notice::Replaced { .. }
