@@ -241,7 +241,8 @@ impl Group<'_> {
         let concerned = self.first.member.as_deref();
         let own = self.observers.iter().find(|(observer, _)| Some(*observer) == concerned);
 
-        // A winner that has just started has measured nothing. Later observers were late themselves.
+        // A winner that has just started has measured nothing. Later observers were themselves
+        // delayed.
         let first = self.observers.iter().find_map(|(_, duration_ms)| *duration_ms);
         own.and_then(|(_, duration_ms)| *duration_ms).or(first)
     }
