@@ -80,6 +80,14 @@ impl Leadership {
     }
 }
 
+/// A time without a leader.
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    /// The term of the leader that has ended it.
+    ended_in: u64,
+    duration: Duration,
+}
+
 /// The status that the driver publishes for other threads.
 #[derive(Debug, Default)]
 pub(crate) struct SharedStatus {
@@ -104,8 +112,7 @@ pub(crate) struct SharedStatus {
     full: Mutex<Vec<NodeId>>,
     /// The initial members that must start before the cluster can be founded.
     founders_missing: Mutex<Vec<NodeId>>,
-    /// The term in which the last outage has ended, and its duration.
-    outage: Mutex<Option<(u64, Duration)>>,
+    last_outage: Mutex<Option<Outage>>,
 }
 
 /// The disk space in the cluster, as far as this member knows.
@@ -199,13 +206,14 @@ impl SharedStatus {
         self.founders_missing.lock().clone()
     }
 
-    pub(crate) fn publish_outage(&self, term: u64, outage: Duration) {
-        *self.outage.lock() = Some((term, outage));
+    pub(crate) fn publish_outage(&self, term: u64, duration: Duration) {
+        *self.last_outage.lock() = Some(Outage { ended_in: term, duration });
     }
 
     pub(crate) fn outage_before(&self, term: u64) -> Option<Duration> {
-        let (ended_in, outage) = (*self.outage.lock())?;
-        (ended_in == term).then_some(outage)
+        let last = *self.last_outage.lock();
+        let outage = last.filter(|outage| outage.ended_in == term)?;
+        Some(outage.duration)
     }
 
     /// Returns the published status. The fields may be from slightly different moments.

@@ -347,7 +347,7 @@ impl Member {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
 
-    /// Returns whether a majority must count this member.
+    /// Returns whether this member votes in elections and commits.
     #[must_use]
     pub const fn is_voter(&self) -> bool {
         !self.is_learner && !self.awaits_promotion
