@@ -189,6 +189,9 @@ metrics:
   # The rules of files/alerts.yaml. They need the ServiceMonitor.
   prometheusRule:
     enabled: false
+    # The address of a copy of quorate's repository, with a final slash. It turns each rule's
+    # runbook_url, such as docs/recovering/no-leader.md, into a link.
+    runbookUrlPrefix: ""
     additionalLabels: {}
   # A ConfigMap with files/dashboard.json, for Grafana's sidecar.
   dashboard:

@@ -1,4 +1,5 @@
-# Prometheus rules for the job `quorate`. docs/operating/operations.md, *Alarms*, explains them.
+# Prometheus rules for the job `quorate`. docs/reference/alerts.md explains them.
+# Each `runbook_url` is a path in quorate's repository; put the address of your copy before it.
 groups:
   - name: quorate
     rules:
@@ -6,89 +7,127 @@ groups:
         expr: up{job="quorate"} == 0
         for: 3m
         labels: {severity: critical}
-        annotations: {summary: "The member cannot be scraped."}
+        annotations:
+          summary: "The member cannot be scraped."
+          runbook_url: docs/recovering/unreachable-member.md
       - alert: QuorateNoLeader
         expr: etcd_server_has_leader{job="quorate"} == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "The member has no leader."}
+        annotations:
+          summary: "The member has no leader."
+          runbook_url: docs/recovering/no-leader.md
       - alert: QuorateMemberRestarts
         expr: changes(process_start_time_seconds{job="quorate"}[1h]) > 2
         labels: {severity: warning}
-        annotations: {summary: "The member keeps restarting."}
+        annotations:
+          summary: "The member keeps restarting."
+          runbook_url: docs/recovering/member-exits.md
       - alert: QuorateLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="quorate"}[15m]) >= 4
         labels: {severity: warning}
-        annotations: {summary: "The leader changes frequently."}
+        annotations:
+          summary: "The leader changes frequently."
+          runbook_url: docs/recovering/no-leader.md#the-leader-changes-often
       - alert: QuorateDiskFull
         expr: quorate_disk_full{job="quorate"} == 1
         labels: {severity: critical}
-        annotations: {summary: "The disk of the member is full."}
+        annotations:
+          summary: "The disk of the member is full."
+          runbook_url: docs/recovering/full-disk.md
       - alert: QuorateDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate"}[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "More than 1% of syncs exceed 100 ms."}
+        annotations:
+          summary: "More than 1% of syncs exceed 100 ms."
+          runbook_url: docs/recovering/slow-requests.md#a-slow-disk
       - alert: QuorateWritesFail
         expr: rate(etcd_server_proposals_failed_total{job="quorate"}[15m]) > 0.01
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "Writes are rejected or time out."}
+        annotations:
+          summary: "Writes are rejected or time out."
+          runbook_url: docs/recovering/symptoms.md#requests-fail
       - alert: QuorateCallsFail
         expr: sum by (grpc_method) (rate(grpc_server_handled_total{job="quorate",grpc_type="unary",grpc_code=~"Unavailable|Internal|ResourceExhausted|DataLoss"}[5m])) / sum by (grpc_method) (rate(grpc_server_handled_total{job="quorate"}[5m])) > 0.05
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "More than 5% of calls fail."}
+        annotations:
+          summary: "More than 5% of calls fail."
+          runbook_url: docs/recovering/symptoms.md#requests-fail
       - alert: QuorateMemberBehind
         expr: max by (job) (quorate_raft_commit_index{job="quorate"}) - on (job) group_right () quorate_raft_applied_index{job="quorate"} > 10000
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "The member applies entries too slowly."}
+        annotations:
+          summary: "The member applies entries too slowly."
+          runbook_url: docs/recovering/impaired-member.md#the-member-is-far-behind
       - alert: QuorateMemberCutOff
         expr: quorate_peer_connected{job="quorate"} == 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "The connection to another member is down."}
+        annotations:
+          summary: "The connection to another member is down."
+          runbook_url: docs/recovering/unreachable-member.md#the-member-runs-but-its-peers-cannot-reach-it
       - alert: QuorateSnapshotsFail
         expr: increase(quorate_snapshots_failed_total{job="quorate"}[1h]) > 0
         labels: {severity: warning}
-        annotations: {summary: "A snapshot could not be written."}
+        annotations:
+          summary: "A snapshot could not be written."
+          runbook_url: docs/recovering/symptoms.md#a-disk-fills-up
       - alert: QuorateBackupFails
         expr: max by (job) (quorate_backup_age_seconds{job="quorate"}) > 60 or max by (job) (quorate_backup_failing{job="quorate"}) == 1
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "The continuous backup may not restore the cluster; run quorate doctor."}
+        annotations:
+          summary: "The continuous backup may not restore the cluster; run quorate doctor."
+          runbook_url: docs/operating/continuous-backup.md
       - alert: QuorateBackupNotSet
         expr: quorate_backup_enabled{job="quorate"} == 0 and on (job) quorate_backup_enabled{job="quorate"} == 1
         for: 30m
         labels: {severity: warning}
-        annotations: {summary: "The member has no --backup-url, so nothing is uploaded while it leads."}
+        annotations:
+          summary: "The member has no --backup-url, so nothing is uploaded while it leads."
+          runbook_url: docs/operating/continuous-backup.md
       - alert: QuorateTopicFull
         expr: max by (job) (quorate_queue_full_topics{job="quorate"}) > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "A topic is full, so its producers fail; quorate doctor names it."}
+        annotations:
+          summary: "A topic is full, so its producers fail; quorate doctor names it."
+          runbook_url: docs/recovering/stuck-topic.md#a-topic-is-full
       - alert: QuorateTopicNearlyFull
         expr: max by (job) (quorate_queue_fill_ratio{job="quorate"}) > 0.8
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "A topic uses more than 80% of its limit; quorate doctor names it."}
+        annotations:
+          summary: "A topic uses more than 80% of its limit; quorate doctor names it."
+          runbook_url: docs/recovering/stuck-topic.md#a-topic-is-full
       - alert: QuorateDeadLetters
         expr: max by (job) (quorate_queue_dead{job="quorate"}) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "A topic has dead letters; quorate doctor names it."}
+        annotations:
+          summary: "A topic has dead letters; quorate doctor names it."
+          runbook_url: docs/recovering/stuck-topic.md#a-topic-has-dead-letters
       - alert: QuorateBacklogOld
         expr: max by (job) (quorate_queue_backlog_age_seconds{job="quorate"}) > 3600
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "A waiting message is over an hour old; quorate doctor names its topic."}
+        annotations:
+          summary: "A waiting message is over an hour old; quorate doctor names its topic."
+          runbook_url: docs/recovering/stuck-topic.md#messages-wait-for-too-long
       - alert: QuorateCertificateExpires
         expr: quorate_tls_expiry_timestamp_seconds{job="quorate"} - time() < 30 * 86400
         labels: {severity: warning}
-        annotations: {summary: "A certificate expires within 30 days."}
+        annotations:
+          summary: "A certificate expires within 30 days."
+          runbook_url: docs/operating/renew-certificates.md
       - alert: QuorateStoreGrows
         expr: predict_linear(process_resident_memory_bytes{job="quorate"}[4h], 86400) > 8e9
         for: 1h
         labels: {severity: warning}
-        annotations: {summary: "At this rate, the member needs more than 8 GB within a day."}
+        annotations:
+          summary: "At this rate, the member needs more than 8 GB within a day."
+          runbook_url: docs/operating/usage.md

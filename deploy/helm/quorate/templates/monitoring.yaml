@@ -30,7 +30,9 @@ metadata:
   {{- include "quorate.metadata" (list $ "" .additionalLabels) | nindent 2 }}
 spec:
   {{- $job := printf "job=\"%s/%s\"" $.Release.Namespace (include "quorate.fullname" $) }}
-  {{- $.Files.Get "files/alerts.yaml" | trim | replace "job=\"quorate\"" $job | nindent 2 }}
+  {{- $runbook := printf "runbook_url: %sdocs/" (.runbookUrlPrefix | default "") }}
+  {{- $rules := $.Files.Get "files/alerts.yaml" | trim | replace "job=\"quorate\"" $job }}
+  {{- $rules | replace "runbook_url: docs/" $runbook | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.dashboard }}

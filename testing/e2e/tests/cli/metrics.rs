@@ -214,3 +214,29 @@ fn the_alerts_use_only_existing_metrics() {
     }
     assert!(count >= 8, "{count} alarms");
 }
+
+/// Returns the alerts that lack a runbook, or whose row in `reference` does not link to it.
+fn alerts_without_page<'a>(rules: &'a str, reference: &str) -> Vec<&'a str> {
+    let mut missing = Vec::new();
+    for rule in rules.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap();
+        let page = rule.lines().find_map(|line| line.trim().strip_prefix("runbook_url: docs/"));
+        let row = reference.lines().find(|line| line.starts_with(&format!("| `{name}` |")));
+
+        if !page.zip(row).is_some_and(|(page, row)| row.contains(&format!("](../{page})"))) {
+            missing.push(name);
+        }
+    }
+    missing
+}
+
+/// `cargo xtask tidy` checks the links of the reference, so each page and its heading exist.
+#[test]
+fn each_alert_links_to_its_page() {
+    let rules = fs::read_to_string(root().join("deploy/helm/quorate/files/alerts.yaml")).unwrap();
+    let reference = fs::read_to_string(root().join("docs/reference/alerts.md")).unwrap();
+    assert_eq!(alerts_without_page(&rules, &reference), [""; 0]);
+
+    let wrong = rules.replace("docs/recovering/full-disk.md", "docs/nowhere.md");
+    assert_eq!(alerts_without_page(&wrong, &reference), ["QuorateDiskFull"]);
+}
