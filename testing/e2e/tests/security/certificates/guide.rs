@@ -1,5 +1,5 @@
-//! Runs the section "Secure a cluster" of `docs/operating/operations.md`, on loopback and free
-//! ports. Then uses each of quorate's clients with the resulting certificates.
+//! Runs `docs/operating/secure.md` on loopback and free ports. Then uses each of quorate's clients
+//! with the resulting certificates.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,21 +13,25 @@ use quorate_tls::{Tls, TlsConfig};
 use serde_json::json;
 use tempfile::TempDir;
 
-const GUIDE: &str = include_str!("../../../../../docs/operating/operations.md");
+const GUIDE: &str = include_str!("../../../../../docs/operating/secure.md");
 
-fn script() -> String {
-    let section = GUIDE.split("\n## ").find(|text| text.starts_with("Secure a cluster")).unwrap();
-    let blocks = section.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
-    let mut script = blocks.collect::<String>().replace("\\\n", "");
+/// Returns the guide with loopback addresses and free ports.
+fn local_guide() -> String {
+    let mut guide = GUIDE.to_owned();
     for host in ["10.0.0.1", "10.0.0.2", "10.0.0.3"] {
         for port in [2379, 2380] {
             let local = format!("127.0.0.1:{}", ports::free());
-            script = script.replace(&format!("{host}:{port}"), &local);
+            guide = guide.replace(&format!("{host}:{port}"), &local);
         }
-        script = script.replace(host, "127.0.0.1");
+        guide = guide.replace(host, "127.0.0.1");
     }
-    assert!(script.split("://").skip(1).all(|rest| rest.starts_with("127.0.0.1:")), "{script}");
-    script
+    guide
+}
+
+/// Returns the lines of all code blocks in a language.
+fn blocks(guide: &str, language: &str) -> String {
+    let fence = format!("```{language}\n");
+    guide.split(fence.as_str()).skip(1).map(|rest| rest.split_once("```").unwrap().0).collect()
 }
 
 /// The cluster that the guide leaves.
@@ -42,12 +46,17 @@ struct Secured {
 impl Secured {
     /// Runs each command of the guide, and checks its result. Each member also gets `flags`.
     fn by_the_guide(flags: &str) -> Self {
+        let guide = local_guide();
+        let script = blocks(&guide, "sh");
+        assert!(script.split("://").skip(1).all(|rest| rest.starts_with("127.0.0.1:")), "{script}");
+
         let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("cluster.toml"), blocks(&guide, "toml")).unwrap();
         let mut secured = Self { members: Vec::new(), urls: Vec::new(), directory };
         let mut exports = String::new();
         let mut refusals = 0;
 
-        for line in script().lines() {
+        for line in script.lines() {
             if let Some(urls) = line.strip_prefix("export QUORATE_ENDPOINTS=") {
                 secured.urls = urls.split(',').map(str::to_owned).collect();
             }
