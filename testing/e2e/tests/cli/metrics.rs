@@ -1,4 +1,4 @@
-//! Checks `/metrics` against docs/operating/metrics.md, the Grafana dashboard and the documented
+//! Checks `/metrics` against docs/reference/metrics.md, the Grafana dashboard and the documented
 //! alerts.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,9 +127,9 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Returns the metrics in docs/operating/metrics.md with their types.
+/// Returns the metrics in docs/reference/metrics.md with their types.
 fn documented() -> BTreeMap<String, String> {
-    let text = fs::read_to_string(root().join("docs/operating/metrics.md")).unwrap();
+    let text = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     let row = |line: &str| {
         let mut cells = line.strip_prefix("| `")?.split('|').map(str::trim);
         let name = cells.next()?.strip_suffix('`')?.to_owned();

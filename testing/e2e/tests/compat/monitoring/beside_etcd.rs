@@ -99,7 +99,7 @@ async fn metrics_and_probes_match_those_of_etcd() {
     assert_eq!(
         differences(&etcd, &ours),
         [""; 0],
-        "export these, or list them in docs/operating/metrics.md"
+        "export these, or list them in docs/reference/metrics.md"
     );
     ours.kinds.remove("etcd_server_has_leader");
     assert_eq!(differences(&etcd, &ours).len(), 1);
@@ -170,7 +170,7 @@ fn compare_probes(clusters: &[Cluster; 2], paths: &[&str]) {
 /// Returns etcd's families that are neither exported with its type and labels, nor listed as
 /// missing. A family must not be both.
 fn differences(etcd: &Page, ours: &Page) -> Vec<String> {
-    let document = include_str!("../../../../../docs/operating/metrics.md");
+    let document = include_str!("../../../../../docs/reference/metrics.md");
     let (_, list) = document.split_once("## etcd metrics that quorate does not have").unwrap();
     let items = list.split("\n- ").skip(1).map(|item| item.split_once(':').unwrap().0);
     let listed: Vec<_> = items.flat_map(|names| names.split('`').skip(1).step_by(2)).collect();

@@ -1,0 +1,265 @@
+//! Reads the steps of a test from a Markdown page.
+
+use std::{fmt, mem, process};
+
+use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
+
+/// The start of a command in a `console` block.
+pub(crate) const PROMPT: &str = "$ ";
+
+/// A page that asks for a test.
+pub(crate) struct Page {
+    pub(crate) setting: Setting,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The processes that run before the first step.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Setting {
+    Shell,
+    Dev,
+    Cluster,
+}
+
+/// A block or a hidden command.
+pub(crate) struct Step {
+    /// The number of the first line of `text`.
+    pub(crate) line: usize,
+    pub(crate) action: Action,
+    pub(crate) text: String,
+    pub(crate) rules: Rules,
+}
+
+/// The meaning of a step's text.
+pub(crate) enum Action {
+    /// Commands, each with its output.
+    Console,
+    /// One command that must succeed.
+    Hidden,
+    /// The content of the file with this name.
+    Save(String),
+}
+
+/// The comments that change how the commands of a step are checked.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Rules {
+    pub(crate) is_repeated: bool,
+    pub(crate) is_exact: bool,
+    pub(crate) may_fail: bool,
+}
+
+/// A command and the output that the page shows for it.
+pub(crate) struct Command {
+    pub(crate) line: usize,
+    pub(crate) text: String,
+    pub(crate) expected: String,
+    pub(crate) rules: Rules,
+}
+
+/// The reason why a page fails its test.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) line: usize,
+    pub(crate) reason: String,
+}
+
+impl Failure {
+    pub(crate) fn new(line: usize, reason: impl Into<String>) -> Self {
+        Self { line, reason: reason.into() }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {}", self.line, self.reason)
+    }
+}
+
+impl Page {
+    /// Returns `None` if the page asks for no test.
+    pub(crate) fn parse(markdown: &str) -> Result<Option<Self>, Failure> {
+        let parts = parts(markdown);
+        let Some(setting) = setting(&parts)? else { return Ok(None) };
+
+        let mut reader = StepReader::default();
+        for Part { line, kind } in parts {
+            match kind {
+                PartKind::Comment(text) => reader.on_comment(line, &text)?,
+                PartKind::Block { language, text } => reader.on_block(line + 1, &language, text),
+                PartKind::Prose => reader.ensure_no_pending()?,
+            }
+        }
+        reader.ensure_no_pending()?;
+
+        if reader.steps.is_empty() {
+            return Err(Failure::new(1, "the page tests nothing; fence its commands as 'console'"));
+        }
+        Ok(Some(Self { setting, steps: reader.steps }))
+    }
+}
+
+impl Step {
+    /// Splits a `console` block into its commands.
+    pub(crate) fn commands(&self) -> Result<Vec<Command>, Failure> {
+        let mut commands: Vec<Command> = Vec::new();
+        let mut lines = self.text.lines().zip(self.line..);
+
+        while let Some((first, line)) = lines.next() {
+            let Some(start) = first.strip_prefix(PROMPT) else {
+                let no_command = || Failure::new(line, "the block must begin with '$ '");
+                commands.last_mut().ok_or_else(no_command)?.expected += &format!("{first}\n");
+                continue;
+            };
+
+            let mut text = start.to_owned();
+            while !is_complete(&text) {
+                let no_end = || Failure::new(line, "bash finds no end of this command");
+                let (next, _) = lines.next().ok_or_else(no_end)?;
+                text += &format!("\n{next}");
+            }
+            commands.push(Command { line, text, expected: String::new(), rules: self.rules });
+        }
+
+        Ok(commands)
+    }
+}
+
+/// Returns whether bash would run a command, instead of asking for another line.
+fn is_complete(command: &str) -> bool {
+    // An open here-document causes only a warning, so the exit status is not enough.
+    let check = process::Command::new("bash").env("LC_ALL", "C").args(["-nc", command]).output();
+    !command.ends_with('\\') && check.unwrap().stderr.is_empty()
+}
+
+struct Part {
+    line: usize,
+    kind: PartKind,
+}
+
+enum PartKind {
+    Comment(String),
+    Block { language: String, text: String },
+    Prose,
+}
+
+/// Returns the comments, the fenced blocks and the prose of a page, in their order.
+fn parts(markdown: &str) -> Vec<Part> {
+    let mut parts = Vec::new();
+    let mut events = Parser::new(markdown).into_offset_iter();
+
+    while let Some((event, range)) = events.next() {
+        let kind = if let Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(language))) = event {
+            PartKind::Block { language: language.into_string(), text: content(&mut events) }
+        } else if let Event::Start(Tag::HtmlBlock) = event {
+            comment_or_prose(&content(&mut events))
+        } else if let Event::InlineHtml(html) = event {
+            comment_or_prose(&html)
+        } else if let Event::Text(_) = event {
+            PartKind::Prose
+        } else {
+            continue;
+        };
+
+        let line = markdown[..range.start].matches('\n').count() + 1;
+        parts.push(Part { line, kind });
+    }
+
+    parts
+}
+
+/// Consumes the rest of a block, and returns its text.
+fn content<'a, T>(events: impl Iterator<Item = (Event<'a>, T)>) -> String {
+    let mut content = String::new();
+    for (event, _) in events {
+        let (Event::Text(text) | Event::Html(text)) = event else { break };
+        content += &text;
+    }
+    content
+}
+
+fn comment_or_prose(html: &str) -> PartKind {
+    let Some(rest) = html.trim().strip_prefix("<!--") else { return PartKind::Prose };
+    PartKind::Comment(rest.trim_end_matches("-->").trim().to_owned())
+}
+
+/// Returns the setting that the comment `test` names.
+fn setting(parts: &[Part]) -> Result<Option<Setting>, Failure> {
+    for part in parts {
+        let PartKind::Comment(comment) = &part.kind else { continue };
+        let Some(name) = comment.strip_prefix("test:") else { continue };
+
+        return match name.trim() {
+            "shell" => Ok(Some(Setting::Shell)),
+            "dev" => Ok(Some(Setting::Dev)),
+            "cluster" => Ok(Some(Setting::Cluster)),
+            _ => Err(Failure::new(part.line, "the setting is unknown; use shell, dev or cluster")),
+        };
+    }
+    Ok(None)
+}
+
+#[derive(Default)]
+struct StepReader {
+    steps: Vec<Step>,
+    pending: Pending,
+}
+
+/// The comments that apply to the next step.
+#[derive(Default)]
+struct Pending {
+    /// The line of the last such comment.
+    line: Option<usize>,
+    rules: Rules,
+    file: Option<String>,
+    is_untested: bool,
+}
+
+impl StepReader {
+    fn on_comment(&mut self, line: usize, comment: &str) -> Result<(), Failure> {
+        let (name, argument) = comment.split_once(':').unwrap_or((comment, ""));
+        let argument = argument.trim().to_owned();
+
+        // A comment with a capital letter is a note for the writers.
+        if name == "test" || name.starts_with(char::is_uppercase) {
+            return Ok(());
+        }
+        if argument.contains("-->") {
+            return Err(Failure::new(line, "text follows the comment; give it its own line"));
+        }
+
+        match name {
+            "run" => {
+                let rules = mem::take(&mut self.pending).rules;
+                self.steps.push(Step { line, action: Action::Hidden, text: argument, rules });
+                return Ok(());
+            }
+            "eventually" => self.pending.rules.is_repeated = true,
+            "exact" => self.pending.rules.is_exact = true,
+            "may fail" => self.pending.rules.may_fail = true,
+            "file" if !argument.is_empty() => self.pending.file = Some(argument),
+            "untested" if !argument.is_empty() => self.pending.is_untested = true,
+            _ => {
+                let reason = format!("the comment '{comment}' is unknown; see CONTRIBUTING.md");
+                return Err(Failure::new(line, reason));
+            }
+        }
+
+        self.pending.line = Some(line);
+        Ok(())
+    }
+
+    fn on_block(&mut self, line: usize, language: &str, text: String) {
+        let Pending { rules, file, is_untested, .. } = mem::take(&mut self.pending);
+        let action = match file {
+            Some(name) => Action::Save(name),
+            None if language == "console" && !is_untested => Action::Console,
+            None => return,
+        };
+        self.steps.push(Step { line, action, text, rules });
+    }
+
+    fn ensure_no_pending(&self) -> Result<(), Failure> {
+        let Some(line) = self.pending.line else { return Ok(()) };
+        Err(Failure::new(line, "no fenced block follows this comment; move it directly before one"))
+    }
+}
