@@ -112,9 +112,9 @@ fn shorten(help: &str) -> String {
     format!("{}\n", text.trim_end())
 }
 
-/// Returns the commands that a help text lists before its options.
+/// Returns the commands that a help text lists before its options or examples.
 fn subcommands(help: &str) -> Vec<&str> {
-    let list = help.lines().take_while(|line| !matches!(*line, "Options:" | "Arguments:"));
+    let list = help.lines().take_while(|line| *line != "Options:" && !line.starts_with("Example"));
     let first_words = list.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
 
     // The continuation of a description has a deeper indentation, and so an empty first word.
