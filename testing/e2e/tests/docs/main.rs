@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;
+mod errors;
 mod matcher;
 mod page;
 mod reference;
@@ -23,6 +24,7 @@ use self::page::Page;
 
 fn main() -> ExitCode {
     let mut trials = samples::trials();
+    trials.extend(errors::trials());
     trials.extend(reference::trials());
     trials.extend(files(&root(), "md").iter().filter_map(|path| page_trial(path)));
 
