@@ -35,8 +35,12 @@ const METRICS_CONNECTIONS_MAX: usize = 256;
 /// The ratio of the available file descriptors to those that the metrics URLs receive.
 const METRICS_DIVISOR: usize = 8;
 
-/// The file descriptors reserved for the log, peer connections and other internal uses.
-const DESCRIPTORS_RESERVED: usize = 128;
+/// The ratio of all file descriptors to those that no client connection may use. The member needs
+/// them for its log and its peers, and one for each value file. It stops if it cannot open its log.
+const RESERVED_DIVISOR: usize = 8;
+
+/// The number of such descriptors under a low limit.
+const RESERVED_MIN: usize = 128;
 
 /// The ratio of a table's descriptors to those that it keeps for connections that are closing.
 const CLOSING_DIVISOR: usize = 32;
@@ -60,7 +64,8 @@ impl ConnectionTables {
     /// Divides the limits of a process between the two tables. `clients_max` is the number of
     /// connections for which it has memory, and `descriptors` its limit on open files.
     pub fn new(clients_max: usize, descriptors: usize) -> Self {
-        let available = descriptors.saturating_sub(DESCRIPTORS_RESERVED);
+        let reserved = (descriptors / RESERVED_DIVISOR).max(RESERVED_MIN);
+        let available = descriptors.saturating_sub(reserved);
         let metrics =
             (available / METRICS_DIVISOR).clamp(METRICS_CONNECTIONS_MIN, METRICS_CONNECTIONS_MAX);
         let clients = available.saturating_sub(metrics).min(clients_max);
@@ -373,6 +378,18 @@ mod tests {
 
     const HOST: RemoteAddress = RemoteAddress::Unix(1);
     const ROOT: Owner = Owner::User(0);
+
+    #[test]
+    fn connections_leave_descriptors_for_the_files_of_a_large_store() {
+        // The limit of the packages' unit file, and 100 GB in files of 16 MiB.
+        const LIMIT: usize = 65_536;
+        const VALUE_FILES: usize = 6000;
+
+        let ConnectionTables { clients, metrics } = ConnectionTables::new(usize::MAX, LIMIT);
+        let connections =
+            clients.descriptors.available_permits() + metrics.descriptors.available_permits();
+        assert!(connections + VALUE_FILES + RESERVED_MIN <= LIMIT, "{connections}");
+    }
 
     fn user_call(slot: &Slot) -> ActiveCall {
         slot.connection.establish();
