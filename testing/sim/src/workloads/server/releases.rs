@@ -3,6 +3,7 @@
 //! `tests/releases/RELEASE` has these files. Never change them after the release:
 //! - `log-N`: one command on each line, with the hashes of its results.
 //! - `data`: a data directory with checkpoints and a log, and `data-digest`, its state.
+//! - `values` and `values-digest`: the same with value files, from release 0.3.
 //! - `written`: the hashes of the files that the release writes for a fixed content.
 //!
 //! To save a new release, run these tests with `QUORATE_SAVE_RELEASE=1`.
@@ -13,6 +14,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use quorate_log::{BlockBuilder, EntryKind, Identity, Log, MemDisk, Options};
+use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::lessor::{ExpiredLease, Expiry, LeaseCheckpoint};
 use quorate_raft::{Config, EntryId, HardState, Index, Instant, Membership, NodeId, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply};
@@ -20,7 +22,7 @@ use quorate_replica::{
     CheckPolicy, Members, RawStateMachine, Release, Replica, ReplyMode, Setup, SnapshotPolicy,
     UpgradePolicy, Version, WriteSnapshot, bootstrap,
 };
-use quorate_state::{Response as Applied, Saved};
+use quorate_state::{RELEASE_WITH_VALUE_FILES, Response as Applied, Saved};
 
 use super::*;
 use crate::{Profile, Schedule};
@@ -68,31 +70,59 @@ fn check(folder: &Path, release: Release) {
 
     assert_eq!(written(&commands(&read("log-0")), release), read("written"), "{ADVICE}");
 
+    check_directory(&folder.join("data"), release, &read("data-digest"));
+    if RELEASE_WITH_VALUE_FILES <= release {
+        check_directory(&folder.join("values"), release, &read("values-digest"));
+    }
+}
+
+/// Starts a member on a saved data directory, and compares its state.
+fn check_directory(directory: &Path, release: Release, digest: &str) {
     let disk = MemDisk::unrecorded();
-    for file in files(&folder.join("data")) {
+    for file in files(directory) {
         disk.set_content(name(&file), fs::read(&file).unwrap());
     }
-    assert_eq!(serve(&disk, release, &[]), read("data-digest"), "{ADVICE}");
+    assert_eq!(serve(&disk, release, &[]), digest, "{ADVICE}");
 }
 
 fn save(folder: &Path, release: Release) {
     let logs = Vec::from_iter((0..LOGS).map(|number| generate(number, release)));
     let bodies = commands(&logs[0]);
-    let disk = MemDisk::unrecorded();
-    let digest = serve(&disk, release, &bodies);
-    assert!(disk.files().iter().any(|(name, _)| name.starts_with("delta")), "{:?}", disk.files());
+    let data_digest = save_directory(&folder.join("data"), release, &bodies, "delta-");
+    let values_digest = save_directory(&folder.join("values"), release, &large_puts(), "values-");
 
-    fs::create_dir_all(folder.join("data")).unwrap();
     let write = |name: &str, content: &[u8]| fs::write(folder.join(name), content).unwrap();
     for (number, log) in logs.iter().enumerate() {
         write(&format!("log-{number}"), log.as_bytes());
     }
-    for (name, _) in disk.files() {
-        write(&format!("data/{name}"), &disk.content(&name).unwrap());
-    }
-
-    write("data-digest", digest.as_bytes());
+    write("data-digest", data_digest.as_bytes());
+    write("values-digest", values_digest.as_bytes());
     write("written", written(&bodies, release).as_bytes());
+}
+
+/// Saves the data directory of a member that has applied `bodies`, and returns its state. The
+/// directory must have a file whose name begins with `prefix`.
+fn save_directory(directory: &Path, release: Release, bodies: &[Bytes], prefix: &str) -> String {
+    let disk = MemDisk::unrecorded();
+    let digest = serve(&disk, release, bodies);
+    assert!(disk.files().iter().any(|(name, _)| name.starts_with(prefix)), "{:?}", disk.files());
+
+    fs::create_dir_all(directory).unwrap();
+    for (name, _) in disk.files() {
+        fs::write(directory.join(&name), disk.content(&name).unwrap()).unwrap();
+    }
+    digest
+}
+
+/// Returns puts that overwrite a few keys. Their sizes lie on both sides of the size above which a
+/// value goes to a file, and each checkpoint receives several blocks of values.
+fn large_puts() -> Vec<Bytes> {
+    let put = |number: usize| {
+        let key = format!("key/{}", number % 40).into();
+        let value = format!("{number:04}").repeat(110 + number % 100).into();
+        Entry::new(PutRequest { key, value, ..PutRequest::default() }).encode()
+    };
+    (0..160).map(put).collect()
 }
 
 /// A state machine at the cluster version of a release.
