@@ -22,18 +22,6 @@ const EVENTS_MAX: usize = 1000;
 /// The name of the file among the member's files.
 const FILE: &str = "events.json";
 
-/// The subject of a requested stop. The reason of any other stop follows it.
-pub(crate) const STOPPED: &str = "has stopped";
-
-/// The end of the subject of a start that follows no recorded stop.
-pub(crate) const CRASHED: &str = "after a crash, a kill or a loss of power";
-
-/// The end of the subject of a start without data.
-pub(crate) const EMPTY: &str = "on an empty data directory";
-
-/// The subject of a member's removal.
-pub(crate) const REMOVED: &str = "was removed";
-
 /// An event, as one member has observed it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Observation {
@@ -44,11 +32,28 @@ pub(crate) struct Observation {
     pub(crate) member: Option<String>,
     /// The details. They are equal on all members that observe the event.
     pub(crate) subject: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) circumstance: Option<Circumstance>,
     /// The length of the period that the event ends.
     pub(crate) duration_ms: Option<u64>,
     /// True while `at_ms` is the time of this host's clock.
     #[serde(skip)]
     pub(crate) has_local_time: bool,
+}
+
+/// A detail of an event that changes its interpretation.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Circumstance {
+    /// A stop was not requested, or a start follows no recorded stop.
+    Unplanned,
+    /// A member has started without data.
+    EmptyDirectory,
+    /// A change of the membership has removed the member.
+    Removal,
+    /// A circumstance of a later release.
+    #[serde(other)]
+    Other,
 }
 
 /// The kind of an event.
@@ -99,6 +104,7 @@ impl Observation {
             kind,
             member: member.map(str::to_owned),
             subject: subject.into(),
+            circumstance: None,
             duration_ms: None,
             has_local_time: false,
         }
@@ -111,8 +117,9 @@ impl Observation {
             | EventKind::Unreachable
             | EventKind::Paused
             | EventKind::Problem => true,
-            EventKind::Started => self.subject.ends_with(CRASHED),
-            EventKind::Stopped => self.subject != STOPPED,
+            EventKind::Started | EventKind::Stopped => {
+                self.circumstance == Some(Circumstance::Unplanned)
+            }
             EventKind::Leader
             | EventKind::Reachable
             | EventKind::Recovered
@@ -121,6 +128,10 @@ impl Observation {
             | EventKind::User
             | EventKind::Other => false,
         }
+    }
+
+    pub(crate) fn with(self, circumstance: Circumstance) -> Self {
+        Self { circumstance: Some(circumstance), ..self }
     }
 
     /// Makes this event the end of a period.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Shared, gather};
 use crate::member::{Call, LocalMember};
-use crate::metrics::events::{EMPTY, EventKind, Observation, REMOVED};
+use crate::metrics::events::{Circumstance, EventKind, Observation};
 use crate::rest::error::ApiError;
 use crate::rest::request::parameters;
 use crate::rest::response;
@@ -211,7 +211,7 @@ fn is_planned_outage(
 
 /// Returns whether an event is the start without data of a member that had some.
 fn has_lost_disk(event: &Observation, earlier: &[&Observation]) -> bool {
-    if event.kind != EventKind::Started || !event.subject.ends_with(EMPTY) {
+    if event.circumstance != Some(Circumstance::EmptyDirectory) {
         return false;
     }
 
@@ -220,7 +220,7 @@ fn has_lost_disk(event: &Observation, earlier: &[&Observation]) -> bool {
         return false;
     };
     let last_mention = earlier[founded..].iter().rfind(|other| other.member == event.member);
-    last_mention.is_some_and(|other| other.subject != REMOVED)
+    last_mention.is_some_and(|other| other.circumstance != Some(Circumstance::Removal))
 }
 
 impl Group<'_> {
@@ -352,9 +352,10 @@ mod tests {
     #[test]
     fn only_a_known_member_without_data_has_lost_its_disk() {
         let election = ("n1", at(1000, EventKind::Leader, "n1", "term 1", 0));
-        let start = |at_ms| ("n3", at(at_ms, EventKind::Started, "n3", EMPTY, 0));
+        let started = |at_ms| at(at_ms, EventKind::Started, "n3", "", 0);
+        let start = |at_ms| ("n3", started(at_ms).with(Circumstance::EmptyDirectory));
         let lost = |at_ms| ("n1", at(at_ms, EventKind::Unreachable, "n3", "", 0));
-        let removal = ("n1", at(3000, EventKind::Member, "n3", REMOVED, 0));
+        let removal = ("n1", at(3000, EventKind::Member, "n3", "", 0).with(Circumstance::Removal));
         let reports_loss = |records: &[_]| texts(records).concat().contains("has lost its data");
 
         assert!(reports_loss(&[election.clone(), lost(2000), start(4000)]));

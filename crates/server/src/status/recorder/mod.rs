@@ -20,7 +20,7 @@ use super::model::{Role, Status};
 use super::verdict::{Check, Finding, Severity, findings_of};
 use crate::member::LocalMember;
 use crate::member::clock::CLOCK_CALL;
-use crate::metrics::events::{CRASHED, EMPTY, EventKind, Observation, REMOVED, STOPPED, millis};
+use crate::metrics::events::{Circumstance, EventKind, Observation, millis};
 use crate::metrics::figures::{Buckets, Point, Sample, Space};
 
 /// The longest time between two looks at the member.
@@ -62,13 +62,15 @@ pub(crate) async fn run(member: Arc<LocalMember>, start: Start) {
 /// Records that the member has stopped, and saves its events. Later calls only wait for the first.
 pub(crate) async fn record_stop(member: &Arc<LocalMember>, halted: &Halted) {
     let record = || async {
-        let subject = if *halted == Halted::Requested {
-            STOPPED.to_owned()
+        let name = Some(member.identity.name.as_str());
+        let event = if *halted == Halted::Requested {
+            Observation::new(EventKind::Stopped, name, "has stopped")
         } else {
-            format!("{STOPPED}: {}", public_reason(halted))
+            let subject = format!("has stopped: {}", public_reason(halted));
+            Observation::new(EventKind::Stopped, name, subject).with(Circumstance::Unplanned)
         };
 
-        member.record(Observation::new(EventKind::Stopped, Some(&member.identity.name), subject));
+        member.record(event);
         timeout(SAVE_TIMEOUT, save(member)).await.ok();
     };
 
@@ -80,16 +82,24 @@ fn record_start(member: &LocalMember, start: Start) {
         |event: &&Observation| matches!(event.kind, EventKind::Started | EventKind::Stopped);
     let events = member.telemetry.events.all();
 
-    let release = env!("CARGO_PKG_VERSION");
-    let subject = match events.iter().rfind(is_lifecycle).map(|event| event.kind) {
-        _ if start.is_empty => format!("has started with release {release} {EMPTY}"),
-        None => format!("has started with release {release}, and has no earlier events"),
-        Some(EventKind::Started) => format!("has started with release {release}, {CRASHED}"),
-        Some(_) => format!("has started with release {release}"),
+    let name = Some(member.identity.name.as_str());
+    let started = |detail: &str| {
+        let subject = format!("has started with release {}{detail}", env!("CARGO_PKG_VERSION"));
+        Observation::new(EventKind::Started, name, subject)
     };
 
-    let name = Some(member.identity.name.as_str());
-    member.record(Observation::new(EventKind::Started, name, subject));
+    let event = match events.iter().rfind(is_lifecycle).map(|event| event.kind) {
+        _ if start.is_empty => {
+            started(" on an empty data directory").with(Circumstance::EmptyDirectory)
+        }
+        None => started(", and has no earlier events"),
+        Some(EventKind::Started) => {
+            started(", after a crash, a kill or a loss of power").with(Circumstance::Unplanned)
+        }
+        Some(_) => started(""),
+    };
+    member.record(event);
+
     if start.forces_new_cluster {
         let subject = "has removed all other members, because of --force-new-cluster";
         member.record(Observation::new(EventKind::Member, name, subject));
@@ -198,7 +208,9 @@ impl Composition {
         }
 
         let removed = earlier.members.iter().filter(|(id, _)| !self.members.contains_key(id));
-        events.extend(removed.map(|(_, (name, _))| change(name, REMOVED.to_owned())));
+        for (_, (name, _)) in removed {
+            events.push(change(name, "was removed".to_owned()).with(Circumstance::Removal));
+        }
 
         if self.version != earlier.version {
             let subject = format!("The cluster version has risen to {}.", self.version);
