@@ -1,12 +1,18 @@
-//! The port at which the dashboard stops, starts and isolates the members of `quorate dev`.
+//! The port at which the dashboard and the command line stop, start and isolate the members of
+//! `quorate dev`.
 //!
 //! It stays open while all members are stopped. Its path is a secret that only a member's status
-//! reveals, so other pages in a browser cannot use it.
+//! and the data directory reveal, so other pages in a browser cannot use it.
 
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::net::Ipv4Addr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use anyhow::{Context, Result};
-use axum::extract::Path;
+use axum::extract::Path as UrlPath;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -14,6 +20,12 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
+
+/// The name that selects the current leader.
+pub(super) const LEADER: &str = "leader";
+
+/// The file in the data directory that has the URL of the controls.
+const URL_FILE: &str = "controls";
 
 /// The state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +35,16 @@ pub(super) enum State {
     /// The member runs, but exchanges no Raft messages.
     Isolated,
     Stopped,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Running => "running",
+            Self::Isolated => "isolated",
+            Self::Stopped => "stopped",
+        })
+    }
 }
 
 /// A member's name, with its current or requested state.
@@ -61,7 +83,7 @@ pub(super) async fn listen() -> Result<Controls> {
         let sender = sender.clone();
         move || respond(sender, None)
     };
-    let change = move |Path((name, state)): Path<(String, State)>| {
+    let change = move |UrlPath((name, state)): UrlPath<(String, State)>| {
         respond(sender, Some(MemberState { name, state }))
     };
 
@@ -72,6 +94,20 @@ pub(super) async fn listen() -> Result<Controls> {
     tokio::spawn(axum::serve(listener, router).into_future());
 
     Ok(Controls { url, requests })
+}
+
+/// Stores the URL of the controls for `quorate dev stop`. Only this user can read it.
+pub(super) fn store_url(data_dir: &Path, url: &str) -> Result<()> {
+    let path = data_dir.join(URL_FILE);
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+
+    file.and_then(|mut file| file.write_all(url.as_bytes()))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns the URL that the last `quorate dev` has stored. That process may have ended.
+pub(super) fn load_url(data_dir: &Path) -> io::Result<String> {
+    fs::read_to_string(data_dir.join(URL_FILE))
 }
 
 /// Passes a request to the cluster, and responds with a JSON array of `[name, state]` pairs.

@@ -1,6 +1,7 @@
 //! `quorate dev`: a durable cluster in one process, for experiments and development.
 
 mod controls;
+mod fault;
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -16,12 +17,15 @@ use quorate_server::{Cluster, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
-use self::controls::{MemberState, Request, State};
+use self::controls::{LEADER, MemberState, Request, State};
+use self::fault::Fault;
 use crate::output;
 use crate::supervisor::{self, ShutdownSignals};
 
 /// The token of the cluster, from which its ids are derived.
 const TOKEN: &str = "quorate-dev";
+
+const DATA_DIR_DEFAULT: &str = "quorate-dev";
 
 /// The default client port of the first member, which is also etcd's.
 const CLIENT_PORT_FIRST: u16 = 2379;
@@ -35,26 +39,35 @@ const UNOPTIMISED: &str =
 
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 The members listen for clients on 127.0.0.1:2379, :22379, :32379, … Each peer port is one higher.
 The data is kept across restarts. If you remove a member, the others keep running.
-The dashboard can stop, start and isolate each member.
+The commands above, and the dashboard, can stop, start and isolate each member.
 
 Examples:
   quorate dev
   quorate dev --members 1 --data-dir /tmp/scratch
   quorate dev --election-timeout 5s --heartbeat-interval 1s
   quorate dev --certs dev-certs --data-dir quorate-dev-tls
+  quorate dev --lease-duration 800ms
+  quorate dev stop leader             in another terminal; then: quorate dev start
 
-Exit status: 0 after Ctrl-C, 1 if a member fails, 2 for a usage error.")]
+Exit status: 0 after Ctrl-C, 1 if a member fails, 2 for a usage error."
+)]
 pub(crate) struct Dev {
+    #[command(subcommand)]
+    fault: Option<Fault>,
+
     /// Number of members
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=6))]
     members: u16,
 
     /// Data directory; created if missing
-    #[arg(long, value_name = "DIR", default_value = "quorate-dev", env = "QUORATE_DATA_DIR")]
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR_DEFAULT, env = "QUORATE_DATA_DIR")]
+    #[arg(global = true)]
     data_dir: PathBuf,
 
     /// Client ports, one per member; each member's peer port is its client port plus one
@@ -75,6 +88,17 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX",
           value_parser = duration::parse_millis)]
     election_timeout_max: Option<u64>,
+
+    /// Let the leader serve reads locally for this long after a heartbeat that a quorum
+    /// acknowledged (a leader lease); must be below --election-timeout [default: off]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_LEASE_DURATION",
+          value_parser = duration::parse_millis)]
+    lease_duration: Option<u64>,
+
+    /// Maximum difference between the members' clock rates, in thousandths; used with
+    /// --lease-duration [default: 100]
+    #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX")]
+    clock_drift_max: Option<u32>,
 
     /// Unit of --auto-compaction-retention [default: periodic]
     #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
@@ -149,6 +173,20 @@ impl LocalCluster {
         states
     }
 
+    /// Returns the position of the member with this name, or that of the leader.
+    fn position_of(&self, name: &str) -> Result<usize> {
+        if name != LEADER {
+            let position = self.members.iter().position(|member| member.name == name);
+            return position.with_context(|| format!("there is no member {name}"));
+        }
+
+        // An isolated member may still believe that it leads.
+        let mut members = self.servers.iter().zip(&self.members);
+        members
+            .position(|(server, member)| server.is_leader() && member.state == State::Running)
+            .context("no member leads at the moment; wait for the election, or name a member")
+    }
+
     /// Returns whether the member at `position` has a server.
     fn has_server(&self, position: usize) -> bool {
         position < self.servers.len()
@@ -176,8 +214,12 @@ struct StoppedServer {
 }
 
 impl Dev {
-    /// Runs the cluster until a shutdown signal arrives.
+    /// Runs the cluster until a shutdown signal arrives, or changes a cluster that already runs.
     pub(crate) async fn run(mut self) -> Result<()> {
+        if let Some(fault) = self.fault.take() {
+            return fault.run(&self.data_dir).await;
+        }
+
         // A signal during the start takes effect once all members can be stopped in order.
         let signals = ShutdownSignals::catch()?;
 
@@ -190,10 +232,13 @@ impl Dev {
 
         // The members report this URL in their status, so it must be known before they start.
         let controls = controls::listen().await?;
-        self.controls_url = Some(controls.url);
+        self.controls_url = Some(controls.url.clone());
 
         let host = Host::detect(founders.len())?;
         let servers = self.start(&host, &members, &founders).await?;
+
+        // The members have locked their directories, so this is not the file of another process.
+        controls::store_url(&self.data_dir, &controls.url)?;
         output::print(self.banner(&members, &servers))?;
 
         let mut cluster = LocalCluster { servers, members, host };
@@ -227,7 +272,7 @@ impl Dev {
         Ok(servers)
     }
 
-    /// Announces readiness, and handles stopped members and the requests of the dashboard. Returns
+    /// Announces readiness, and handles stopped members and the requests to the controls. Returns
     /// the name of the signal that ends it.
     async fn serve(
         &self,
@@ -257,18 +302,14 @@ impl Dev {
         }
     }
 
-    /// Applies the dashboard's change, if any, and returns the states of all members.
+    /// Applies the requested change, if any, and returns the states of all members.
     async fn control(
         &self,
         cluster: &mut LocalCluster,
         change: Option<MemberState>,
     ) -> Result<Vec<MemberState>> {
         let Some(MemberState { name, state }) = change else { return Ok(cluster.states()) };
-        let mut position = cluster
-            .members
-            .iter()
-            .position(|member| member.name == name)
-            .with_context(|| format!("there is no member {name}"))?;
+        let mut position = cluster.position_of(&name)?;
 
         match state {
             State::Stopped => cluster.stop_member(position).await?,
@@ -464,6 +505,8 @@ impl Dev {
             heartbeat_interval: self.heartbeat_interval,
             election_timeout: self.election_timeout,
             election_timeout_max: self.election_timeout_max,
+            lease_duration: self.lease_duration,
+            clock_drift_max: self.clock_drift_max,
             auto_compaction_mode: self.auto_compaction_mode,
             auto_compaction_retention: self.auto_compaction_retention,
             watch_progress_notify_interval: self.watch_progress_notify_interval,
@@ -505,6 +548,10 @@ impl Dev {
         };
 
         let mut program = std::env::args().next().unwrap_or_else(|| "quorate".into());
+        let mut stop_leader = format!("{program} dev stop leader");
+        if self.data_dir != Path::new(DATA_DIR_DEFAULT) {
+            stop_leader += &format!(" --data-dir {}", self.data_dir.display());
+        }
         if let Some(certs) = &self.certs {
             program += &format!(" --certs {}", certs.join(ROOT).display());
         }
@@ -518,17 +565,24 @@ impl Dev {
 
         let endpoints: Vec<_> =
             members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
-        let last = endpoints[endpoints.len() - 1];
 
         // With all endpoints, the commands still work after the user has stopped a member.
         let all = endpoints.join(",");
+
+        // A smaller cluster has no majority without its leader.
+        let failover = if members.len() >= 3 {
+            format!("To see an election, run\n  {stop_leader}\n\n")
+        } else {
+            String::new()
+        };
 
         format!(
             "\nready after {seconds:.2} s; {leader} is the leader. In another terminal:\n\n  \
              export QUORATE_ENDPOINTS={all}\n  \
              {program} put greeting hello\n  \
-             {program} get greeting --endpoints {last}\n  \
+             {program} get greeting\n  \
              {program} status\n\n\
+             {failover}\
              To monitor the cluster, {browser}run\n  \
              {program} status --watch\n\n\
              Press Ctrl-C to stop the cluster. Its data is kept.\n"

@@ -18,9 +18,13 @@ struct Dev {
 impl Dev {
     /// Starts the cluster and waits until it is ready.
     fn start(ports: &[u16], data_dir: &Path) -> Self {
+        Self::start_with(ports, data_dir, &[])
+    }
+
+    fn start_with(ports: &[u16], data_dir: &Path, flags: &[&str]) -> Self {
         let list: Vec<_> = ports.iter().map(u16::to_string).collect();
         let mut command = quorate(&["dev", "--client-ports", &list.join(",")]);
-        let process = Process::spawn(command.arg("--data-dir").arg(data_dir));
+        let process = Process::spawn(command.args(flags).arg("--data-dir").arg(data_dir));
         process.stdout.wait_for("ready after");
 
         // The suggested setting must let a command survive the loss of any member.
@@ -94,6 +98,38 @@ fn keys_are_replicated_and_survive_a_restart() {
     }
     assert_eq!(dev.prints(0, &["del", "colour/", "--prefix"]), "2\n");
     dev.stop();
+}
+
+#[test]
+fn clients_survive_a_leader_that_a_command_stops_or_isolates() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().to_str().unwrap();
+    let control =
+        |arguments: &[&str]| run(&[&["dev"], arguments, &["--data-dir", data_dir]].concat());
+    fails(&control(&["stop", "leader"]), &["no 'quorate dev' runs"]);
+
+    let too_long = run(&["dev", "--lease-duration", "5s", "--data-dir", data_dir]);
+    fails(&too_long, &["must be below --election-timeout"]);
+
+    let dev = Dev::start_with(&three_ports(), directory.path(), &["--lease-duration", "800ms"]);
+    let all = dev.endpoints.join(",");
+    let client = |arguments: &[&str]| {
+        run(&[arguments, &["--endpoints", &all, "--command-timeout", "60s"]].concat())
+    };
+    fails(&control(&["stop", "dev 9"]), &["there is no member 'dev 9'; use dev1, dev2, dev3"]);
+    assert_eq!(client(&["put", "k", "v"]).stdout, "OK\n");
+
+    for (command, state) in [("stop", "stopped"), ("isolate", "isolated")] {
+        // A busy machine may be in an election.
+        let change =
+            async || Some(control(&[command, "leader"])).filter(|outcome| outcome.code == Some(0));
+        let changed = Runtime::new().unwrap().block_on(wait_for("a leader", change)).stdout;
+        let name = changed.strip_suffix(&format!(" is {state}\n")).expect("one member changes");
+
+        assert_eq!(client(&["get", "k"]).stdout, "k\nv\n");
+        assert_eq!(control(&["start"]).stdout, format!("{name} is running\n"));
+    }
+    assert_eq!(control(&["start"]).stdout, "no member has changed\n");
 }
 
 #[test]
