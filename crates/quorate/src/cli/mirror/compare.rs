@@ -27,6 +27,8 @@ pub(super) struct Difference {
     problem: &'static str,
     /// The change to the target that copies the source's state.
     pub(super) repair: Change,
+    /// True if that change replaces or deletes a key of the target.
+    pub(super) is_destructive: bool,
 }
 
 impl fmt::Display for Difference {
@@ -80,7 +82,8 @@ impl<'a> Differences<'a> {
                 self.keys += 1;
             }
             if let Some(problem) = self.problem(&versions) {
-                return Ok(Some(Difference { problem, repair: versions.repair() }));
+                let is_destructive = versions.target.is_some();
+                return Ok(Some(Difference { problem, repair: versions.repair(), is_destructive }));
             }
         }
 

@@ -147,7 +147,7 @@ struct Printed {
 
 /// The state that [`Job::follow`] carries from one round to the next.
 struct Tracking {
-    watch: Watch,
+    watch: SourceWatch,
     /// The source's revision at the end of the previous round.
     source_revision: i64,
     /// The time of the last round that was not idle.
@@ -158,6 +158,13 @@ struct Tracking {
     is_safe: bool,
     /// The number of consecutive checks in which the target lagged and did not advance.
     stalled_checks: u64,
+}
+
+/// A watch of the source. Each of its streams may come from another history.
+struct SourceWatch {
+    events: Watch,
+    /// [`Watch::resumptions`] before the last check of the source's history, if there was one.
+    checked_resumptions: Option<u64>,
 }
 
 /// The findings of [`Job::check`].
@@ -353,6 +360,7 @@ impl<'a> Job<'a> {
         let mut differences = self.differences();
         let mut write = Vec::new();
         let mut write_bytes = 0;
+        let mut is_destructive = false;
 
         while let Some(difference) = differences.next().await? {
             let change = difference.repair;
@@ -360,16 +368,25 @@ impl<'a> Job<'a> {
             // The owner key is one more operation.
             let is_full = write.len() + 1 >= OPERATIONS_MAX;
             if is_full || write_bytes + change.bytes() > BATCH_BYTES {
-                self.apply(vec![take(&mut write)], self.applied).await?;
+                self.apply_copied(take(&mut write), take(&mut is_destructive)).await?;
                 self.print(State::Copying { keys: differences.keys })?;
                 write_bytes = 0;
             }
 
             write_bytes += change.bytes();
             write.push(change);
+            is_destructive |= difference.is_destructive;
         }
 
         // Even if this write is empty, it sets the owner key.
+        self.apply_copied(write, is_destructive).await
+    }
+
+    /// Applies one write of a copy. If it destroys keys, the source must still have its history.
+    async fn apply_copied(&mut self, write: Vec<Change>, is_destructive: bool) -> Result<(), Stop> {
+        if is_destructive {
+            self.check_source().await?;
+        }
         self.apply(vec![write], self.applied).await
     }
 
@@ -417,7 +434,7 @@ impl<'a> Job<'a> {
 
     /// Starts to watch the source's revisions that the target lacks.
     async fn start_tracking(&self) -> Result<Tracking, Stop> {
-        let watch = self.source.watch_after(self.applied).await?;
+        let watch = self.watch_source(self.applied).await?;
         let source_revision = self.source.header().await?.revision;
 
         Ok(Tracking {
@@ -428,6 +445,11 @@ impl<'a> Job<'a> {
             is_safe: false,
             stalled_checks: 0,
         })
+    }
+
+    async fn watch_source(&self, after: i64) -> Result<SourceWatch, Stop> {
+        let events = self.source.watch_after(after).await?;
+        Ok(SourceWatch { events, checked_resumptions: None })
     }
 
     /// Runs one check, and handles a stalled watch. Returns the target's lag, and whether it is in
@@ -465,7 +487,7 @@ impl<'a> Job<'a> {
         // The waits grow, so that a watch that is only slow eventually has enough time.
         let checks = tracking.stalled_checks;
         if checks >= STALLED_CHECKS_MAX && checks.is_power_of_two() {
-            tracking.watch = self.source.watch_after(self.applied).await?;
+            tracking.watch = self.watch_source(self.applied).await?;
         }
         Ok(())
     }
@@ -495,7 +517,7 @@ impl<'a> Job<'a> {
     }
 
     /// Follows the source for one interval, and then checks both sides and their leases.
-    async fn check(&mut self, watch: &mut Watch) -> Result<Check, Stop> {
+    async fn check(&mut self, watch: &mut SourceWatch) -> Result<Check, Stop> {
         self.replay(watch, Instant::now() + CHECK_INTERVAL).await?;
 
         // A source that has lost its data has no leases. Revoking them would delete their keys.
@@ -508,9 +530,17 @@ impl<'a> Job<'a> {
     }
 
     /// Applies the source's revisions until the deadline.
-    async fn replay(&mut self, watch: &mut Watch, deadline: Instant) -> Result<(), Stop> {
+    async fn replay(&mut self, watch: &mut SourceWatch, deadline: Instant) -> Result<(), Stop> {
         while Instant::now() < deadline {
             let Batch { writes, last_revision } = self.receive_batch(watch, deadline).await?;
+
+            // A restored source would overwrite keys of which the target has the only copy.
+            let resumptions = Some(watch.events.resumptions());
+            if watch.checked_resumptions != resumptions {
+                self.check_source().await?;
+                watch.checked_resumptions = resumptions;
+            }
+
             self.apply(writes, last_revision).await?;
             self.applied = last_revision;
         }
@@ -520,7 +550,11 @@ impl<'a> Job<'a> {
 
     /// Collects the source's next revisions until the batch is full or the source pauses. It waits
     /// for the first write only until the deadline.
-    async fn receive_batch(&self, watch: &mut Watch, deadline: Instant) -> Result<Batch, Stop> {
+    async fn receive_batch(
+        &self,
+        watch: &mut SourceWatch,
+        deadline: Instant,
+    ) -> Result<Batch, Stop> {
         let scope = self.scope();
         let mut batch = Batch { writes: Vec::new(), last_revision: self.applied };
         let mut bytes = 0;
@@ -528,12 +562,12 @@ impl<'a> Job<'a> {
 
         while batch.writes.len() < WINDOW_MAX && bytes < BATCH_BYTES {
             // The only error is the timeout, which ends the batch.
-            let Ok(next) = timeout_at(wait_until, watch.next()).await else { break };
+            let Ok(next) = timeout_at(wait_until, watch.events.next()).await else { break };
             let changes = next.map_err(|error| self.source.stop(error))?;
 
             // Older etcd releases report progress too early, so a resumed watch has a gap.
             if changes.revision != batch.last_revision + 1 {
-                *watch = self.source.watch_after(batch.last_revision).await?;
+                *watch = self.watch_source(batch.last_revision).await?;
                 break;
             }
             batch.last_revision = changes.revision;
@@ -563,10 +597,14 @@ impl<'a> Job<'a> {
                 self.print(State::Verified { keys: differences.keys })?;
                 Ok(Some(self.writer.revision))
             }
-            Ok(Some(difference)) => Err(Stop::different(&format!(
-                "the target differs from the source's revision {}: {difference}",
-                self.applied
-            ))),
+            Ok(Some(difference)) => {
+                // If it is the source that has changed, the error must not blame the target.
+                self.check_source().await?;
+                Err(Stop::different(&format!(
+                    "the target differs from the source's revision {}: {difference}",
+                    self.applied
+                )))
+            }
             Err(Stop::Compacted) => Ok(None),
             Err(stop) => Err(stop),
         }

@@ -16,6 +16,9 @@ use quorate_cluster::{Cluster, Server};
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 const SAFE: &str = "safe to switch";
@@ -242,6 +245,48 @@ async fn a_source_that_has_lost_its_data_never_empties_the_copy() {
 
         finish(&source, &target, &["--overwrite"]);
         assert_equal_data(&client(&source), &to).await;
+    }
+}
+
+/// The address of the source suddenly leads to another history that is ahead, as after a restore.
+#[tokio::test]
+async fn no_event_of_another_history_reaches_the_copy() {
+    let source = Cluster::start(1);
+    let successor = Cluster::start(1);
+    let target = Cluster::start(1);
+    put(&client(&source), "only copy", "original").await;
+    for _ in 0..5 {
+        put(&client(&successor), "only copy", "foreign").await;
+    }
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let from = listener.local_addr().unwrap().to_string();
+    let to = urls(&target).join(",");
+    let arguments = ["mirror", "--from", &from, "--to", &to, "--quiet-period", "100ms"];
+    let process = Process::spawn(&mut quorate(&arguments));
+
+    tokio::select! {
+        () = forward(&listener, &source) => {}
+        () = printed(&process.stdout, "safe to switch", 1) => {}
+    }
+    tokio::select! {
+        () = forward(&listener, &successor) => {}
+        () = printed(&process.stderr, "Error: ", 1) => {}
+    }
+
+    assert_eq!(pairs(&client(&target)).await["only copy"].value, "original");
+    fails(process, 3, "the target may have the only copy");
+}
+
+/// Connects each caller to the first member of `cluster`. A drop ends the connections.
+async fn forward(listener: &TcpListener, cluster: &Cluster) {
+    let address = cluster.members[0].client_url().replace("http://", "");
+    let mut connections = JoinSet::new();
+
+    loop {
+        let (mut caller, _) = listener.accept().await.unwrap();
+        let mut member = TcpStream::connect(&address).await.unwrap();
+        connections.spawn(async move { copy_bidirectional(&mut caller, &mut member).await });
     }
 }
 
