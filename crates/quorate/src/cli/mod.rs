@@ -24,7 +24,7 @@ use std::sync::OnceLock;
 use clap::Subcommand;
 use quorate_client::{Client, Options};
 
-pub(crate) use cluster::join::join;
+pub(crate) use cluster::join::{join, peer_urls_at};
 use cluster::{alarm, doctor, events, member, move_leader, probe, status, upgrade, usage};
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock, locks};

@@ -65,7 +65,7 @@ impl Preparation {
 
         let is_removed = directory.join(REMOVED_FILE).exists() && !config.force_new_cluster;
         if is_removed && self.settings.wait_if_removed == Some(true) {
-            await_addition(&mut config).await?;
+            await_addition(&mut config, &self.join_urls).await?;
         }
         self.maybe_restore(&mut config).await?;
         let joined = self.maybe_join(&mut config).await?;
@@ -299,14 +299,14 @@ fn lacks_identity(data_dir: &Path) -> Result<bool> {
 }
 
 /// Waits until the cluster has a new member at the URL of this removed one, and deletes the data.
-async fn await_addition(config: &mut ServerConfig) -> Result<()> {
+async fn await_addition(config: &mut ServerConfig, join_urls: &[String]) -> Result<()> {
     let directory = files(&config.data_dir);
     let removed = StoredIdentity::load(&directory, None)?.map(|stored| stored.member.value());
     if removed.is_none() {
         check_no_data(&directory, "--wait-if-removed")?;
     }
 
-    let peers = Peers::of(config);
+    let mut peers = Peers::of(config);
     let data_dir = config.data_dir.display();
     tracing::warn!(
         peers = peers.urls.join(","),
@@ -321,6 +321,14 @@ async fn await_addition(config: &mut ServerConfig) -> Result<()> {
 
     let mut has_warned = false;
     loop {
+        // The peers from the time of the join may all have left since.
+        if !join_urls.is_empty() {
+            let current_urls = Box::pin(cli::peer_urls_at(join_urls, config)).await;
+            if !current_urls.is_empty() {
+                peers.urls = current_urls;
+            }
+        }
+
         match peers.find().await {
             Some(joined) if has_removed(&joined) => break,
             Some(_) if !has_warned => {

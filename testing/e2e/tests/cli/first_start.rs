@@ -6,6 +6,7 @@ use std::process::Command;
 
 use quorate_cluster::process::{Outcome, Process, quorate, run_command};
 use quorate_cluster::{Cluster, Member, wait_for};
+use tokio::runtime::Runtime;
 
 const READY: &str = "ready to serve client requests";
 
@@ -334,4 +335,24 @@ fn a_joined_member_returns_after_its_removal() {
 
     call(founder, &format!("member add n2 --peer-urls {}", new.peer_url()));
     start_ready(&mut command());
+}
+
+#[test]
+fn a_removed_member_returns_although_all_peers_of_its_join_have_left() {
+    let cluster = Cluster::start(1);
+    let founder = &cluster.members[0];
+    let removed = newcomer("n2", founder);
+    let successor = newcomer("n3", founder);
+
+    let mut first_run = start_ready(&mut joining(&removed, &founder.client_url()));
+    call(founder, &format!("member remove {}", removed.peer_url()));
+    assert!(first_run.wait(quorate_cluster::process::WAIT_MAX).success());
+
+    let _successor_run = start_ready(&mut joining(&successor, &founder.client_url()));
+    let remove_founder = format!("member remove {}", founder.peer_url());
+    let is_removed = async || (try_call(&successor, &remove_founder).code == Some(0)).then_some(());
+    Runtime::new().unwrap().block_on(wait_for("the removal of the founder", is_removed));
+
+    call(&successor, &format!("member add n2 --peer-urls {}", removed.peer_url()));
+    start_ready(joining(&removed, &successor.client_url()).arg("--wait-if-removed"));
 }

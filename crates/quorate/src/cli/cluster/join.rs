@@ -72,6 +72,28 @@ pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<Strin
     }
 }
 
+/// Returns the peer URLs of the other members, as the cluster at these client URLs lists them.
+/// Returns nothing if no URL responds, or if the credentials are refused.
+pub(crate) async fn peer_urls_at(urls: &[String], config: &ServerConfig) -> Vec<String> {
+    let list = async |options| {
+        let others = urls.iter().filter(|url| !config.advertise_client_urls.contains(url));
+        let client = Client::connect(others, options)?;
+        client.member_list(MemberListOptions::new()).await
+    };
+    let Ok(options) = Credentials::default().apply("", Options::new()) else { return Vec::new() };
+
+    let mut listed = list(options.clone()).await;
+    if listed.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::UserEmpty))
+        && let Some(password) = &config.auth.root_password
+    {
+        listed = list(options.user("root", password.expose())).await;
+    }
+
+    let members = listed.map(|list| list.members).unwrap_or_default();
+    let peer_urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
+    peer_urls.filter(|url| !config.advertise_peer_urls.contains(url)).collect()
+}
+
 /// Fails unless a later attempt may succeed.
 fn check_temporary(error: &Error) -> Result<(), String> {
     if error.is_access_denied() {
