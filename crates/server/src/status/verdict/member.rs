@@ -23,8 +23,8 @@ const TOPICS_REMEDY: &str = "Consume or delete the largest topics, which 'quorat
     raise --quota-backend-bytes.";
 const MEMORY_REMEDY: &str = "Delete keys and run 'quorate compact --all', or give the members \
     more memory; 'quorate du' shows the largest prefixes.";
-const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all', or enlarge the volumes, \
-    and --quota-backend-bytes if it is set; 'quorate du' shows the largest prefixes.";
+const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all'; 'quorate du' shows the \
+    largest prefixes. Or raise --quota-backend-bytes if it is set, and else enlarge the volumes.";
 
 /// Returns the findings that follow from one status.
 pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
@@ -90,7 +90,7 @@ fn check_lost_values(status: &Status) -> Option<Finding> {
     let noun = if *lost_values == 1 { "value" } else { "values" };
 
     let cause = format!("{name} reports that a damaged file has lost {lost_values} {noun}.");
-    let remedy = "Its log names the keys; see 'Lost values' in docs/operating/operations.md.";
+    let remedy = "Its log names the keys; see docs/recovering/lost-values.md.";
     (*lost_values > 0).then(|| Finding::new(Check::Disk, Severity::Failure, cause, remedy))
 }
 

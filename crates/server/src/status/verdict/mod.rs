@@ -1,4 +1,4 @@
-//! The one decision about a cluster's health (docs/operating/status.md).
+//! The one decision about a cluster's health (docs/reference/health-checks.md).
 //!
 //! [`Verdict::of`] turns the members' statuses into findings. `doctor`, `status`, the dashboard and
 //! the record of events only show them. This file has the checks that compare members, and
@@ -117,7 +117,12 @@ impl Verdict {
         let leader = cluster.leader();
         let quorum = Quorum::of(cluster, leader);
 
-        let mut findings = Vec::from_iter(quorum.finding());
+        // Each of two separate clusters has its own majority, so one count would mislead.
+        let is_split = cluster.members.iter().any(|member| {
+            member.status().and_then(|status| check_same_cluster(cluster, member, status)).is_some()
+        });
+
+        let mut findings = Vec::from_iter(quorum.finding().filter(|_| !is_split));
         for member in &cluster.members {
             findings.extend(check_member(cluster, member, leader));
         }
@@ -133,7 +138,7 @@ impl Verdict {
             None => Health::NoLeader,
             // A follower's full disk stops only that member, so the leader's report decides.
             Some(leader) if leader.status.rejects_writes => Health::WritesFail,
-            Some(_) if quorum.tolerated_failures().is_none() => Health::WritesFail,
+            Some(_) if quorum.tolerated_failures().is_none() && !is_split => Health::WritesFail,
             Some(_) if is_degraded => Health::Degraded,
             Some(_) => Health::Healthy,
         };
@@ -189,6 +194,8 @@ struct Quorum {
     voters: usize,
     /// With a leader, the voters that store its entries. Otherwise, those that respond.
     available: usize,
+    /// The voters that respond, and have their vote.
+    responding: usize,
     has_leader: bool,
     /// The initial members for which a new cluster waits.
     founders_missing: Vec<String>,
@@ -197,10 +204,11 @@ struct Quorum {
 impl Quorum {
     fn of(cluster: &ClusterStatus, leader: Option<Leader<'_>>) -> Self {
         let voters = || cluster.members.iter().filter(|member| member.is_voter());
+        // A voter that has lost its disk responds, but has no vote.
+        let responds = |voter: &&Member| voter.status().is_some_and(|status| !status.is_learner);
         let is_available = |voter: &&Member| match leader {
             Some(leader) => supports(voter, leader),
-            // A voter that has lost its disk responds, but has no vote.
-            None => voter.status().is_some_and(|status| !status.is_learner),
+            None => responds(voter),
         };
 
         // A member that has lost its disk waits for founders too, so all members must agree.
@@ -210,6 +218,7 @@ impl Quorum {
         Self {
             voters: voters().count(),
             available: voters().filter(is_available).count(),
+            responding: voters().filter(responds).count(),
             has_leader: leader.is_some(),
             founders_missing: founder.map(|own| own.founders_missing.clone()).unwrap_or_default(),
         }
@@ -237,8 +246,13 @@ impl Quorum {
         let verb = if self.has_leader { "serve" } else { "are reachable" };
         let count = format!("{available} of {voters} voters {verb}.");
         if available < self.majority() {
-            let remedy = "Start or repair the others. If they are lost for good, see 'When a \
-                          majority is lost' in docs/operating/backup.md.";
+            // The recovery from a lost majority can lose writes, so it must not be suggested early.
+            let remedy = if self.responding < self.majority() {
+                "Start or repair the others. If they are lost for good, see \
+                 docs/recovering/lost-majority.md."
+            } else {
+                "A majority still runs and has its data. Repair what the other findings name."
+            };
             return Some(finding(Severity::Failure, count + " That is no majority.", remedy));
         }
         if !self.has_leader {
@@ -365,7 +379,7 @@ fn check_same_cluster(
 
     let name = member.name();
     let cause = format!("{} and {name} belong to separate clusters: {reason}.", collector.name());
-    let remedy = "If they should be one, see 'Separate clusters' in docs/operating/backup.md.";
+    let remedy = "If they should be one, see docs/recovering/separate-clusters.md.";
     Some(Finding::new(Check::Members, Severity::Failure, cause, remedy).at(name))
 }
 

@@ -112,6 +112,20 @@ fn a_few_slow_syncs_and_a_member_that_still_connects_are_no_findings() {
 }
 
 #[test]
+fn two_clusters_with_their_own_leaders_have_not_lost_a_majority() {
+    let mut cluster = healthy();
+    let forced = status(&mut cluster, 1);
+    forced.cluster = "forced".to_owned();
+    forced.role = Role::Leader;
+    forced.leader = Some("1".to_owned());
+    forced.term = 9;
+
+    let causes = causes(&cluster);
+    assert!(causes[0].contains("belong to separate clusters"), "{causes:?}");
+    assert_ne!(Verdict::of(&cluster).health, Health::WritesFail);
+}
+
+#[test]
 fn the_quorum_follows_the_lost_members() {
     let mut cluster = healthy();
     kill(&mut cluster, 2);
@@ -127,8 +141,10 @@ fn the_quorum_follows_the_lost_members() {
     status(&mut cluster, 1).set_impairment(Some(Impairment::DiskFull));
     let verdict = Verdict::of(&cluster);
     assert_eq!((verdict.health, verdict.tolerated_failures), (Health::WritesFail, None));
+    assert!(verdict.findings[0].remedy.starts_with("A majority still runs"), "{verdict:?}");
 
     cluster.members[2].status = None;
+    assert!(Verdict::of(&cluster).findings[0].remedy.contains("lost-majority.md"));
     assert_eq!(Verdict::of(&cluster).health, Health::NoLeader);
     assert_eq!(causes(&cluster)[0], "1 of 3 voters are reachable. That is no majority.");
 }
