@@ -27,6 +27,10 @@ pub(super) enum FetchError {
 }
 
 impl FetchError {
+    fn is_access_denied(&self) -> bool {
+        matches!(self, Self::Request(error) if error.is_access_denied())
+    }
+
     /// Describes the failure, for a list of several.
     pub(super) fn cause(&self) -> String {
         match self {
@@ -54,22 +58,29 @@ pub(super) async fn fetch_from_endpoints<T: DeserializeOwned>(
     let results = join_all(client.endpoints().map(|endpoint| fetch(client, endpoint, path))).await;
 
     let mut documents = Vec::new();
-    let mut causes = Vec::new();
+    let mut errors = Vec::new();
     for result in results {
         match result {
             Ok(document) => documents.push(document),
-            Err(error) => causes.push(error.cause()),
+            Err(error) => errors.push(error),
         }
     }
-
-    if documents.is_empty() {
-        return Err(Failure::new(format!(
-            "no endpoint reports on its cluster: {}; --endpoints must name a running member of \
-             quorate, with a release that has this report",
-            causes.join(", ")
-        )));
+    if !documents.is_empty() {
+        return Ok(documents);
     }
-    Ok(documents)
+
+    // A member that refuses the caller does run, so other endpoints would not help.
+    if let Some(denial) = errors.iter().find(|error| error.is_access_denied()) {
+        let cause = denial.cause();
+        return Err(Failure::new(format!("the cluster shows this report only to a user: {cause}")));
+    }
+
+    let causes: Vec<_> = errors.iter().map(FetchError::cause).collect();
+    Err(Failure::new(format!(
+        "no endpoint reports on its cluster: {}; --endpoints must name a running member of \
+         quorate, with a release that has this report",
+        causes.join(", ")
+    )))
 }
 
 /// Returns the statuses that the endpoints know together.

@@ -18,6 +18,7 @@ use super::status::{cause, size, valid_endpoints};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Report, Style, Table, cell, text};
+use crate::cli::queue;
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -195,7 +196,7 @@ impl Report for UsageResponse {
             [name, usage.keys.to_string(), size(usage.live_bytes), size(usage.history_bytes)]
         });
         let topics = named_topics(self, style).into_iter().map(|NamedTopic { name, topic }| {
-            [name, format!("{} messages", topic.messages), size(topic.usage), "-".to_owned()]
+            [name, queue::in_words(topic.messages), size(topic.usage), "-".to_owned()]
         });
 
         Some(Table::new(["PREFIX", "KEYS", "LIVE", "HISTORY"], rows.chain(topics)))

@@ -30,7 +30,7 @@ fn count_outcome(field: &'static str, heading: &str, count: u64) -> Outcome {
 }
 
 /// Returns a number of messages in words, such as `1 message`.
-fn in_words(count: u64) -> String {
+pub(super) fn in_words(count: u64) -> String {
     if count == 1 { "1 message".to_owned() } else { format!("{count} messages") }
 }
 
