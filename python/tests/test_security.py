@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Iterator
 
 import pytest
-from members import TIMEOUT, Member, free_ports
+from members import TIMEOUT, Member, Members, free_ports
 
 from quorate import (
     AuthenticationFailed,
@@ -123,6 +123,12 @@ def test_refusals_have_their_own_errors(secured: Secured) -> None:
                 DistDict(cluster).watch()
         with pytest.raises(kind):
             asyncio.run(aio.DistDict(aio.Cluster(secured.member.endpoint, **options)).set("k", "v"))
+
+
+def test_tls_to_a_member_without_it_is_no_timeout(members: Members) -> None:
+    with Cluster(f"https://{members.endpoints[0]}") as cluster:
+        with pytest.raises(TlsError, match="use http://"):
+            DistDict(cluster)["k"] = "v"
 
 
 def test_a_certificate_is_enough_for_transactions_and_past_reads(secured: Secured) -> None:

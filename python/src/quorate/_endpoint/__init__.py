@@ -11,7 +11,7 @@ from urllib3.util import parse_url
 
 from .._runtime import Address, Request, Response, Runtime, Unsent
 from ..errors import AuthenticationFailed, PermissionDenied, TlsError
-from .security import Login, Tls, refusal_in
+from .security import NO_TLS, Login, Tls, refusal_in
 
 #: The header with the cluster's name for an error.
 KIND = "quorate-error-kind"
@@ -116,6 +116,8 @@ class Endpoint:
         except OSError as error:
             if cause := refusal_in(error):
                 fix = "check certs, or cacert, cert and key"
+                if cause.reason == NO_TLS:
+                    fix = "the member has no TLS at this port, so use http:// and no certificates"
                 raise TlsError(f"{self.text}: the TLS handshake failed: {cause}; {fix}") from error
             raise
 

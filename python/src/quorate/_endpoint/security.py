@@ -10,9 +10,13 @@ from typing import NoReturn, Optional, Union
 
 File = Union[str, "os.PathLike[str]"]
 
+#: OpenSSL's reason if the member answers a handshake in clear text.
+NO_TLS = "WRONG_VERSION_NUMBER"
+
 #: OpenSSL's reasons for a refused handshake. They prove that the member has read no request.
 _REFUSALS = re.compile(
-    "CERTIFICATE|UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|ACCESS_DENIED|PROTOCOL_VERSION"
+    "CERTIFICATE|UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|ACCESS_DENIED|PROTOCOL_VERSION|"
+    + NO_TLS
 )
 
 
