@@ -41,7 +41,7 @@ pub struct NodeConfig {
     /// The initial state of a member that joins a running cluster ([`Joined::find`]).
     pub joined: Option<Joined>,
     /// If true, this member continues as the only member, with the data it has (see
-    /// docs/operating/backup.md). Repeated starts with this option have no further effect.
+    /// docs/recovering/lost-majority.md). Repeated starts with this option have no further effect.
     pub force_new_cluster: bool,
     /// If true, `force_new_cluster` also applies if a reachable member has a newer log.
     pub accept_data_loss: bool,

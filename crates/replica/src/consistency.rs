@@ -558,7 +558,7 @@ impl CheckEntry {
 const MARKER: &str = "diverged";
 
 /// The name to which an operator renames the marker after finding the state correct
-/// (docs/operating/operations.md).
+/// (docs/recovering/diverged-states.md).
 ///
 /// The log still contains the reports that stopped the member. With this file present, the member
 /// does not enforce checks that were in its log at startup.

@@ -524,8 +524,7 @@ const SUPERSEDED_ADVICE: &str = "Check which of the two has the data that you ne
 
 /// The advice for a member that cannot know whether a caller is its real cluster.
 const CONTESTED_ADVICE: &str = "The log names the caller's address. If it is no member of yours, \
-    block it or require peer certificates. Otherwise see 'A contested member' in \
-    docs/operating/operations.md";
+    block it or require peer certificates. Otherwise see docs/recovering/contested-member.md";
 
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
@@ -566,7 +565,7 @@ pub enum OpenError {
         "{path} records that the state of this member differed from that of a majority. If the \
          other members are running, start this member with an empty data directory, and keep the \
          old one for analysis. If too few members without this file remain for a majority, follow \
-         'Members whose states differ' in docs/operating/operations.md"
+         docs/recovering/diverged-states.md"
     )]
     Diverged {
         /// The marker file, which contains the details.
@@ -585,8 +584,7 @@ pub enum OpenError {
     #[error(
         "{path} records that the log has lost acknowledged entries. This member rejoins only while \
          the other members serve without it and still list it. Start them, and then start this \
-         member again. If they are lost permanently, see 'A log that lost entries' in \
-         docs/operating/operations.md"
+         member again. If they are lost permanently, see docs/recovering/old-copy.md"
     )]
     EntriesLost {
         /// The marker file.
@@ -677,8 +675,8 @@ pub enum Fatal {
         "the state of this member differs from that of a majority before entry {index}: its digest \
          is {own:016x}, the majority's is {majority:016x}. It has stopped serving. Start this \
          member with an empty data directory, and keep the old one for analysis. If this began \
-         after a version change, return to the previous version first. See also 'Members whose \
-         states differ' in docs/operating/operations.md"
+         after a version change, return to the previous version first. See also \
+         docs/recovering/diverged-states.md"
     )]
     Diverged {
         /// The index of the check request.

@@ -1,4 +1,4 @@
-//! The replicated `NOSPACE` alarms (`docs/operating/quota.md`).
+//! The replicated `NOSPACE` alarms (`docs/reference/quota.md`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! TLS for members and clients, with files that reload. `docs/operating/tls.md` describes the
+//! TLS for members and clients, with files that reload. `docs/reference/tls.md` describes the
 //! behaviour.
 //!
 //! A [`TlsConfig`] names the files, and has the meaning of etcd's flags. [`Tls`] loads them,

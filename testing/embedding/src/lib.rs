@@ -6,3 +6,11 @@
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/using/embedding.md")]
 struct Guide;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/using/embedding-production.md")]
+struct ProductionGuide;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/using/rust.md")]
+struct ClientGuide;

@@ -31,6 +31,26 @@ fn lacks_anchor(tree: &Tree, path: &str, anchor: &str) -> bool {
         && !markdown::anchors(tree.text(path).unwrap_or_default()).contains(anchor)
 }
 
+/// Finds the paths of missing pages in the product's code, where errors and help texts name them.
+pub(super) fn missing_in_code(tree: &Tree) -> Vec<Finding> {
+    let is_code = |file: &str| file.starts_with("crates/") && !file.ends_with(".md");
+    let is_delimiter = |symbol: char| !symbol.is_ascii_alphanumeric() && !"/-.".contains(symbol);
+
+    let mut findings = Vec::new();
+    for (file, text) in tree.files().filter(|(file, _)| is_code(file)) {
+        for (index, line) in text.lines().enumerate().filter(|(_, line)| line.contains("docs/")) {
+            // A path may end a sentence.
+            for word in line.split(is_delimiter).map(|word| word.trim_end_matches('.')) {
+                if word.starts_with("docs/") && word.ends_with(".md") && !tree.has(word) {
+                    let cause = format!("the page {word} does not exist");
+                    findings.push(Finding::new(file, index + 1, cause, "name its present path"));
+                }
+            }
+        }
+    }
+    findings
+}
+
 /// Finds the pages that the site would lack: those in `docs/`, and those that the site links to.
 pub(super) fn unlisted(tree: &Tree) -> Vec<Finding> {
     let Some(contents) = tree.text(CONTENTS) else { return Vec::new() };
@@ -82,6 +102,16 @@ mod tests {
             assert_eq!(found.len(), 1, "{bad}: {found:?}");
             assert!(found[0].starts_with("docs/a.md:2: the link"), "{}", found[0]);
         }
+    }
+
+    #[test]
+    fn an_error_must_name_an_existing_page() {
+        let code = "// See docs/a.md.\nconst HINT: &str = \"see (docs/gone.md).\";\n";
+        let tree = Tree::sample([("docs/a.md", ""), ("crates/c/src/lib.rs", code)]);
+
+        let found: Vec<_> = missing_in_code(&tree).iter().map(Finding::to_string).collect();
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].starts_with("crates/c/src/lib.rs:2: the page docs/gone.md"), "{found:?}");
     }
 
     #[test]

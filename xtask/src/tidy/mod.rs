@@ -91,6 +91,7 @@ fn check(tree: &Tree) -> Vec<Finding> {
         layout::lines,
         layout::long_files,
         links::broken,
+        links::missing_in_code,
         links::unlisted,
     ];
     let mut findings: Vec<Finding> = checks.iter().flat_map(|check| check(tree)).collect();

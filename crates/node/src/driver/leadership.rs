@@ -172,8 +172,8 @@ impl<M: Machine> Driver<M> {
         if self.is_waiting_to_rejoin() {
             tracing::warn!(
                 "the data directory is empty, but other members have the cluster's data; waiting \
-                 for their leader. If they cannot form a majority, see 'When a majority is lost' \
-                 in docs/operating/backup.md"
+                 for their leader. If they cannot form a majority, see \
+                 docs/recovering/lost-majority.md"
             );
             return;
         }

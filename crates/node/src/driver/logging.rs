@@ -184,8 +184,7 @@ fn misbehaviour(peer: &str, what: &Misbehaviour) {
             %peer,
             ?what,
             "ignored a peer message that contradicts committed entries: it was forged, or the \
-             members' histories have diverged. See 'Members whose states differ' in \
-             docs/operating/operations.md"
+             members' histories have diverged. See docs/recovering/diverged-states.md"
         );
     } else {
         tracing::warn!(%peer, ?what, "a peer sent a message that violates the protocol");

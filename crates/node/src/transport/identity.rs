@@ -337,8 +337,8 @@ fn explain_cluster_mismatch(
         return format!(
             "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
              the caller's cluster {caller_cluster:x} was started with --force-new-cluster: both \
-             clusters keep running, each with its own data. Keep one of them ('When a majority is \
-             lost' in docs/operating/backup.md)"
+             clusters keep running, each with its own data. Keep one of them \
+             (docs/recovering/lost-majority.md)"
         );
     }
 

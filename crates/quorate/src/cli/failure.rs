@@ -22,7 +22,7 @@ const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorat
     remove them; 'quorate doctor' shows what is short, and 'quorate du' shows the keys and topics \
     that use the quota";
 
-pub(super) const LOST_VALUES_HINT: &str = "see 'Lost values' in docs/operating/operations.md";
+pub(super) const LOST_VALUES_HINT: &str = "see docs/recovering/lost-values.md";
 
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
@@ -219,8 +219,8 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some(TLS_HINT)
         }
         Error::NotConnected { .. } => Some(
-            "is a member running there? Set other endpoints with --endpoints or QUORATE_ENDPOINTS, \
-             or start a cluster with 'quorate dev'",
+            "is a member running there? List all members in --endpoints or QUORATE_ENDPOINTS, or \
+             start a cluster with 'quorate dev'",
         ),
         Error::OutcomeUnknown { .. } => Some("read the data back before you retry"),
         Error::NoAnswer { .. } if error.kind() == Some(ErrorKind::UnreadableValue) => {

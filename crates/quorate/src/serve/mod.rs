@@ -54,7 +54,7 @@ Examples:
   With a cluster file that all hosts share (docs/operating/configuration.md):
     quorate serve --config cluster.toml --member n1
 
-  In place of etcd, with its flags, ETCD_* variables or YAML file (docs/operating/configuration.md):
+  In place of etcd, with its flags, ETCD_* variables or YAML file (docs/reference/etcd-settings.md):
     quorate --config-file etcd.conf.yml
 
 Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or

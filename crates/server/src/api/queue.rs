@@ -1,4 +1,4 @@
-//! The operations on topics (`docs/using/queue.md`).
+//! The operations on topics (`docs/reference/queue.md`).
 //!
 //! # Blocking takes
 //!

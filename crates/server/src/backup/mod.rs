@@ -1,5 +1,5 @@
 //! Backups: all keys of a cluster with their history, and all topics, as one file
-//! (`docs/operating/backup.md`).
+//! (`docs/reference/backup-formats.md`).
 //!
 //! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`restore_member`]
 //! turns a backup into a data directory for a new cluster. The module `etcd` adds etcd's format.

@@ -133,7 +133,7 @@ pub(crate) enum Rule {
     Deny,
 }
 
-/// The name of a method or an HTTP route, and its rule (`docs/operating/users.md`).
+/// The name of a method or an HTTP route, and its rule (`docs/reference/permissions.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) name: &'static str,

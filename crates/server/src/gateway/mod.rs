@@ -1,5 +1,5 @@
-//! etcd's JSON gateway (docs/using/gateway.md). It converts each HTTP request to a gRPC call, and
-//! passes that call to the router, which applies all limits and records all metrics.
+//! etcd's JSON gateway (docs/reference/gateway.md). It converts each HTTP request to a gRPC call,
+//! and passes that call to the router, which applies all limits and records all metrics.
 //!
 //! Invariants:
 //! - The conversion builds no tree of values, because a tree is many times larger than its text.

@@ -1,7 +1,7 @@
 //! The volume of a member's data directory, and the stored data that fits on it.
 //!
 //! Beside the stored data, a volume holds the log, and the files that a checkpoint is about to
-//! replace. Up to a third of the value files is garbage. `docs/operating/quota.md` has examples.
+//! replace. Up to a third of the value files is garbage. `docs/reference/quota.md` has examples.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,4 +1,4 @@
-//! The member's [`Availability`], and its effects on calls (`docs/operating/operations.md`).
+//! The member's [`Availability`], and its effects on calls (`docs/recovering/impaired-member.md`).
 //!
 //! The replica decides whether the member can serve. This module adds the two cases that must not
 //! depend on the driver thread: a shutdown, and that thread being stuck.

@@ -1,4 +1,4 @@
-//! A member's quotas, and the admission of writes under them (`docs/operating/quota.md`).
+//! A member's quotas, and the admission of writes under them (`docs/reference/quota.md`).
 
 use std::pin::pin;
 use std::sync::Arc;

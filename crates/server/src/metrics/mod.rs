@@ -1,7 +1,7 @@
 //! The measurements of a member. `status/metrics.rs` joins them into the page of `GET /metrics`.
 //!
 //! Metrics that etcd also has use etcd's names, so its dashboards and alerts work. Our own metrics
-//! begin with `quorate_`. docs/operating/metrics.md lists them all, and a test checks that list.
+//! begin with `quorate_`. docs/reference/metrics.md lists them all, and a test checks that list.
 
 pub(crate) mod calls;
 pub(crate) mod compaction;

@@ -11,8 +11,8 @@
 //!   member therefore accepts only private and configured host names.
 //! - Headers that identify a browser, if `Origin` is absent: see [`is_browser`].
 //!
-//! docs/using/rest.md, *Browsers*, explains the design. Probes are exempt, and so are gRPC calls
-//! without `Origin`.
+//! docs/reference/rest.md, *Browsers*, explains the design. Probes are exempt, and so are gRPC
+//! calls without `Origin`.
 
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};

@@ -1,4 +1,4 @@
-//! The HTTP API (docs/using/rest.md).
+//! The HTTP API (docs/reference/rest.md).
 //!
 //! Any member accepts any request. Writes are forwarded to the leader, and reads are linearizable.
 //! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. The responses of

@@ -1,5 +1,5 @@
 //! `GET /figures`: the main figures of the last day, for the whole cluster
-//! (docs/operating/events.md).
+//! (docs/reference/health-checks.md).
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

@@ -169,7 +169,7 @@ fn report_losses(member: &LocalMember, reported: &mut Vec<LostValue>) {
             keys,
             "a damaged file has lost the values of these keys at these revisions. A peer repairs \
              them. Without one, put or delete each key whose current value is lost, and then \
-             run 'quorate compact --all'. See 'Lost values' in docs/operating/operations.md"
+             run 'quorate compact --all'. See docs/recovering/lost-values.md"
         );
     }
 

@@ -1,4 +1,4 @@
-//! The reaction to a member's resident memory (`docs/operating/quota.md`).
+//! The reaction to a member's resident memory (`docs/reference/quota.md`).
 //!
 //! The usage is only an estimate, and omits the holes that deletes leave in the allocator's pages.
 //! If such waste grows, the member defragments its store. If memory is still short, the *ceiling*

@@ -1,4 +1,4 @@
-//! A member's quota, and the task that raises and clears alarms (`docs/operating/quota.md`).
+//! A member's quota, and the task that raises and clears alarms (`docs/reference/quota.md`).
 //!
 //! A member has a quota of memory, and from cluster version 0.3 one of stored data. It runs a task
 //! for each [`Resource`]. It has at most one alarm, which only the task that raised it clears.

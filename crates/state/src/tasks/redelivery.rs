@@ -1,4 +1,4 @@
-//! The task that redelivers unacknowledged messages (`docs/using/queue.md`).
+//! The task that redelivers unacknowledged messages (`docs/reference/queue.md`).
 //!
 //! Every member starts a timer when it sees a new delivery, so a change of leaders restarts no
 //! timer. Only the leader proposes redeliveries.

@@ -1,4 +1,4 @@
-//! Tests of the memory estimate for the quota (`docs/operating/quota.md`), and of the counters for
+//! Tests of the memory estimate for the quota (`docs/reference/quota.md`), and of the counters for
 //! metrics.
 
 use quorate_store::Usage;

@@ -1,4 +1,4 @@
-//! The peer port admits only members ("Peers" in `docs/operating/tls.md`).
+//! The peer port admits only members ("Peers" in `docs/reference/tls.md`).
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -308,7 +308,7 @@ impl Rows {
                 let second = second.endpoint.as_given();
                 return Err(Failure::new(format!(
                     "{first} and {second} belong to separate clusters, because {reason}; if they \
-                     should be one, see 'Separate clusters' in docs/operating/backup.md"
+                     should be one, see docs/recovering/separate-clusters.md"
                 )));
             }
         }

@@ -1,4 +1,4 @@
-//! Logins, and the enforcement of permissions (`docs/operating/users.md`).
+//! Logins, and the enforcement of permissions (`docs/reference/permissions.md`).
 
 mod advisories;
 mod inspect;

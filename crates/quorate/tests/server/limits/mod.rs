@@ -1,4 +1,4 @@
-//! The quota, its alarms, and the shares of clients (`docs/operating/quota.md`).
+//! The quota, its alarms, and the shares of clients (`docs/reference/quota.md`).
 
 mod admission;
 mod alarms;

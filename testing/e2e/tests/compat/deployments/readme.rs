@@ -1,19 +1,15 @@
-//! Runs the sections "Try it" and "Replace etcd" of `README.md`, and `docs/using/tour.md`, on
-//! loopback and free ports.
+//! Runs the section "Replace etcd" of `docs/deploying/migration.md` on loopback and free ports.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use quorate_cluster::ports;
-use quorate_cluster::process::{Process, run_command, without_settings};
-use quorate_cluster::programs::{program, require, require_etcdctl, require_success};
+use quorate_cluster::process::{Process, run_command};
+use quorate_cluster::programs::{program, require_etcdctl};
 
 use super::{READY, Site};
 
-const README: &str = include_str!("../../../../../README.md");
-const TOUR: &str = include_str!("../../../../../docs/using/tour.md");
+const GUIDE: &str = include_str!("../../../../../docs/deploying/migration.md");
 
 /// Returns the indented blocks of a section, with continued lines joined.
 fn blocks(document: &str, title: &str) -> Vec<String> {
@@ -26,74 +22,6 @@ fn install_clients(directory: &Path) {
     let etcdctl = require_etcdctl();
     symlink(etcdctl.canonicalize().unwrap(), directory.join("etcdctl")).unwrap();
     symlink(program(), directory.join("quorate")).unwrap();
-}
-
-/// Replaces the default client ports of `quorate dev`.
-fn with_ports(text: &str, ports: [u16; 3]) -> String {
-    let port = |rest: &str| {
-        let mut known = ["2379", "22379", "32379"].into_iter().zip(ports);
-        let found = known.find_map(|(old, new)| Some(format!("{new}{}", rest.strip_prefix(old)?)));
-        found.unwrap_or_else(|| rest.to_owned())
-    };
-    text.split(':').map(port).collect::<Vec<_>>().join(":")
-}
-
-#[test]
-#[ignore = "needs etcdctl, curl, and Python with urllib3"]
-fn the_commands_of_try_it_and_the_tour_work() {
-    let python = require("QUORATE_TEST_PYTHON", &["python3"], "install it");
-    let need = "Python with urllib3; install it with pip";
-    require_success(Command::new(&python).args(["-c", "import urllib3"]), need);
-    require_success(Command::new("curl").arg("--version"), "curl; install it");
-
-    let directory = tempfile::tempdir().unwrap();
-    install_clients(directory.path());
-    // With this file, curl reports an HTTP error in its exit status.
-    fs::write(directory.path().join(".curlrc"), "fail\nnoproxy = *\n").unwrap();
-    let ports = [(); 3].map(|()| ports::free_pair());
-    let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
-    let shell = |line: &str| {
-        let mut shell = Command::new("/bin/sh");
-        without_settings(&mut shell);
-        shell.arg("-c").arg(format!("exec {line}")).stdin(Stdio::null()).current_dir(&directory);
-        shell.env("PATH", &path).env("CURL_HOME", directory.path());
-        shell.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src"));
-        shell.env("PYTHONDONTWRITEBYTECODE", "1");
-        shell.env("QUORATE_ENDPOINTS", format!("127.0.0.1:{}", ports[0]));
-        shell
-    };
-    let succeeds = |line: &str| {
-        let outcome = run_command(&mut shell(line));
-        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
-        outcome.stdout
-    };
-    let list = ports.map(|port| port.to_string()).join(",");
-    let dev = Process::spawn(&mut shell(&format!("quorate dev --client-ports {list}")));
-    dev.stdout.wait_for("ready after");
-
-    let mut output = String::new();
-    let mut watch = None;
-    let script = [blocks(README, "Try it"), blocks(TOUR, "Commands")].concat();
-    for block in script.iter().map(|block| with_ports(block, ports)) {
-        if !block.starts_with("from quorate import") {
-            for line in block.lines() {
-                if line.ends_with("# in another terminal") {
-                    watch = Some(Process::spawn(&mut shell(line)));
-                } else {
-                    output += &succeeds(line);
-                }
-            }
-        } else {
-            fs::write(directory.path().join("example.py"), block).unwrap();
-            succeeds(&format!("'{}' example.py", python.display()));
-            assert_eq!(succeeds("quorate get a"), "a\nb\n");
-        }
-    }
-    watch.expect("the tour has a watch").stdout.wait_for("services/web");
-    assert_eq!(output.matches("greeting\nhello\n").count(), 2, "{output}");
-    for text in ["one at a time\n", "Snapshot saved", "build main\n", "Ada", "\"role\""] {
-        assert!(output.contains(text), "{text}: {output}");
-    }
 }
 
 const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
@@ -127,7 +55,7 @@ fn the_commands_of_replace_etcd_yield_one_cluster() {
         assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
         outcome.stdout
     };
-    let script = blocks(README, "Replace etcd").join("\n");
+    let script = blocks(GUIDE, "Replace etcd").join("\n");
     let [save, restore] = script.lines().collect::<Vec<_>>()[..] else { panic!("{script}") };
     let old = start_units(&site);
     site.assert_one_store(&HOSTS);

@@ -1,7 +1,7 @@
 //! Tests of the image, the compose file and the pod start script in a container engine.
 //!
 //! Three members run under load on a private network. The test partitions one, kills one, restarts
-//! all in turn, adds a fourth and replaces a lost volume, following docs/operating/operations.md.
+//! all in turn, adds a fourth and replaces a lost volume, following docs/operating/scale.md.
 
 mod engine;
 mod pods;

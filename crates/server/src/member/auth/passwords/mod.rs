@@ -1,4 +1,5 @@
-//! The hashing and verification of passwords with bcrypt (docs/operating/users.md, *Passwords*).
+//! The hashing and verification of passwords with bcrypt
+//! (docs/reference/permissions.md, *Passwords*).
 //!
 //! Invariants:
 //! - bcrypt runs on a few blocking threads. A thread keeps its permit even if the client leaves.

@@ -1,4 +1,4 @@
-//! The tokens that replace a password after a login (docs/operating/users.md, *Tokens*).
+//! The tokens that replace a password after a login (docs/reference/permissions.md, *Tokens*).
 //!
 //! A member stores and replicates only the hash of a token.
 
