@@ -121,7 +121,9 @@ class Worker(Generic[V]):
         try:
             await self._handle(delivery)
         except Exception:
-            LOG.exception("job %d of %r failed", delivery.id, delivery.topic)
+            LOG.exception(
+                "job %d of %r failed in delivery %d", delivery.id, delivery.topic, delivery.count
+            )
             delay = backoff_seconds(delivery.count, *self._backoff)
             await self._report(delivery, lambda: self._topic.give_back([delivery], delay))
         except GeneratorExit:
