@@ -33,7 +33,9 @@ pub use api::event::{
     CampaignCause, Event, IgnoreReason, Misbehaviour, ProbeCause, Refusal, StepDownCause,
 };
 pub use api::message::{Append, Envelope, Message, ReadTicket, Run, VoteResult};
-pub use api::status::{ElectionTimer, MemberKind, PeerView, ReplicationState, RoleName, Status};
+pub use api::status::{
+    ElectionTimer, MemberKind, PeerView, ReplicationState, RoleName, Status, Tally,
+};
 pub use api::types::{EntryId, Index, Instant, NodeId, Term};
 pub use api::{
     Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Sizes, Source,

@@ -1,4 +1,4 @@
-//! Read-only views of a member: its status, its election timer and a leader's peers.
+//! Read-only views of a member: its status, its election timer, its votes and a leader's peers.
 
 use alloc::vec::Vec;
 
@@ -66,6 +66,15 @@ pub struct ElectionTimer {
     pub set_at: Instant,
     /// The time at which the timer expires.
     pub due_at: Instant,
+}
+
+/// The votes of a candidate, or the pre-votes of a pre-candidate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tally {
+    /// The voters that support the member. A candidate is among them once its own vote is durable.
+    pub granted: Vec<NodeId>,
+    /// The other voters, which have refused or have not replied.
+    pub missing: Vec<NodeId>,
 }
 
 /// A peer, as its leader sees it.
@@ -300,6 +309,25 @@ impl Raft {
 
         let set_at = self.core.timer_set_at;
         (due_at != Instant::NEVER).then_some(ElectionTimer { set_at, due_at })
+    }
+
+    /// Returns the state of this member's election or pre-vote, or `None` in other roles.
+    #[must_use]
+    pub fn tally(&self) -> Option<Tally> {
+        let core = &self.core;
+        let electorate = core.electorate();
+        let voters = electorate.incoming.union(&electorate.outgoing).copied();
+
+        let (granted, missing) = match &self.role {
+            Role::PreCandidate(pre_candidate) => voters.partition(|&voter| {
+                voter == core.voter_id(core.id()) || pre_candidate.is_granted(core, voter)
+            }),
+            Role::Candidate(candidate) => {
+                voters.partition(|voter| candidate.granted.contains_key(voter))
+            }
+            Role::Follower(_) | Role::Leader(_) => return None,
+        };
+        Some(Tally { granted, missing })
     }
 
     /// Returns the leader's view of its peers, ordered by id. The list is empty in other roles.

@@ -132,7 +132,7 @@ impl PreCandidate {
     }
 
     /// Returns whether `id` granted a pre-vote that has not expired.
-    fn is_granted(&self, core: &Core, id: NodeId) -> bool {
+    pub(crate) fn is_granted(&self, core: &Core, id: NodeId) -> bool {
         let lifetime = core.config.election_timeout_min;
         self.granted.get(&id).is_some_and(|&at| core.now.since(at) < lifetime)
     }
