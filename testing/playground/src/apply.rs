@@ -122,11 +122,11 @@ impl Run {
         if must_be_up && !is_up {
             Some("not running")
         } else if must_be_awake && is_paused {
-            Some("paused")
+            Some("frozen")
         } else if verb == Verb::Start && is_up {
             Some("already running")
         } else if verb == Verb::Resume && !is_paused {
-            Some("not paused")
+            Some("not frozen")
         } else {
             None
         }
@@ -162,7 +162,7 @@ impl Run {
             }
             Verb::Resume => {
                 self.simulation.resume(member);
-                effect(Rule::Faults, "resumes, and does not know that it was paused")
+                effect(Rule::Faults, "resumes, and does not know that it was frozen")
             }
             Verb::Timeout => {
                 self.expire_timer(member)?;

@@ -93,13 +93,35 @@ rules! {
     "Figure 2, State: the term, the vote and the log survive a crash. A member syncs them to its \
      disk before it answers."
 
-    Match "§5.3" "crates/raft/src/replication/mod.rs" "on_accepted"
-    "Figure 2, Leaders: the leader records how far each follower's log matches its own, and sends \
-     the later entries."
+    FirstProbe "§5.3, rule 1" "crates/raft/src/roles/leader.rs" "new"
+    "Figure 2, State: a new leader sets each nextIndex to its last log index + 1, and each \
+     matchIndex to 0. quorate then appends an empty entry (§8), and probes: it sends one \
+     AppendEntries at a time, and sending does not change nextIndex."
 
-    Backtrack "§5.3" "crates/raft/src/replication/mod.rs" "on_rejected"
-    "Figure 2, Leaders: if a follower rejects entries, the leader tries again from an earlier \
-     position, until both logs match."
+    Hint "§5.3, rule 2" "crates/raft/src/roles/follower.rs" "reject_append"
+    "Figure 2, AppendEntries 2: a follower rejects unless it has an entry at prevLogIndex with \
+     prevLogTerm. quorate adds a hint (end of §5.3): the follower's last entry with index ≤ \
+     prevLogIndex and term ≤ prevLogTerm. No later entry up to prevLogIndex can match."
+
+    Backtrack "§5.3, rule 3" "crates/raft/src/replication/mod.rs" "on_rejected"
+    "Figure 2, Leaders: after a rejection, the leader decrements nextIndex and retries. quorate \
+     skips whole terms instead. It finds its own last entry with index ≤ hintIndex and term ≤ \
+     hintTerm, and sets nextIndex to that index + 1. nextIndex always stays above matchIndex."
+
+    Match "§5.3, rule 4" "crates/raft/src/replication/progress.rs" "on_accepted"
+    "Figure 2, Leaders: after a success, the leader updates matchIndex and nextIndex. In quorate, \
+     the reply has the new matchIndex, and nextIndex rises to at least matchIndex + 1. After a \
+     snapshot, the leader probes from the end of its log, because the snapshot may reach further."
+
+    Pipeline "thesis 10.2.2, rule 5" "crates/raft/src/replication/progress.rs" "on_sent"
+    "Pipelining (thesis 10.2.2): after a success, the leader expects that further entries will \
+     match. It raises nextIndex as soon as it sends an entry. The playground permits one \
+     unanswered AppendEntries for each follower; a real member permits many. A follower with a \
+     slow disk answers “Received” before its sync, which permits the next one."
+
+    Reprobe "quorate, rule 6" "crates/raft/src/replication/mod.rs" "restart_probing"
+    "If a connection changes, the pipelined entries may be lost. The leader therefore probes again \
+     from matchIndex + 1. If a reply is only overdue, it probes without a change of nextIndex."
 
     Commit "§5.3" "crates/raft/src/roles/leader.rs" "maybe_commit"
     "Figure 2, Leaders: an entry of the leader's term is committed once a majority has stored it. \

@@ -8,7 +8,7 @@ use quorate_sim::{Checker, Random};
 use crate::action::Action;
 use crate::explain::{self, Level, Step};
 use crate::link::{Link, Setup, TimedAction};
-use crate::view::Stored;
+use crate::view::{Refusals, Stored};
 use crate::{NOW, Rule, TIME_MAX};
 
 /// The number of retained explanations.
@@ -32,8 +32,8 @@ pub(super) const PROPERTIES: [Checker; 6] = [
 
 /// A simulation, and the record of its course.
 ///
-/// This file advances the time. The other methods are in `apply.rs`, `explain/mod.rs`, `view.rs`
-/// and `lessons/mod.rs`.
+/// This file advances the time. The other methods are in `apply.rs`, `explain/mod.rs`,
+/// `view/mod.rs` and `lessons/mod.rs`.
 pub(super) struct Run {
     pub(super) setup: Setup,
     pub(super) simulation: Simulation,
@@ -60,6 +60,8 @@ pub(super) struct Run {
     pub(super) warned: BTreeSet<Checker>,
     /// The logs on the disks of the stopped members.
     pub(super) stored: BTreeMap<usize, Stored>,
+    /// The refused votes of each member.
+    pub(super) refusals: BTreeMap<usize, Refusals>,
 }
 
 /// The time at which the events from a number on were scheduled.
@@ -92,6 +94,7 @@ impl Run {
             violation: None,
             warned: BTreeSet::new(),
             stored: BTreeMap::new(),
+            refusals: BTreeMap::new(),
         }
     }
 

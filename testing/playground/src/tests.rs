@@ -119,6 +119,24 @@ fn a_generated_run_has_the_trace_of_the_simulator() {
 }
 
 #[test]
+fn a_tally_has_each_voter_once() {
+    // n3 and n4 miss an entry. n2 will refuse n3, n4 will support it, and n1 and n5 are down.
+    let link = "seed=1&members=5&do=21000.timeout.1~500000.isolate.3~500000.isolate.4\
+                ~500000.ask.1.put.x.1~600000.stop.1~600000.stop.5~600000.heal";
+
+    let mut playground = Playground::default();
+    let mut tallies = (600_000..3 * SECOND).step_by(5000).filter_map(|at| {
+        let mut view = view(&mut playground, &format!("{link}&at={at}"));
+        view.members.swap_remove(2).tally
+    });
+
+    let tally = tallies.find(|tally| tally.outstanding == [1, 5]).unwrap();
+    assert_eq!(tally.needed, [3]);
+    assert!(tally.granted.contains(&3) && tally.refused.contains(&2), "{tally:?}");
+    assert_eq!(tally.granted.len() + tally.refused.len(), 3);
+}
+
+#[test]
 fn each_lesson_plays_to_its_end() {
     let names = lessons::contents().into_iter().map(|heading| heading.name);
     for name in names.filter(|name| broken_rules().all(|rule| rule != *name)) {

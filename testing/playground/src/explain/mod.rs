@@ -3,7 +3,7 @@
 //! A sentence follows from the member's state and the core's own events. If a planted bug breaks a
 //! rule, the sentence therefore reports the wrong decision as such.
 
-use quorate_raft::{Event as Core, Index, Message, NodeId, Raft, Status, VoteResult};
+use quorate_raft::{Event as Core, Index, Message, NodeId, PeerView, Raft, Status, VoteResult};
 use quorate_replica::{Body, PeerMessage};
 use quorate_sim::Request;
 use quorate_sim::manual::{Event, Observation, Process, Time, slot_of};
@@ -48,11 +48,16 @@ pub(super) struct Before {
 struct State {
     status: Status,
     applied_index: Index,
+    peers: Vec<PeerView>,
 }
 
 impl State {
     fn of(process: Process<'_>) -> Self {
-        Self { status: process.raft.status(), applied_index: process.applied_index }
+        Self {
+            status: process.raft.status(),
+            applied_index: process.applied_index,
+            peers: process.raft.peer_views(),
+        }
     }
 }
 
@@ -64,6 +69,12 @@ enum Input {
     /// An event outside of the members, with its explanation.
     Explained(Sentence),
     Other,
+}
+
+impl Input {
+    const fn message(&self) -> Option<&PeerMessage> {
+        if let Self::Message(message) = self { Some(message) } else { None }
+    }
 }
 
 /// A step without its time and its member.
@@ -100,6 +111,7 @@ macro_rules! step {
 }
 
 mod election;
+mod progress;
 mod replication;
 
 impl Run {
@@ -155,6 +167,7 @@ impl Run {
             && state.as_ref().is_some_and(|state| state.status.role != process.raft.role());
         let sentences = self.narrate(process, state, &input, observations);
 
+        self.refusals.entry(slot).or_default().record(process.raft, input.message(), observations);
         if is_elected {
             self.elections.push(self.now());
         }
@@ -192,7 +205,7 @@ impl Run {
         let mut narrator = Narrator {
             raft: process.raft,
             before: &before.status,
-            message: if let Input::Message(message) = input { Some(message) } else { None },
+            message: input.message(),
             observations,
             sentences: Vec::new(),
         };
@@ -209,8 +222,10 @@ impl Run {
         }
 
         narrator.on_observations();
+        narrator.on_peers(&before.peers);
         narrator.on_received();
         narrator.on_progress(before.applied_index, process.applied_index);
+        narrator.on_pipelined(&before.peers);
         if self.setup.is_interactive() {
             self.narrate_answers(&mut narrator, input);
         }
@@ -430,6 +445,15 @@ impl Narrator<'_> {
             }
             Body::SnapshotChunk(_) => {
                 step!(self, Normal, Snapshot, "stores a part of the snapshot of n{sender}")
+            }
+            Body::Received { index } if self.raft.is_leader() => {
+                step!(
+                    self,
+                    Normal,
+                    Pipeline,
+                    "learns that n{sender} has entry {index} only in memory, so it may send more, \
+                     but matchIndex stays"
+                );
             }
             Body::Proposals(_)
             | Body::ProposalsRejected { .. }

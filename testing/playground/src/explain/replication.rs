@@ -20,13 +20,16 @@ impl Narrator<'_> {
                     range(first.previous(), last.index)
                 );
             }
-            Core::AppendRejected { previous: EntryId { term, index }, .. } => {
+            Core::AppendRejected { previous: EntryId { term, index }, hint } => {
                 step!(
                     self,
                     Normal,
-                    Append,
-                    "rejects the entries, because its log has no entry {index} of term {term} \
-                     before them"
+                    Hint,
+                    "rejects AppendEntries, because it has no entry {index} of term {term}. Its \
+                     last entry with index ≤ {index} and term ≤ {term} gives hintIndex {} and \
+                     hintTerm {}",
+                    hint.index,
+                    hint.term
                 );
             }
             Core::SnapshotWanted { from, .. } => {
@@ -135,6 +138,17 @@ impl Narrator<'_> {
             {
                 step!(self, Normal, Majority, "receives the vote of n{sender}, but needs more");
             }
+            Message::VoteReply { granted: VoteResult::Refused }
+            | Message::PreVoteReply { granted: VoteResult::Refused, .. }
+                if is_unchanged && raft.tally().is_some() =>
+            {
+                step!(
+                    self,
+                    Normal,
+                    Majority,
+                    "receives the refusal of n{sender}, and waits for others"
+                );
+            }
             Message::PreVoteReply { granted: VoteResult::Granted, .. }
                 if is_unchanged && self.before.role == RoleName::PreCandidate =>
             {
@@ -143,22 +157,14 @@ impl Narrator<'_> {
             Message::AppendAccepted { match_index: index }
                 if raft.is_leader() && self.before.commit_index < index =>
             {
-                self.on_accepted(sender, index);
-            }
-            Message::AppendRejected { .. } if raft.is_leader() => {
-                step!(
-                    self,
-                    Normal,
-                    Backtrack,
-                    "tries earlier entries, because the log of n{sender} does not match"
-                );
+                self.on_accepted(index);
             }
             _ => {}
         }
     }
 
-    /// Explains the acknowledgement of an entry that was not committed before this event.
-    fn on_accepted(&mut self, sender: u64, index: Index) {
+    /// Explains why an acknowledged entry stays uncommitted, if a majority has it.
+    fn on_accepted(&mut self, index: Index) {
         let raft = self.raft;
         let term = raft.term_at(index).unwrap_or_default();
         let has_entry = |id| raft.match_index(id).unwrap_or(raft.durable_index()) >= index;
@@ -171,13 +177,6 @@ impl Narrator<'_> {
                 OwnTerm,
                 "does not commit entry {index}, although a majority has it, because it is from the \
                  earlier term {term}"
-            );
-        } else {
-            step!(
-                self,
-                Normal,
-                Match,
-                "learns that n{sender} has synced the log up to entry {index}"
             );
         }
     }

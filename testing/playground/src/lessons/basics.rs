@@ -2,6 +2,7 @@
 
 use super::Move::{Do, Until, Wait};
 use super::broken::{LEADER_RETURNS, MINORITY_STORES, RIVAL_STORES};
+use super::repair::REPAIR;
 use super::{Member, Script, Stage, View, stage};
 
 const fn lesson(
@@ -18,6 +19,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     lesson("replication", "Replication", 3, REPLICATION),
     lesson("crash", "A leader's crash", 5, CRASH),
     lesson("partition", "A partition", 5, PARTITION),
+    lesson("repair", "Repair of a diverged log", 3, REPAIR),
     lesson("recovery", "Recovery of a member", 3, RECOVERY),
     lesson("retry", "A retried request", 3, RETRY),
     lesson("snapshots", "Snapshots", 3, SNAPSHOTS),
@@ -28,7 +30,7 @@ pub(super) const SCRIPTS: &[Script] = &[
 const ELECTION: &[Stage] = &[
     stage(
         "Raft lets several members keep equal copies of some data. One member leads, here n1. It \
-         sends heartbeats, the small grey dots. The ring around a follower is its election timer, \
+         sends heartbeats, the small dots. The ring around a follower is its election timer, \
          and each heartbeat refills it.",
         &[Wait(200), Until(View::is_calm)],
     ),
@@ -112,7 +114,7 @@ const CRASH: &[Stage] = &[
         ],
     ),
     stage(
-        "The leader loses power, and the timers run down. n2 and n3 support each other, but two \
+        "The leader loses power, and the timers run down. n2 and n3 ask for support, but two \
          of five are no majority. The cluster waits.",
         &[Do("power.1"), Until(|view| view.all(|member| member.role == "pre-candidate")), Wait(60)],
     ),
@@ -334,9 +336,7 @@ const OLD_ENTRY: &[Stage] = &[
          n4 in term 1. So n5 could still win, and replace x=1.",
         &[
             Until(|view| view.n(3).durable == 3 && view.n(4).durable == 3),
-            Until(|view| {
-                view.steps.iter().any(|step| step.text.contains("does not commit entry 3"))
-            }),
+            Until(|view| view.has_step("does not commit entry 3")),
             Until(|view| view.n(3).last == 3 && view.n(4).last == 3),
         ],
     ),
@@ -349,10 +349,7 @@ const OLD_ENTRY: &[Stage] = &[
         "n1 stops, and n5 returns and asks for support. Any two majorities share a member, so n5 \
          needs the vote of a log that ends in term 3. Its own ends in term 2. So n5 is refused, \
          and can never win without x=1.",
-        &[
-            Do("stop.1 heal start.5"),
-            Until(|view| view.steps.iter().any(|step| step.text.contains("ends in term 3, not 2"))),
-        ],
+        &[Do("stop.1 heal start.5"), Until(|view| view.has_step("ends in term 3, not 2"))],
     ),
     stage(
         "Another member wins, and replaces entry 3 of n5 with x=1. To see a committed write get \

@@ -64,7 +64,7 @@ pub(super) const RIVAL_STORES: Stage = stage(
 
 pub(super) const LEADER_RETURNS: Stage = stage(
     "n1 gets its links back, wins term 3, and sends its empty entry 4. n3 and n4 will reject it, \
-     because they need entry 3 first. Entry 3 of n5 is struck out, because it differs from the \
+     because they need entry 3 first. Entry 3 of n5 has a red ≠, because it differs from the \
      leader's. But n5 is down, so that entry stays.",
     &[Do("reconnect.1"), Until(|view| view.n(1).is_leader() && view.n(1).term == 3)],
 );
@@ -92,7 +92,7 @@ const OLD_TERM: &[Stage] = &[
         &[Do("reconnect.5 partition.1.2 start.5"), Until(|view| view.n(5).role == "candidate")],
     ),
     stage(
-        "n5 wins without x=1, and will replace the struck-out entries. The client received OK, but \
+        "n5 wins without x=1, and will replace the entries with ≠. The client received OK, but \
          its write will be lost. Copies from term 1 cannot stop a log that ends in term 2. Entry \
          4, from term 3, would have stopped n5 if a majority had stored it.",
         &[VIOLATION],

@@ -5,6 +5,7 @@
 
 mod basics;
 mod broken;
+mod repair;
 
 use quorate_sim::Checker;
 use quorate_sim::manual::{SECOND, Time};
@@ -85,6 +86,10 @@ impl View {
 
     fn is_calm(&self) -> bool {
         self.messages.is_empty()
+    }
+
+    fn has_step(&self, text: &str) -> bool {
+        self.steps.iter().any(|step| step.text.contains(text))
     }
 
     fn has_no_warning(&self) -> bool {

@@ -1,10 +1,13 @@
 //! The state of a run, as the page draws it. Members have their numbers, which begin at 1.
 
+mod message;
+mod tally;
+
 use bytes::Bytes;
 use quorate_log::{EntryKind, Log, MemDisk};
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_raft::{Index, MemberKind, Message, NodeId, Raft, RoleName, VoteResult};
-use quorate_replica::{Body, Members, PeerMessage};
+use quorate_raft::{Index, MemberKind, NodeId, PeerView, Raft, ReplicationState, RoleName};
+use quorate_replica::Members;
 use quorate_sim::manual::{
     Answer, Event, Incarnation, NEVER, Query, Scheduled, StoreAnswer, Time, TopicsAnswer,
     TopicsQuery, operation_in, slot_of,
@@ -13,10 +16,14 @@ use quorate_sim::workload::{Outcome, Response};
 use quorate_state::{Principal, Response as Done};
 use serde::Serialize;
 
+use self::message::Label;
+use self::tally::Tally;
 use crate::apply::range;
 use crate::explain::Step;
 use crate::run::PROPERTIES;
 use crate::{Rule, Run};
+
+pub(super) use self::tally::Refusals;
 
 /// The numbers of shown entries in each log, of shown keys, and of shown requests.
 const ENTRIES_MAX: u64 = 60;
@@ -67,6 +74,19 @@ pub(super) struct Member {
     pub(super) entries: Vec<Entry>,
     /// The keys and topics of the state machine.
     pub(super) data: Vec<String>,
+    /// The progress of the other members, if this one leads.
+    pub(super) peers: Vec<Peer>,
+    pub(super) tally: Option<Tally>,
+}
+
+/// A member, as its leader sees it.
+#[derive(Debug, Serialize)]
+pub(super) struct Peer {
+    pub(super) number: u64,
+    pub(super) next_index: u64,
+    pub(super) match_index: u64,
+    /// `probing`, `pipelining` or `snapshot`.
+    mode: &'static str,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -95,28 +115,13 @@ pub(super) struct Flight {
     label: Label,
 }
 
-/// The appearance of a message.
-#[derive(Debug, Serialize)]
-struct Label {
-    /// `vote`, `append`, `snapshot`, `client` or `routine`.
-    kind: &'static str,
-    /// The symbol on the message.
-    symbol: String,
-    text: String,
-}
-
-impl Label {
-    fn new(kind: &'static str, symbol: impl Into<String>, text: impl Into<String>) -> Self {
-        Self { kind, symbol: symbol.into(), text: text.into() }
-    }
-}
-
 /// A request of the client.
 #[derive(Debug, Serialize)]
 pub(super) struct Call {
     operation: usize,
     text: String,
     pub(super) answer: Option<String>,
+    has_failed: bool,
     can_retry: bool,
 }
 
@@ -219,7 +224,19 @@ impl Run {
             applied: process.applied_index.value(),
             entries: self.entries(process.log),
             data: self.data(slot),
+            peers: self.peers(process.raft),
+            tally: self.refusals.get(&slot).and_then(|refusals| refusals.tally(process.raft)),
         }
+    }
+
+    /// Returns the peers of a leader. If a member has a new disk, its lost one is left out.
+    fn peers(&self, raft: &Raft) -> Vec<Peer> {
+        let views = raft.peer_views();
+        let is_replaced = |view: &PeerView| {
+            let namesakes = views.iter().filter(|other| other.id.value() == view.id.value());
+            1 < namesakes.count() && !self.simulation.keeps_disk(view.id)
+        };
+        views.iter().filter(|view| !is_replaced(view)).map(peer).collect()
     }
 
     /// Returns a member as its disk shows it. The log is opened only once after each stop.
@@ -333,7 +350,13 @@ impl Run {
     }
 
     fn call(&self, operation: usize) -> Call {
-        let answer = match &self.simulation.operation(operation).outcome {
+        let outcome = &self.simulation.operation(operation).outcome;
+        let has_failed = matches!(
+            outcome,
+            Outcome::Rejected | Outcome::Returned { response: Response::Reply(Err(_)), .. }
+        );
+
+        let answer = match outcome {
             Outcome::Unknown { .. } => None,
             Outcome::Rejected => Some("failed".to_owned()),
             Outcome::Returned { response, .. } => Some(match response {
@@ -348,7 +371,7 @@ impl Run {
         };
 
         let text = self.request_text(operation);
-        Call { operation, text, answer, can_retry: self.can_retry(operation) }
+        Call { operation, text, answer, has_failed, can_retry: self.can_retry(operation) }
     }
 
     /// Returns the message that an event delivers, unless it waits for a paused member.
@@ -365,16 +388,15 @@ impl Run {
             Event::Arrive { ref message, .. } => {
                 let from = slot_of(message.from.value()) + 1;
                 let to = slot_of(message.to.value()) + 1;
-                flight(from, to, describe(message))
+                flight(from, to, Label::of_peer(message))
             }
             Event::Request { attempt, .. } => {
                 let member = self.attempts.get(attempt)? + 1;
-                flight(CLIENT, member, Label::new("client", "", self.attempt_text(attempt)))
+                flight(CLIENT, member, Label::of_request(&self.attempt_text(attempt)))
             }
             Event::Answer { attempt } => {
                 let member = self.attempts.get(attempt)? + 1;
-                let text = format!("the answer to {}", self.attempt_text(attempt));
-                flight(member, CLIENT, Label::new("client", "✓", text))
+                flight(member, CLIENT, Label::of_answer(&self.attempt_text(attempt)))
             }
             _ => None,
         }
@@ -393,6 +415,19 @@ fn role(raft: &Raft, kind: MemberKind) -> &'static str {
     }
 }
 
+fn peer(view: &PeerView) -> Peer {
+    Peer {
+        number: view.id.value(),
+        next_index: view.next_index.value(),
+        match_index: view.match_index.value(),
+        mode: match view.state {
+            ReplicationState::Probing => "probing",
+            ReplicationState::Replicating => "pipelining",
+            ReplicationState::Snapshot => "snapshot",
+        },
+    }
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -405,51 +440,4 @@ fn first_value(answer: &StoreAnswer) -> String {
         return text(&pair.value);
     }
     "not found".to_owned()
-}
-
-fn describe(PeerMessage { term, body, .. }: &PeerMessage) -> Label {
-    let vote = |name: &str, granted| match granted {
-        VoteResult::Granted => Label::new("vote", "✓", format!("{name} granted")),
-        VoteResult::Refused => Label::new("vote", "✗", format!("{name} refused")),
-    };
-    let routine = |text: &str| Label::new("routine", "", text);
-
-    match body {
-        Body::Append(append) => match append.blocks.last().map(|block| block.last().index) {
-            Some(last) => {
-                let text = format!("AppendEntries with entry {last}, in term {term}");
-                Label::new("append", last.to_string(), text)
-            }
-            None => Label::new("append", "?", "AppendEntries without entries"),
-        },
-        Body::Raft(message) => match *message {
-            Message::PreVote { .. } => Label::new("vote", "?", "request for a pre-vote"),
-            Message::Vote { .. } => Label::new("vote", "V", format!("RequestVote for term {term}")),
-            Message::PreVoteReply { granted, .. } => vote("pre-vote", granted),
-            Message::VoteReply { granted } => vote("vote", granted),
-            Message::TimeoutNow => Label::new("vote", "!", "transfer of the leadership"),
-            Message::HigherTerm => Label::new("vote", "✗", format!("the term is {term} by now")),
-            Message::AppendAccepted { match_index } => {
-                Label::new("append", "✓", format!("stored up to entry {match_index}"))
-            }
-            Message::AppendRejected { .. } => Label::new("append", "✗", "the logs do not match"),
-            Message::InstallSnapshot { .. } => Label::new("snapshot", "S", "InstallSnapshot"),
-            Message::Commit { last } => routine(&format!("entry {} is committed", last.index)),
-            Message::Heartbeat { .. } | Message::Append(_) => routine("heartbeat"),
-            Message::HeartbeatReply { .. } => routine("reply to a heartbeat"),
-            Message::ReadIndex { .. } => routine("request for the commit index"),
-            Message::ReadIndexReply { .. } => routine("the confirmed commit index"),
-        },
-        Body::Proposals(_) => Label::new("client", "", "a forwarded command"),
-        Body::ProposalsRejected { .. } => {
-            Label::new("client", "✗", "a forwarded command is rejected")
-        }
-        Body::SnapshotRequest { .. } => {
-            Label::new("snapshot", "?", "request for a part of a snapshot")
-        }
-        Body::SnapshotChunk(_) => Label::new("snapshot", "S", "a part of a snapshot"),
-        Body::Lag { .. } | Body::Priority(_) | Body::Received { .. } | Body::Digest { .. } => {
-            routine("a check of health")
-        }
-    }
 }
