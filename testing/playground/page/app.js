@@ -8,6 +8,7 @@ import * as dialogs from "./dialogs.js";
 import { $, reducedMotion, setText } from "./dom.js";
 import { draw } from "./draw.js";
 import { call } from "./engine.js";
+import * as menu from "./menu.js";
 
 /** The longest time for one stage of a lesson, in seconds of the visitor. */
 const STAGE_SECONDS = 7;
@@ -18,6 +19,9 @@ const FRAME_MILLIS_MAX = 200;
 /** The first cluster that a visitor sees. Like each new one, it opens after its busy founding. */
 const DEFAULT_LINK = "seed=1&members=5&do=21000.timeout.1&at=500000";
 const FOUNDED_AT = 3_000_000;
+
+/** The lesson that refers to the rules for nextIndex, and therefore opens them. */
+const REPAIR_LESSON = "repair";
 
 /** The buttons that the keys press. */
 const SHORTCUTS = { p: "play", s: "step", n: "skip" };
@@ -37,8 +41,6 @@ const page = {
   isPlaying: false,
   /** True while the simulator searches for the seed of a lesson. */
   isPreparing: false,
-  /** The number of the member to which the controls apply. */
-  selected: 1,
   /** The rules and the planted bugs, by their names. */
   rules: null,
   patches: null,
@@ -71,7 +73,6 @@ function adopt(link) {
   page.panic = null;
   page.lesson = null;
   page.isPlaying = false;
-  page.selected = 1;
 }
 
 function parseAction(text) {
@@ -141,9 +142,9 @@ async function show(at, verb = "view") {
   page.horizon = Math.max(page.horizon, view.violated_at ?? view.now);
   if (view.is_over) page.isPlaying = false;
 
-  const isSelectedPresent = view.members.some((member) => member.number === page.selected);
-  if (!isSelectedPresent) page.selected = view.members[0]?.number ?? 1;
-  drawView();
+  // An open menu describes the previous view.
+  menu.closeMenu();
+  draw(view, page.rules, on);
 }
 
 /** Returns a view. A panic leaves no state to show, so the run then ends just before it. */
@@ -168,10 +169,6 @@ async function requestView(at, verb) {
 
 function lastTimeBefore(panic) {
   return Math.max(0, panic.at - 1);
-}
-
-function drawView() {
-  draw(page.view, { selected: page.selected, rules: page.rules, on });
 }
 
 // Runs
@@ -246,6 +243,7 @@ async function begin(name, isBroken = true) {
   adopt(lesson.violates && isBroken ? `break=${name}&${lesson.link}` : lesson.link);
   page.lesson = { ...lesson, isBroken };
   page.horizon = lesson.stages.at(-1).end;
+  $("next-rules").open = name === REPAIR_LESSON;
   await playStage(0);
 }
 
@@ -305,7 +303,7 @@ let lastFrame = 0;
 
 function onFrame(time) {
   requestAnimationFrame(onFrame);
-  if (!page.isPlaying) {
+  if (!page.isPlaying || menu.isMenuOpen()) {
     lastFrame = time;
     return;
   }
@@ -320,7 +318,7 @@ function onFrame(time) {
 
 /** Advances by an interval of the visitor's time. A lesson pauses at the end of its stage. */
 async function playFor(micros) {
-  if (!page.isPlaying) return;
+  if (!page.isPlaying || menu.isMenuOpen()) return;
 
   const end = page.lesson?.end ?? Infinity;
   const at = Math.min(page.view.now + Math.ceil(micros * speed()), end);
@@ -389,35 +387,21 @@ function moveToWanted() {
 
 // Input
 
-function select(number) {
-  page.selected = number;
-  drawView();
-}
-
-/** Lists the messages in flight. The run pauses, so that they are still there after a choice. */
-function showMessages() {
-  page.isPlaying = false;
-  dialogs.showMessages(page.view, on);
-}
-
-function onRequestSubmitted(event) {
-  event.preventDefault();
-
+/** Sends a request of the client to a member, and plays its course. */
+async function ask(number, text) {
   // Other characters could change the structure of the link. The simulator rejects the underscore.
   const sanitize = (word) => (/^\w+$/.test(word) ? word : "_");
-  const words = $("request").value.trim().split(/\s+/).map(sanitize);
+  const words = text.trim().split(/\s+/).map(sanitize);
 
-  enqueue(async () => {
-    await act(["ask", page.selected, ...words].join("."));
-    if (!reducedMotion.matches && !page.view.is_over) page.isPlaying = true;
-  });
+  await act(["ask", number, ...words].join("."));
+  if (!reducedMotion.matches && !page.view.is_over) page.isPlaying = true;
 }
 
 function onKeyDown({ key, target, ctrlKey, metaKey, altKey }) {
   const id = SHORTCUTS[key];
   if (!id || ctrlKey || metaKey || altKey) return;
 
-  const hasOwnKeys = target.closest("#request, select, dialog");
+  const hasOwnKeys = target.closest("#menu, select, dialog");
   if (!hasOwnKeys) $(id).click();
 }
 
@@ -429,11 +413,12 @@ function onHashChange() {
 
 /** The handlers for the elements that the other modules create. */
 const on = {
-  act: (text) => enqueue(() => act(text)),
+  act: (...texts) => enqueue(() => act(...texts)),
+  ask: (number, text) => enqueue(() => ask(number, text)),
   open: (link) => enqueue(() => open(link)),
   newCluster: (members) => enqueue(() => openNewCluster(members)),
-  select: (number) => enqueue(() => select(number)),
-  messages: () => enqueue(showMessages),
+  member: (number, anchor) => enqueue(() => menu.showMemberMenu(page.view, number, anchor, on)),
+  link: (ends, anchor) => enqueue(() => menu.showLinkMenu(page.view, ends, anchor, on)),
   rule: (name) => dialogs.showRule(page.rules[name]),
 };
 
@@ -442,6 +427,10 @@ const clicks = {
   play: togglePlay,
   step: () => move(page.view.now, "step"),
   skip: () => move(page.view.now, "skip"),
+
+  add: () => act("add"),
+  partition: () => menu.showPartitionMenu(page.view, $("partition"), on),
+  heal: () => act("heal"),
   random: () => act(`random.${page.view.has_random_faults ? "off" : "on"}`),
 
   back: playPreviousStage,
@@ -454,8 +443,6 @@ const clicks = {
   "open-lessons": () => dialogs.showLessons(page.contents, false, on),
   "open-rules": () => dialogs.showLessons(page.contents, true, on),
   "open-words": dialogs.showWords,
-  "open-links": () => dialogs.showLinks(page.view, page.selected, on),
-  "open-messages": showMessages,
   "open-new": () => dialogs.showNewCluster(on),
   share: () => dialogs.showAddress(linkAt(page.view.now)),
 };
@@ -468,16 +455,18 @@ function addListeners() {
     });
   }
 
-  for (const node of document.querySelectorAll("[data-verb], [data-action]")) {
-    // The task reads the selection, because an earlier task may still change it.
-    const task = () => act(node.dataset.action ?? `${node.dataset.verb}.${page.selected}`);
-    node.addEventListener("click", () => enqueue(task));
-  }
-
-  $("ask").addEventListener("submit", onRequestSubmitted);
   $("timeline").addEventListener("input", onTimelineInput);
   document.addEventListener("keydown", onKeyDown);
   addEventListener("hashchange", onHashChange);
+}
+
+/** Points the links to the documentation site, if this page is a part of it. */
+async function linkToSite() {
+  for (const link of document.querySelectorAll("[data-site]")) {
+    const response = await fetch(link.dataset.site, { method: "HEAD" }).catch(() => null);
+    if (!response?.ok) return;
+    link.href = link.dataset.site;
+  }
 }
 
 async function load() {
@@ -491,5 +480,6 @@ async function load() {
 }
 
 addListeners();
+linkToSite();
 enqueue(load);
 requestAnimationFrame(onFrame);

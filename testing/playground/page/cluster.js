@@ -1,12 +1,22 @@
 // Draws the members, their links and the messages in flight. Lengths are in the units of the SVG.
 
-import { $, childrenFor, reducedMotion, refill, setText, shape } from "./dom.js";
-
-/** The number by which a view names the client. */
-export const CLIENT = 0;
+import { $, childrenFor, reducedMotion, refill, setText, shape, termClass } from "./dom.js";
+import { CLIENT, isBetweenMembers, messageKey, messageText } from "./messages.js";
 
 /** The radius of a member. */
 const RADIUS = 36;
+
+/** The radius of the area that a member's timer and its focus ring occupy. */
+const HALO_RADIUS = RADIUS + 10;
+
+/** The outlines of a member. Each role has a shape, because the colour belongs to the term. */
+const CIRCLE = "M-36 0a36 36 0 1 0 72 0a36 36 0 1 0-72 0z";
+const HEXAGON = "M-37 0-19-32H19L37 0 19 32H-19z";
+const SQUARE = "M-28-35h56l7 7v56l-7 7h-56l-7-7v-56z";
+const OUTLINES = { leader: SQUARE, candidate: HEXAGON, "pre-candidate": HEXAGON };
+
+/** The width of the area in which a click selects a link. */
+const LINK_WIDTH = 30;
 
 /** The horizontal centre and the horizontal radius of the ellipse on which the members stand. */
 const CENTRE_X = 260;
@@ -23,11 +33,12 @@ const MOTIONLESS_SHARE = 0.35;
 const MESSAGES_MAX = 120;
 
 /** Draws the cluster of a view. `on` has the handlers for the elements. */
-export function drawCluster(view, selected, on) {
+export function drawCluster(view, on) {
   const points = layout(view.members);
   moveTo($("client"), points.get(CLIENT));
-  drawLinks(view, points);
-  drawMembers(view, points, selected, on);
+  drawMembers(view, points, on);
+  drawLinks(view, points, on);
+  drawVotes(view, points);
   drawMessages(view, points, on);
 }
 
@@ -81,96 +92,113 @@ function moveTo(node, { x, y }) {
   node.setAttribute("transform", `translate(${x} ${y})`);
 }
 
-// Links
+/** Creates a group that opens a menu. SVG has no buttons, so it needs a handler for their keys. */
+function menuButton(attributes, openMenu, ...children) {
+  const role = { tabindex: 0, role: "button", "aria-haspopup": "dialog" };
+  const node = shape("g", { ...role, ...attributes }, ...children);
 
-function drawLinks(view, points) {
-  const numbers = view.members.map((member) => member.number);
-  const shapesFrom = (from) => numbers.flatMap((to) => linkShapes(view, points, from, to));
-  refill($("links"), [numbers, view.cuts], () => numbers.flatMap(shapesFrom));
-}
-
-/** Returns the shapes of a link. Of the two directions between two members, only one has shapes. */
-function linkShapes(view, points, from, to) {
-  const start = points.get(from);
-  const end = points.get(to);
-  const line = (className) =>
-    shape("line", { x1: start.x, y1: start.y, x2: end.x, y2: end.y, class: className });
-
-  const isCutForth = isCut(view, from, to);
-  const isCutBack = isCut(view, to, from);
-  if (isCutForth === isCutBack) {
-    return from < to ? [line(isCutForth ? "cut" : "")] : [];
-  }
-
-  // The direction that works gets the line and an arrow.
-  return isCutForth ? [] : [line("one-way"), arrow(start, end)];
-}
-
-function arrow(start, end) {
-  const { x, y } = between(start, end, ARROW_SHARE);
-  const degrees = Math.atan2(end.y - start.y, end.x - start.x) * 180 / Math.PI;
-  const transform = `translate(${x} ${y}) rotate(${degrees})`;
-  return shape("path", { d: "M-8-7L7 0-8 7z", transform });
-}
-
-// Members
-
-function drawMembers({ members }, points, selected, on) {
-  const numbers = members.map((member) => member.number);
-  const make = (position) => memberShape(() => on.select(numbers[position]));
-
-  childrenFor($("members"), numbers, make).forEach((node, position) => {
-    const member = members[position];
-    updateMember(node, member, points.get(member.number));
-    node.ariaPressed = String(member.number === selected);
-  });
-}
-
-/** Creates a member without its state. `updateMember` relies on the order of the texts. */
-function memberShape(select) {
-  const node = shape(
-    "g",
-    { tabindex: 0, role: "button" },
-    shape("circle", { r: RADIUS + 11, class: "halo" }),
-    shape("circle", { r: RADIUS, class: "body" }),
-    shape("circle", { r: RADIUS + 4, class: "timer", pathLength: 1, transform: "rotate(-90)" }),
-    shape("text", { y: -15, class: "name" }),
-    shape("text", { y: 2, class: "role" }),
-    shape("text", { y: 16 }),
-    shape("text", { class: "vote" }),
-  );
-  node.onclick = select;
-
-  // SVG has no buttons, so the keys of a button need a handler.
+  node.onclick = () => openMenu(node);
   node.onkeydown = (event) => {
     if (event.key !== "Enter" && event.key !== " ") return;
     event.preventDefault();
-    select();
+    openMenu(node);
   };
   return node;
 }
 
-function updateMember(node, member, point) {
-  const { number, role, term, vote, timer, is_paused: isPaused } = member;
-  moveTo(node, point);
-  node.setAttribute("class", `member ${role} ${isPaused ? "paused" : ""}`);
+// Links
 
-  const words = [
-    `n${number}`,
-    isPaused ? "paused" : role,
-    `term ${term}`,
-    vote ? `voted for n${vote}` : "",
-  ];
+function drawLinks(view, points, on) {
+  const numbers = view.members.map((member) => member.number);
+  const pairsFrom = (one) => numbers.filter((other) => one < other).map((other) => [one, other]);
+  const pairs = numbers.flatMap(pairsFrom);
+
+  const make = (position) => {
+    const ends = pairs[position];
+    return menuButton({ id: linkId(...ends) }, (node) => on.link(ends, node));
+  };
+  childrenFor($("links"), pairs.map(String), make).forEach((node, position) => {
+    updateLink(node, view, pairs[position], points);
+  });
+}
+
+function linkId(one, other) {
+  return `link-${Math.min(one, other)}-${Math.max(one, other)}`;
+}
+
+function updateLink(node, view, [one, other], points) {
+  const isCutForth = isCut(view, one, other);
+  const isCutBack = isCut(view, other, one);
+
+  // A link that works in only one direction points that way.
+  const [from, to] = isCutForth ? [other, one] : [one, other];
+  let state = { className: "", text: "works" };
+  if (isCutForth && isCutBack) {
+    state = { className: "cut", text: "is cut" };
+  } else if (isCutForth || isCutBack) {
+    state = { className: "one-way", text: `works only from n${from} to n${to}` };
+  }
+
+  const start = points.get(from);
+  const end = points.get(to);
+  node.setAttribute("class", state.className);
+  node.ariaLabel = `The link between n${one} and n${other} ${state.text}`;
+  refill(node, [start, end], () => linkShapes(start, end));
+}
+
+/** Returns the shapes of a link. The style shows its arrow only if one direction is cut. */
+function linkShapes(start, end) {
+  const length = Math.hypot(end.x - start.x, end.y - start.y);
+  const degrees = Math.atan2(end.y - start.y, end.x - start.x) * 180 / Math.PI;
+  const width = length - 2 * HALO_RADIUS;
+
+  return [shape(
+    "g",
+    { transform: `translate(${start.x} ${start.y}) rotate(${degrees}) translate(${HALO_RADIUS})` },
+    shape("rect", { y: -LINK_WIDTH / 2, width, height: LINK_WIDTH }),
+    shape("circle", { cx: width / 2, r: LINK_WIDTH / 2, class: "middle" }),
+    shape("line", { x2: width }),
+    shape("path", { d: `M${width * ARROW_SHARE} 0m-8-7l15 7-15 7z` }),
+  )];
+}
+
+// Members
+
+function drawMembers({ members }, points, on) {
+  const numbers = members.map((member) => member.number);
+  const make = (position) => memberShape(numbers[position], on);
+
+  childrenFor($("members"), numbers, make).forEach((node, position) => {
+    const member = members[position];
+    updateMember(node, member, points.get(member.number));
+  });
+}
+
+/** Creates a member without its state. `updateMember` relies on the order of the texts. */
+function memberShape(number, on) {
+  return menuButton(
+    { id: `member-${number}` },
+    (node) => on.member(number, node),
+    shape("circle", { r: HALO_RADIUS, class: "halo" }),
+    shape("path", { class: "body" }),
+    shape("circle", { r: RADIUS + 5, class: "timer", pathLength: 1, transform: "rotate(-90)" }),
+    shape("text", { y: -16, class: "name" }),
+    shape("text", { y: 1, class: "role" }),
+    shape("text", { y: 16 }),
+  );
+}
+
+function updateMember(node, member, point) {
+  const { number, role, term, timer, is_paused: isFrozen } = member;
+  moveTo(node, point);
+  node.setAttribute("class", `member ${role} ${termClass(term)}`);
+  node.querySelector(".body").setAttribute("d", OUTLINES[role] ?? CIRCLE);
+
+  const words = [`n${number}`, isFrozen ? "frozen" : role, `term ${term}`];
   node.querySelectorAll("text").forEach((text, position) => setText(text, words[position]));
-  node.ariaLabel = words.filter(Boolean).join(", ");
 
   // The ring has the length 1, so a gap of 2 leaves a single dash.
   node.querySelector(".timer").setAttribute("stroke-dasharray", `${timerShare(timer)} 2`);
-
-  const voteText = node.querySelector(".vote");
-  const offset = voteOffset(point);
-  voteText.setAttribute("x", offset.x);
-  voteText.setAttribute("y", offset.y);
 }
 
 /** Returns the share of an election timeout that remains. With reduced motion, it has quarters. */
@@ -182,13 +210,30 @@ function timerShare(timer) {
   return reducedMotion.matches ? Math.ceil(4 * share) / 4 : share;
 }
 
+// Votes
+
+function drawVotes({ members }, points) {
+  const label = (member) => {
+    const point = points.get(member.number);
+    const offset = voteOffset(point);
+    return shape("text", { x: point.x + offset.x, y: point.y + offset.y }, voteText(member));
+  };
+  refill($("votes"), members.map(voteText), () => members.map(label));
+}
+
+/** Returns the votes that a candidate has, or else the member's own vote. */
+function voteText({ vote, tally }) {
+  if (tally) return `has ${tally.granted.length}, needs ${tally.needed.join(" and ")}`;
+  return vote ? `voted for n${vote}` : "";
+}
+
 /** Returns the position of a vote below its member. At the top and the bottom, it is beside it. */
 function voteOffset({ x, y }) {
   const isAtTop = y < 70;
   const isAtBottom = 350 < y;
   if (!isAtTop && !isAtBottom) return { x: 0, y: RADIUS + 22 };
 
-  return { x: x < 200 ? -88 : 88, y: isAtTop ? -18 : 24 };
+  return { x: x < 200 ? -96 : 96, y: isAtTop ? -18 : 24 };
 }
 
 // Messages
@@ -197,8 +242,7 @@ function drawMessages({ messages, now }, points, on) {
   const hasBothEnds = ({ from, to }) => points.has(from) && points.has(to);
   const shown = messages.filter(hasBothEnds).slice(0, MESSAGES_MAX);
 
-  // Another run reuses the ids, so the id is not enough as a key.
-  const keys = shown.map(({ id, sent, text }) => `${id} ${sent} ${text}`);
+  const keys = shown.map(messageKey);
   const make = (position) => messageShape(shown[position], on);
 
   childrenFor($("messages"), keys, make).forEach((node, position) => {
@@ -209,19 +253,28 @@ function drawMessages({ messages, now }, points, on) {
   });
 }
 
-function messageShape({ kind, symbol, text }, on) {
+function messageShape(message, on) {
+  const { from, to, kind, symbol, term } = message;
   const node = shape(
     "g",
-    { class: `message ${kind}` },
-    shape("title", {}, text),
-    shape("circle", { r: messageRadius(kind, symbol) }),
+    { class: `message ${kind} ${termClass(term)}` },
+    shape("title", {}, messageText(message)),
+    messageOutline(kind, symbol),
     shape("text", {}, symbol),
   );
-  node.onclick = on.messages;
+
+  if (isBetweenMembers(message)) {
+    node.onclick = () => $(linkId(from, to))?.onclick();
+  }
   return node;
 }
 
-function messageRadius(kind, symbol) {
-  if (kind === "routine") return 4.5;
-  return symbol.length > 2 ? 14 : 11;
+/** Returns a square for a message about the log, a diamond for the client's, or else a circle. */
+function messageOutline(kind, symbol) {
+  if (kind === "routine") return shape("circle", { r: 4.5 });
+  if (kind === "vote") return shape("circle", { r: 11 });
+  if (kind === "client") return shape("path", { d: "M0-12 12 0 0 12-12 0z" });
+
+  const width = Math.max(21, 9 * symbol.length);
+  return shape("rect", { x: -width / 2, y: -10.5, width, height: 21, rx: 3 });
 }

@@ -6,7 +6,7 @@ import { $, setText } from "./dom.js";
 const TIMELINE_MIN = 1e6;
 
 const INTERACTIVE_TEXT = "Raft keeps the data of several members equal, even if some of them fail. "
-  + "Send a request, or cause a fault, and see what follows.";
+  + "Click a member or a link to send a request or to cause a fault.";
 
 const GENERATED_TEXT = "The simulator chooses the requests and the faults of this run. "
   + "If it fails, it ends at the violation.";
@@ -20,11 +20,6 @@ export function drawControls(page) {
 
   $("controls").hidden = !view.is_interactive;
   $("random").ariaPressed = String(view.has_random_faults);
-
-  const member = view.members.find(({ number }) => number === page.selected) ?? {};
-  for (const node of document.querySelectorAll("[data-verb]")) {
-    node.ariaDisabled = String(view.is_over || !isPossible(node.dataset.verb, member));
-  }
 }
 
 export function isAtLastStage(lesson) {
@@ -47,31 +42,6 @@ function drawPlayer({ view, isPlaying, horizon }) {
   timeline.max = Math.max(horizon, TIMELINE_MIN);
   timeline.value = view.now;
   timeline.ariaValueText = $("clock").textContent;
-}
-
-/** Returns whether a member's state permits an action. The simulator checks the other reasons. */
-function isPossible(verb, member) {
-  const isUp = member.role !== "down";
-  const isAwake = isUp && !member.is_paused;
-
-  switch (verb) {
-    case "stop":
-    case "power":
-      return isUp;
-    case "start":
-      return !isUp;
-    case "pause":
-    case "snapshot":
-      return isAwake;
-    case "resume":
-      return Boolean(member.is_paused);
-    case "timeout":
-      return isAwake && Boolean(member.timer);
-    case "promote":
-      return member.role === "learner";
-    default:
-      return true;
-  }
 }
 
 function drawLesson(page) {

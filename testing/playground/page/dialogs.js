@@ -1,10 +1,6 @@
 // The dialogs. They share one element, and report the visitor's choice to the handlers in `on`.
 
-import { CLIENT, isCut } from "./cluster.js";
 import { $, button, element, setText } from "./dom.js";
-
-/** The number of listed messages. */
-const MESSAGES_MAX = 60;
 
 const CLUSTER_SIZES = [1, 2, 3, 4, 5, 6, 7];
 
@@ -54,83 +50,6 @@ export function showNewCluster(on) {
   const size = (count) => choice(String(count), () => on.newCluster(count), { id: `new-${count}` });
   const bar = element("p", { className: "bar" }, "Members:", ...CLUSTER_SIZES.map(size));
   openDialog("New cluster", bar);
-}
-
-export function showLinks(view, selected, on) {
-  const numbers = view.members.map((member) => member.number);
-  openDialog(
-    "Links",
-    partitionBar(numbers, selected, on),
-    element("p", {}, "Or clear a box to cut one direction of a link."),
-    linkMatrix(view, numbers, on),
-  );
-}
-
-function partitionBar(numbers, selected, on) {
-  const boxes = numbers.map((number) => element("input", {
-    type: "checkbox",
-    value: number,
-    id: `side-${number}`,
-    checked: number === selected,
-  }));
-  const labels = boxes.map((box) => element("label", {}, box, `n${box.value}`));
-
-  const split = () => {
-    const side = boxes.filter((box) => box.checked).map((box) => box.value);
-    on.act(["partition", ...side].join("."));
-  };
-  const confirm = choice("from the others", split, { id: "split" });
-  return element("p", { className: "bar" }, "Separate", ...labels, confirm);
-}
-
-function linkMatrix(view, numbers, on) {
-  const receivers = numbers.map((to) => element("th", { scope: "col" }, `to n${to}`));
-  const rows = [element("tr", {}, element("td", {}), ...receivers)];
-
-  for (const from of numbers) {
-    const cell = (to) => element("td", {}, from === to ? "" : linkBox(view, from, to, on));
-    const sender = element("th", { scope: "row" }, `from n${from}`);
-    rows.push(element("tr", {}, sender, ...numbers.map(cell)));
-  }
-  return element("table", { className: "matrix" }, ...rows);
-}
-
-function linkBox(view, from, to, on) {
-  return element("input", {
-    type: "checkbox",
-    id: `link-${from}-${to}`,
-    ariaLabel: `from n${from} to n${to}`,
-    checked: !isCut(view, from, to),
-    onchange: ({ target }) => on.act(`${target.checked ? "restore" : "cut"}.${from}.${to}`),
-  });
-}
-
-export function showMessages(view, on) {
-  const messages = view.messages.filter(({ from, to }) => from !== CLIENT && to !== CLIENT);
-
-  const items = messages.slice(0, MESSAGES_MAX).map(({ from, to, text }, position) => {
-    const description = element("span", {}, `n${from} → n${to}: ${text}`);
-    const buttons = view.is_interactive ? messageButtons(messages, position, on) : [];
-    return element("li", { className: "bar" }, description, ...buttons);
-  });
-
-  openDialog(
-    "Messages between members",
-    element("ul", { className: "choices" }, ...items),
-    messages.length ? "" : "No message is in flight. Press Step until one is.",
-  );
-}
-
-/** Creates the buttons that drop or delay the message at a position. */
-function messageButtons(messages, position, on) {
-  // An action names a message by the number of those before it on its link.
-  const { from, to } = messages[position];
-  const isOnLink = (message) => message.from === from && message.to === to;
-  const ahead = messages.slice(0, position).filter(isOnLink).length;
-
-  const offer = (text, verb) =>
-    choice(text, () => on.act(`${verb}.${from}.${to}.${ahead}`), { className: verb });
-  return [offer("Drop", "drop"), offer("Delay", "delay")];
 }
 
 export function showRule(rule) {

@@ -6,6 +6,14 @@ export const $ = (id) => document.getElementById(id);
 
 export const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
+/** The number of colours that `style.css` has for terms. */
+const TERM_COLOURS = 5;
+
+/** Returns the class with the colour of a term. Term 0 and the client's messages have none. */
+export function termClass(term) {
+  return term ? `term${term % TERM_COLOURS}` : "";
+}
+
 /** Creates an HTML element. */
 export function element(tag, properties, ...children) {
   const node = Object.assign(document.createElement(tag), properties);
@@ -25,6 +33,13 @@ export function shape(tag, attributes = {}, ...children) {
   }
   node.append(...children);
   return node;
+}
+
+/** Creates a description list from pairs of a name and a value. */
+export function fieldList(pairs) {
+  const item = ([name, value]) =>
+    element("div", {}, element("dt", {}, name), element("dd", {}, value));
+  return element("dl", { className: "fields" }, ...pairs.map(item));
 }
 
 export function setText(node, text) {

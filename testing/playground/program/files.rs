@@ -33,6 +33,12 @@ pub(crate) fn load(root: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
 
     let rules = json!({ "rules": rules, "patches": patches }).to_string();
     let mut files = BTreeMap::from([("rules.json".to_owned(), rules.into_bytes())]);
+
+    // Outside of the documentation site, the page links to these copies.
+    for (name, path) in [("guide.txt", "docs/playground.md"), ("readme.txt", "README.md")] {
+        files.insert(name.to_owned(), read(path)?.into_bytes());
+    }
+
     for entry in fs::read_dir(root.join("testing/playground/page"))? {
         let entry = entry?;
         files.insert(entry.file_name().to_string_lossy().into_owned(), fs::read(entry.path())?);

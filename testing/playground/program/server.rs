@@ -79,6 +79,7 @@ pub(crate) fn run() -> Result<()> {
             Some("html") => "text/html; charset=utf-8",
             Some("js") => "text/javascript",
             Some("css") => "text/css",
+            Some("txt") => "text/plain; charset=utf-8",
             Some("svg") => "image/svg+xml",
             Some("wasm") => "application/wasm",
             Some(_) | None => "application/json",
