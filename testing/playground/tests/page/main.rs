@@ -4,6 +4,9 @@
 
 #![cfg(test)]
 
+mod figure_2;
+mod menus;
+
 use std::io::Cursor;
 use std::process::Command;
 use std::time::Instant;
@@ -38,7 +41,7 @@ impl Page {
         let server = Process::spawn(command.args(module.map(|path| format!("--wasm={path}"))));
         let url = server.stdout.wait_for("in a browser").split(' ').nth(1).unwrap().to_owned();
         let mut page = Self { browser, url, _server: server };
-        page.browser.size(1280, 860);
+        page.browser.size(1440, 900);
         page.prefer("light", "reduce");
         page.open("");
         page
@@ -73,7 +76,9 @@ impl Page {
     }
 
     fn click(&mut self, selector: &str) {
-        self.with(selector, "if (!it.checkVisibility()) throw 'hidden'; it.click()");
+        // The elements of an SVG have no method `click`.
+        let click = "it.dispatchEvent(new MouseEvent('click', { cancelable: true }))";
+        self.with(selector, &format!("if (!it.checkVisibility()) throw 'hidden'; {click}"));
     }
 
     fn text(&mut self, selector: &str) -> String {
@@ -100,14 +105,29 @@ impl Page {
         panic!("{selector} does not cause {expected:?}:\n{}", self.text("#steps li"));
     }
 
+    /// Chooses an action, such as `stop.3`, in its member's menu, and continues like `causes`.
+    #[track_caller]
+    fn act(&mut self, action: &str, expected: &str) {
+        self.click(&format!("#member-{}", action.split('.').nth(1).unwrap()));
+        self.causes(&format!("#menu [data-action^=\"{action}\"]"), expected);
+    }
+
+    /// Sends a request to n3, and continues like `causes`.
     #[track_caller]
     fn ask(&mut self, request: &str, expected: &str) {
+        self.click("#member-3");
         self.with("#request", &format!("it.value = '{request}'"));
         self.causes("#ask button", expected);
     }
 
     fn seek(&mut self, at: u64) {
         self.with("#timeline", &format!("it.value = {at}; it.dispatchEvent(new Event('input'))"));
+    }
+
+    /// Advances by one simulated second, in which a change of the membership ends.
+    fn settle(&mut self) {
+        let extend = "it.max = Number(it.value) + 1e6; it.value = it.max";
+        self.with("#timeline", &format!("{extend}; it.dispatchEvent(new Event('input'))"));
     }
 
     /// Passes a request to the engine, as the page does.
@@ -201,7 +221,7 @@ fn each_broken_rule_plays_to_its_end() {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn each_control_has_its_effect() {
+fn each_control_of_a_member_has_its_effect() {
     for mut page in Page::all() {
         page.click("#open-words");
         assert!(page.text("dialog dt").contains("Pre-candidate"));
@@ -215,13 +235,11 @@ fn each_control_has_its_effect() {
             assert!(page.text("#lesson-position").starts_with(stage));
         }
         page.click("#leave");
-        page.with(".member:nth-child(3)", "it.focus()");
-        page.browser.press("Enter");
         page.ask("create q", "n3 answers “create q”");
         page.ask("send q hi", "n3 forwards");
         page.ask("take q", "receives the answer to “take q”");
         page.ask("get x", "receives the answer to “get x”");
-        assert!(page.text("#requests").contains("take q → hi Client: get x → 1"));
+        assert!(page.text("#requests li").contains("take q → hi\nClient: get x → 1"));
         for (verb, effect) in [
             ("timeout", "n3 asks for pre-votes"),
             ("snapshot", "n3 has saved its state"),
@@ -233,11 +251,18 @@ fn each_control_has_its_effect() {
             ("start", "appends a joint membership"),
             ("stop", "n3 syncs its disk and stops"),
         ] {
-            page.causes(&format!("[data-verb={verb}]"), effect);
+            page.act(&format!("{verb}.3"), effect);
         }
         page.ask("del x", "n3 never receives “del x”");
-        page.click("#chooser button");
-        page.causes("#requests button", "n1 answers “del x”");
+        page.act("retry.1", "n1 answers “del x”");
+        assert_eq!(page.browser.errors(), [""; 0]);
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn each_control_of_the_cluster_has_its_effect() {
+    for mut page in Page::all() {
         network_and_membership(&mut page);
         time_and_links(&mut page);
         assert_eq!(page.browser.errors(), [""; 0]);
@@ -246,23 +271,27 @@ fn each_control_has_its_effect() {
 
 fn network_and_membership(page: &mut Page) {
     page.open("lesson=replication");
-    for (button, effect) in [(".delay", "is delayed"), (".drop", "is lost")] {
-        page.click("#open-messages");
-        page.causes(button, effect);
+    for (verb, effect) in [("delay", "is delayed"), ("drop", "is lost")] {
+        page.click("#link-1-2");
+        page.causes(&format!("[data-action^={verb}]"), effect);
     }
-    page.causes("[data-action=add]", "n4 appends entry 4");
-    page.click("#chooser :nth-child(4)");
-    (0..30).for_each(|_| page.click("#skip"));
-    page.causes("[data-verb=promote]", "in which the voters are n1 n2 n3 n4");
-    (0..30).for_each(|_| page.click("#skip"));
-    page.causes("[data-verb=remove]", "in which the voters are n1 n2 n3.");
-    page.click("#chooser button");
-    page.causes("[data-verb=isolate]", "n1 steps down");
-    page.causes("[data-action=heal]", "All links work");
-    page.click("#open-links");
-    page.causes("#link-1-2", "The link from n1 to n2 loses");
+
+    page.causes("#add", "n4 appends entry 4");
+    page.settle();
+    page.act("promote.4", "in which the voters are n1 n2 n3 n4");
+    page.settle();
+    page.act("remove.4", "in which the voters are n1 n2 n3.");
+
+    page.act("isolate.1", "n1 steps down");
+    page.act("reconnect.1", "n1 has all its links again");
+    page.click("#link-1-2");
+    page.causes("[data-action=\"cut.1.2\"]", "The link from n1 to n2 loses");
     assert_eq!(page.browser.value("document.querySelectorAll('.one-way').length"), 1);
-    page.click("#side-2");
+    page.causes("#heal", "All links work");
+
+    for control in ["#partition", "#side-1", "#side-2"] {
+        page.click(control);
+    }
     page.causes("#split", "separates n1 n2");
     page.causes("#random", "The client sends");
 }
@@ -284,6 +313,7 @@ fn time_and_links(page: &mut Page) {
     assert!(page.text("pre").contains("fn "));
     page.open(&link);
     assert_eq!([page.text("#clock"), page.text("#hash")], before);
+    page.click("#member-1");
     page.with("#request", "it.value = 'put <b> ~&'");
     page.click("#ask button");
     assert!(page.text("#error").contains("put KEY VALUE"));
@@ -368,7 +398,7 @@ fn the_animation_follows_the_death_of_a_leader() {
     let lesson = page.call("lesson crash");
     let [start, end] =
         [&lesson["start"], &lesson["stages"][3]["end"]].map(|it| it.as_u64().unwrap());
-    let clip = json!({ "x": 0, "y": 44, "width": 1280, "height": 676, "scale": 0.7 });
+    let clip = json!({ "x": 0, "y": 44, "width": 1440, "height": 850, "scale": 0.7 });
     let frames = (start..end).step_by(8000).chain([end]).map(|at| {
         page.seek(at);
         let shot = page.browser.call("Page.captureScreenshot", json!({ "clip": clip }));
