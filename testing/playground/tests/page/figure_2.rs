@@ -14,7 +14,7 @@ const RULES: [&str; 7] = [
      hintTerm, but at least matchIndex + 1.",
     "matchIndex rises to that of the reply, and nextIndex to at least matchIndex + 1.",
     "While pipelining, nextIndex = the last sent entry + 1.",
-    "After a success, the leader sends its next entry at once, if it has one.",
+    "Once each sent entry has its reply, the leader sends its next entry, if it has one.",
     "While probing, sending changes nothing.",
 ];
 
@@ -101,7 +101,7 @@ impl Screen {
     }
 }
 
-/// A reader of one screen, who knows only [`RULES`].
+/// The predictions that follow from one screen and [`RULES`].
 struct Student<'a>(&'a Screen);
 
 impl Student<'_> {
@@ -129,14 +129,14 @@ impl Student<'_> {
 
         let match_index = old.match_index.max(reply.number("matchIndex†"));
         let unsent = old.next_index.max(match_index + 1);
-        let is_sent = unsent <= self.0.logs["n3"].len();
+        let is_sent = unsent == match_index + 1 && unsent <= self.0.logs["n3"].len();
         Progress { next_index: if is_sent { unsent + 1 } else { unsent }, match_index }
     }
 }
 
 #[test]
 #[ignore = "needs Chromium"]
-fn the_page_alone_predicts_each_next_index_of_a_repair() {
+fn the_page_suffices_to_predict_each_next_index_of_a_repair() {
     const REQUEST: &str = "n3 → n2 AppendEntries";
     const REPLY: &str = "n2 → n3 AppendEntries reply";
 
