@@ -399,7 +399,7 @@ fn the_animation_follows_the_death_of_a_leader() {
     let [start, end] =
         [&lesson["start"], &lesson["stages"][3]["end"]].map(|it| it.as_u64().unwrap());
     let clip = json!({ "x": 0, "y": 44, "width": 1440, "height": 850, "scale": 0.7 });
-    let frames = (start..end).step_by(8000).chain([end]).map(|at| {
+    let frames = (start..end).step_by(16_000).chain([end]).map(|at| {
         page.seek(at);
         let shot = page.browser.call("Page.captureScreenshot", json!({ "clip": clip }));
         BASE64_STANDARD.decode(shot["data"].as_str().unwrap()).unwrap()
@@ -428,7 +428,7 @@ fn animation(frames: &[Vec<u8>]) -> Vec<u8> {
         let changed = |(at, pixel): (usize, &[u8; 4])| {
             if previous.get(at) == Some(pixel) { [0; 4] } else { *pixel }
         };
-        writer.set_frame_delay(if left == 0 { 30 } else { 1 }, 10).unwrap();
+        writer.set_frame_delay(if left == 0 { 30 } else { 2 }, 10).unwrap();
         writer
             .write_image_data(&Vec::from_iter(pixels.iter().enumerate().flat_map(changed)))
             .unwrap();
