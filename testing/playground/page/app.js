@@ -6,7 +6,7 @@
 import { drawControls, isAtLastStage, scriptName } from "./controls.js";
 import * as dialogs from "./dialogs.js";
 import { $, reducedMotion, setText } from "./dom.js";
-import { draw } from "./draw.js";
+import { draw, headline } from "./draw.js";
 import { call } from "./engine.js";
 import * as menu from "./menu.js";
 
@@ -136,7 +136,7 @@ async function show(at, verb = "view") {
   view.steps = view.steps.filter((step) => step.level !== "warning" || start <= step.at);
 
   // A screen reader announces the news, and could not keep up with a playing run.
-  if (!page.isPlaying && view.steps.length) setText($("news"), view.steps.at(-1).text);
+  if (!page.isPlaying && view.steps.length) setText($("news"), headline(view));
 
   page.view = view;
   page.horizon = Math.max(page.horizon, view.violated_at ?? view.now);

@@ -192,6 +192,7 @@ function updateMember(node, member, point) {
   const { number, role, term, timer, is_paused: isFrozen } = member;
   moveTo(node, point);
   node.setAttribute("class", `member ${role} ${termClass(term)}`);
+  node.classList.toggle("frozen", isFrozen);
   node.querySelector(".body").setAttribute("d", OUTLINES[role] ?? CIRCLE);
 
   const words = [`n${number}`, isFrozen ? "frozen" : role, `term ${term}`];

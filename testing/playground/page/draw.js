@@ -19,9 +19,17 @@ export function draw(view, rules, on) {
   drawRequests(view);
   drawElections(view);
 
-  setText($("latest"), view.steps.at(-1)?.text ?? "");
+  setText($("latest"), headline(view));
   setText($("clock"), seconds(view.now));
   setText($("hash"), view.hash);
+}
+
+/** Returns the text of the most important step of the last instant. */
+export function headline({ steps }) {
+  const newest = steps.filter((step) => step.at === steps.at(-1).at);
+  const changes = newest.filter((step) => step.level !== "routine");
+  const important = changes.filter((step) => step.level !== "normal");
+  return (important.at(-1) ?? changes.at(-1) ?? newest.at(-1))?.text ?? "";
 }
 
 function seconds(micros) {

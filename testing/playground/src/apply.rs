@@ -78,10 +78,7 @@ impl Run {
             Action::Ask(member, ref words) => self.ask(self.existing(member)?, words),
             Action::Retry(member, operation) => self.retry(self.existing(member)?, operation)?,
             Action::Link { from, to, is_cut } => {
-                let link = (self.existing(from)?, self.existing(to)?);
-                self.set_links(is_cut, |from, to| (from, to) == link)?;
-                let state = if is_cut { "loses all messages" } else { "works again" };
-                Effect::fault(format!("The link from n{} to n{} {state}.", from + 1, to + 1))
+                self.change_link(self.existing(from)?, self.existing(to)?, is_cut)?
             }
             Action::Message { from, to, position, is_dropped } => {
                 self.disturb_message(from, to, position, is_dropped)?
@@ -238,6 +235,20 @@ impl Run {
             "is delayed by 150 ms"
         };
         Ok(Effect::fault(format!("A message from n{} to n{} {result}.", from + 1, to + 1)))
+    }
+
+    /// Cuts or restores one direction of a link. If both are then alike, the text names both.
+    fn change_link(&mut self, from: usize, to: usize, is_cut: bool) -> Applied {
+        self.set_links(is_cut, |sender, receiver| (sender, receiver) == (from, to))?;
+
+        let state = if is_cut { "loses all messages" } else { "works again" };
+        let is_cut_back = !self.simulation.is_link_open(to, from);
+        let text = if is_cut == is_cut_back {
+            format!("The link between n{} and n{} {state} in both directions.", to + 1, from + 1)
+        } else {
+            format!("The link from n{} to n{} {state}.", from + 1, to + 1)
+        };
+        Ok(Effect::fault(text))
     }
 
     /// Cuts or restores the selected links.

@@ -249,7 +249,10 @@ impl Run {
 
         self.routine.retain(|earlier| earlier.at == at);
         if level == Level::Routine {
-            self.routine.push(step);
+            // Several messages of one member can arrive in the same instant.
+            if self.routine.iter().all(|earlier| earlier.text != step.text) {
+                self.routine.push(step);
+            }
             return;
         }
 

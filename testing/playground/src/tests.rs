@@ -137,6 +137,27 @@ fn a_tally_has_each_voter_once() {
 }
 
 #[test]
+fn a_successful_probe_is_not_explained_as_a_new_append() {
+    // n2 wins term 2. n3 then reports the entry of its probe before the sync.
+    let link = "seed=12&members=3&do=21000.timeout.1~500000.stop.1&at=1110776";
+    let steps = view(&mut Playground::default(), link).steps;
+    let has_step = |text| steps.iter().any(|step| step.text.contains(text));
+
+    assert!(has_step("term 2, because a majority has voted for it: n2 n3."), "{steps:?}");
+    assert!(has_step("n2 does not send entry 3 again"), "{steps:?}");
+    assert!(!has_step("has sent entry 3"), "{steps:?}");
+}
+
+#[test]
+fn a_cut_of_both_directions_names_both() {
+    let link = "seed=1&members=3&do=5.cut.1.2~5.cut.2.1&at=5";
+    let steps = view(&mut Playground::default(), link).steps;
+
+    let text = "The link between n1 and n2 loses all messages in both directions.";
+    assert!(steps.iter().any(|step| step.text == text), "{steps:?}");
+}
+
+#[test]
 fn each_lesson_plays_to_its_end() {
     let names = lessons::contents().into_iter().map(|heading| heading.name);
     for name in names.filter(|name| broken_rules().all(|rule| rule != *name)) {

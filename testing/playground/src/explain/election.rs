@@ -3,7 +3,7 @@
 use quorate_raft::{CampaignCause, Event as Core, Message, NodeId, Refusal, StepDownCause};
 use quorate_replica::{Body, PeerMessage};
 
-use super::{Level, Narrator, Rule, Sentence};
+use super::{Level, Narrator, Rule, Sentence, list};
 
 impl Narrator<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "`on_log_event` explains other events")]
@@ -48,7 +48,8 @@ impl Narrator<'_> {
                     self,
                     Key,
                     Majority,
-                    "becomes the leader of term {term}, because a majority has voted for it"
+                    "becomes the leader of term {term}, because a majority has voted for it: {}",
+                    list(self.winning_voters().into_iter())
                 );
             }
             Core::BecameFollower { term, leader: Some(leader) } => {
@@ -100,6 +101,16 @@ impl Narrator<'_> {
             Core::VoteRefused { candidate, reason } => self.on_refusal("vote", candidate, reason),
             _ => {}
         }
+    }
+
+    /// Returns the voters that have elected the member in this event. A leader keeps no tally.
+    fn winning_voters(&self) -> Vec<NodeId> {
+        // Without a message, the sync of the member's own vote has decided the election.
+        let last_voter = self.message.map_or_else(|| self.raft.id(), |message| message.from);
+
+        let mut voters = [self.granted_before, &[last_voter]].concat();
+        voters.sort_by_key(|voter| voter.value());
+        voters
     }
 
     fn on_step_down(&mut self, cause: StepDownCause) {

@@ -49,6 +49,8 @@ struct State {
     status: Status,
     applied_index: Index,
     peers: Vec<PeerView>,
+    /// The voters that support the member, if it is a candidate or a pre-candidate.
+    granted: Vec<NodeId>,
 }
 
 impl State {
@@ -57,6 +59,7 @@ impl State {
             status: process.raft.status(),
             applied_index: process.applied_index,
             peers: process.raft.peer_views(),
+            granted: process.raft.tally().map(|tally| tally.granted).unwrap_or_default(),
         }
     }
 }
@@ -97,6 +100,7 @@ struct Answered {
 struct Narrator<'a> {
     raft: &'a Raft,
     before: &'a Status,
+    granted_before: &'a [NodeId],
     message: Option<&'a PeerMessage>,
     observations: &'a [Observation],
     sentences: Vec<Sentence>,
@@ -205,6 +209,7 @@ impl Run {
         let mut narrator = Narrator {
             raft: process.raft,
             before: &before.status,
+            granted_before: &before.granted,
             message: input.message(),
             observations,
             sentences: Vec::new(),

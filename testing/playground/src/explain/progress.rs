@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_raft::{
     EntryId, Event as Core, Index, Message, NodeId, PeerView, ProbeCause, ReplicationState,
 };
-use quorate_replica::Body;
+use quorate_replica::{Body, PeerMessage};
 use quorate_sim::manual::Observation;
 
 use super::{Level, Narrator, Rule, Sentence, list, range};
@@ -54,9 +54,15 @@ impl Narrator<'_> {
     /// Explains the appends that have raised nextIndex. Peers with equal values share a sentence.
     pub(super) fn on_pipelined(&mut self, before: &[PeerView]) {
         let mut receivers: BTreeMap<[Index; 2], Vec<NodeId>> = BTreeMap::new();
-        for Change { next_index, new, .. } in self.changes(before) {
-            if next_index < new.next_index {
-                receivers.entry([next_index, new.next_index]).or_default().push(new.id);
+        for change in self.changes(before) {
+            let Change { next_index, new, .. } = change;
+            let unsent = self.first_unsent(&change);
+
+            if next_index < unsent {
+                self.on_probe_counted(new.id, next_index, unsent);
+            }
+            if unsent < new.next_index {
+                receivers.entry([unsent, new.next_index]).or_default().push(new.id);
             }
         }
 
@@ -71,6 +77,41 @@ impl Narrator<'_> {
                 change_text("nextIndex", old, new)
             );
         }
+    }
+
+    /// Returns the value of nextIndex before the leader sends a new append in this event.
+    ///
+    /// A probe can succeed before the peer has synced its entries. nextIndex then skips them.
+    fn first_unsent(&self, change: &Change) -> Index {
+        let Change { old, next_index, new } = *change;
+        if old.state != ReplicationState::Probing {
+            return next_index;
+        }
+
+        let first_sent = self.observations.iter().find_map(|observation| {
+            let Observation::Sent(PeerMessage { to, body: Body::Append(append), .. }) = observation
+            else {
+                return None;
+            };
+            (*to == new.id).then_some(append.previous.index.next())
+        });
+
+        // A new append may still wait for a read of the disk. The probe has at most one entry,
+        // except in a generated run.
+        let after_probe = old.next_index.next().max(next_index).min(new.next_index);
+        first_sent.unwrap_or(after_probe)
+    }
+
+    fn on_probe_counted(&mut self, id: NodeId, old: Index, new: Index) {
+        let peer = id.value();
+        step!(
+            self,
+            Normal,
+            Pipeline,
+            "does not send {} again, because its successful probe already carried that. So {}",
+            range(old.previous(), new.previous()),
+            change_text(&format!("nextIndex[n{peer}]"), old, new)
+        );
     }
 
     fn changes(&self, before: &[PeerView]) -> Vec<Change> {

@@ -177,6 +177,11 @@ fn the_page_suffices_to_predict_each_next_index_of_a_repair() {
         if let Some(arrived) = screen.message_absent_from(&next, REPLY) {
             assert_eq!(student.predict_progress(arrived), next.progress(), "{screen:?}");
             next_indexes.push(next.progress().next_index);
+
+            if arrived.fields["success"] == "false" {
+                assert!(page.text("#latest").contains("receives a rejection"));
+                assert!(page.text("#steps li").matches("can still reach n2").count() <= 1);
+            }
         } else {
             assert_eq!(screen.progress(), next.progress(), "only a reply changes them");
         }
