@@ -45,6 +45,8 @@ impl Owner {
         let are_histories_known = self.history != 0 && now.history != 0;
         if now.revision < self.revision {
             Some("the source has returned to an earlier revision")
+        } else if self.cluster != now.cluster {
+            Some("the source has another cluster id than before")
         } else if are_histories_known && self.history != now.history {
             Some("the source was founded again, or restored from a backup")
         } else {
@@ -76,5 +78,6 @@ mod tests {
         let continues = |now| owner(1, 7).loss(&now).is_none();
         assert!(continues(owner(1, 7)) && continues(owner(1, 8)) && continues(owner(0, 8)));
         assert!(!continues(owner(1, 6)) && !continues(owner(0, 6)) && !continues(owner(2, 8)));
+        assert!(!continues(Owner { cluster: 0xef, ..owner(0, 8) }), "another etcd");
     }
 }

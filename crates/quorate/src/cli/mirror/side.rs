@@ -111,11 +111,13 @@ impl Side {
     /// as for etcd.
     pub(super) async fn history(&self) -> u64 {
         // All members are asked at once, so that a frozen one delays nothing.
-        let requests =
-            self.client.endpoints().map(|endpoint| Box::pin(self.client.status(endpoint)));
-        let first_answer = select_ok(requests).await;
+        let first_answer = async |client: &Client| {
+            let requests = client.endpoints().map(|endpoint| Box::pin(client.status(endpoint)));
+            select_ok(requests).await.map(|(status, _)| status.quorate_history)
+        };
 
-        first_answer.map_or(0, |(status, _)| status.quorate_history)
+        // An outage must not pass for an unknown history. Only a refusal of the user does.
+        self.retry(first_answer).await.unwrap_or(0)
     }
 
     /// Returns the header of a linearizable read.
