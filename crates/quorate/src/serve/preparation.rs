@@ -21,7 +21,7 @@ use quorate_tls::Tls;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::REMOVED_FILE;
 use crate::cli;
@@ -37,6 +37,9 @@ const RESTORED_INDEX: u64 = 1;
 
 /// The time for which a member looks for a running cluster, and the pause until it looks again.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
+
+/// The pause before a removed member lists the members again. Each list may cost a login.
+const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A refused start. The member's data is intact, so the failure is not fatal.
 #[derive(Debug)]
@@ -201,6 +204,13 @@ impl Peers {
         }
     }
 
+    /// Asks both groups from now on. The known URLs stay, because the list may come from another
+    /// cluster that has taken over an address.
+    fn set_urls(&mut self, known: &[String], mut listed: Vec<String>) {
+        listed.retain(|url| !known.contains(url));
+        self.urls = [known, &listed].concat();
+    }
+
     /// Returns the answer of a cluster with a quorum that lists this member's peer URL, if any.
     async fn find(&self) -> Option<Joined> {
         if self.urls.is_empty() {
@@ -319,13 +329,16 @@ async fn await_addition(config: &mut ServerConfig, join_urls: &[String]) -> Resu
         removed.is_none_or(|own| joined.members.removed.iter().any(|id| id.value() == own))
     };
 
+    let known_urls = peers.urls.clone();
+    let mut list_at = Instant::now();
     let mut has_warned = false;
     loop {
         // The peers from the time of the join may all have left since.
-        if !join_urls.is_empty() {
-            let current_urls = Box::pin(cli::peer_urls_at(join_urls, config)).await;
-            if !current_urls.is_empty() {
-                peers.urls = current_urls;
+        if !join_urls.is_empty() && list_at <= Instant::now() {
+            list_at = Instant::now() + LIST_INTERVAL;
+            match Box::pin(cli::peer_urls_at(join_urls, config)).await {
+                Ok(listed_urls) => peers.set_urls(&known_urls, listed_urls),
+                Err(reason) => tracing::warn!(reason, "cannot list the members at --join"),
             }
         }
 

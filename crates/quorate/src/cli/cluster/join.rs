@@ -33,13 +33,10 @@ const CREDENTIALS_HINT: &str = "a join needs the role root; set QUORATE_USER and
 pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<String, String> {
     let newcomer = Newcomer { name: &config.name, peer_urls: &config.advertise_peer_urls };
 
-    // All members may share one list, but this one does not answer before it has joined.
-    let urls: Vec<_> =
-        urls.iter().filter(|url| !config.advertise_client_urls.contains(url)).collect();
+    let urls = without_own(urls, config);
     newcomer.check_reachable(&urls)?;
 
-    let options = Credentials::default().apply("", Options::new());
-    let mut options = options.map_err(|failure| failure.to_string())?;
+    let mut options = client_options()?;
     let mut root_password = config.auth.root_password.as_ref();
     let mut logged = vec![String::new(); urls.len()];
 
@@ -73,14 +70,15 @@ pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<Strin
 }
 
 /// Returns the peer URLs of the other members, as the cluster at these client URLs lists them.
-/// Returns nothing if no URL responds, or if the credentials are refused.
-pub(crate) async fn peer_urls_at(urls: &[String], config: &ServerConfig) -> Vec<String> {
+pub(crate) async fn peer_urls_at(
+    urls: &[String],
+    config: &ServerConfig,
+) -> Result<Vec<String>, String> {
     let list = async |options| {
-        let others = urls.iter().filter(|url| !config.advertise_client_urls.contains(url));
-        let client = Client::connect(others, options)?;
+        let client = Client::connect(without_own(urls, config), options)?;
         client.member_list(MemberListOptions::new()).await
     };
-    let Ok(options) = Credentials::default().apply("", Options::new()) else { return Vec::new() };
+    let options = client_options()?;
 
     let mut listed = list(options.clone()).await;
     if listed.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::UserEmpty))
@@ -89,9 +87,20 @@ pub(crate) async fn peer_urls_at(urls: &[String], config: &ServerConfig) -> Vec<
         listed = list(options.user("root", password.expose())).await;
     }
 
-    let members = listed.map(|list| list.members).unwrap_or_default();
+    let members = listed.map_err(|error| error.to_string())?.members;
     let peer_urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
-    peer_urls.filter(|url| !config.advertise_peer_urls.contains(url)).collect()
+    Ok(peer_urls.filter(|url| !config.advertise_peer_urls.contains(url)).collect())
+}
+
+/// Omits this member's client URLs. All members may share one list, but this one does not answer
+/// before it has joined.
+fn without_own<'a>(urls: &'a [String], config: &ServerConfig) -> Vec<&'a String> {
+    urls.iter().filter(|url| !config.advertise_client_urls.contains(url)).collect()
+}
+
+/// Returns the options of a client with the credentials in the environment.
+fn client_options() -> Result<Options, String> {
+    Credentials::default().apply("", Options::new()).map_err(|failure| failure.to_string())
 }
 
 /// Fails unless a later attempt may succeed.
