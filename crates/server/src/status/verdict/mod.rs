@@ -117,9 +117,9 @@ impl Verdict {
         let leader = cluster.leader();
         let quorum = Quorum::of(cluster, leader);
 
-        // Each of two separate clusters has its own majority, so one count would mislead.
-        let is_split = cluster.members.iter().any(|member| {
-            member.status().and_then(|status| check_same_cluster(cluster, member, status)).is_some()
+        // The followers of a separate cluster's leader prove nothing about the quorum of this one.
+        let is_split = leader.is_some_and(|leader| {
+            check_same_cluster(cluster, leader.member, leader.status).is_some()
         });
 
         let mut findings = Vec::from_iter(quorum.finding().filter(|_| !is_split));

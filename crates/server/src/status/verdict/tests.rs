@@ -114,15 +114,20 @@ fn a_few_slow_syncs_and_a_member_that_still_connects_are_no_findings() {
 #[test]
 fn two_clusters_with_their_own_leaders_have_not_lost_a_majority() {
     let mut cluster = healthy();
-    let forced = status(&mut cluster, 1);
+    let forced = status(&mut cluster, 2);
     forced.cluster = "forced".to_owned();
     forced.role = Role::Leader;
-    forced.leader = Some("1".to_owned());
+    forced.leader = Some("2".to_owned());
     forced.term = 9;
 
     let causes = causes(&cluster);
     assert!(causes[0].contains("belong to separate clusters"), "{causes:?}");
     assert_ne!(Verdict::of(&cluster).health, Health::WritesFail);
+
+    // A member of another cluster does not hide that the own leader has lost its majority.
+    status(&mut cluster, 2).term = 1;
+    status(&mut cluster, 1).set_impairment(Some(Impairment::DiskFull));
+    assert_eq!(Verdict::of(&cluster).health, Health::WritesFail);
 }
 
 #[test]
