@@ -1,6 +1,7 @@
 //! `quorate dev stop`, `start` and `isolate`, which use the controls of a running `quorate dev`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use axum::http::{Method, Request, Uri, header};
@@ -10,9 +11,13 @@ use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::controls::{self, LEADER, State};
 use crate::output;
+
+/// The time for the first response. The controls wait until the cluster has been ready once.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A change of the members of a `quorate dev` that runs in another terminal.
 #[derive(Debug, Subcommand)]
@@ -45,7 +50,9 @@ impl Fault {
             )
         };
         let url = controls::load_url(data_dir).with_context(not_running)?;
-        let before = send(Method::GET, &url).await.with_context(not_running)?;
+        let listed = timeout(READY_TIMEOUT, send(Method::GET, &url)).await;
+        let listed = listed.context("'quorate dev' has not become ready; read its output")?;
+        let before = listed.with_context(not_running)?;
 
         let all_names = || before.iter().map(|(name, _)| name.clone()).collect();
         let (names, wanted): (Vec<String>, _) = match self {
