@@ -204,11 +204,11 @@ impl Peers {
         }
     }
 
-    /// Asks both groups from now on. The known URLs stay, because the list may come from another
-    /// cluster that has taken over an address.
-    fn set_urls(&mut self, known: &[String], mut listed: Vec<String>) {
-        listed.retain(|url| !known.contains(url));
-        self.urls = [known, &listed].concat();
+    /// Asks the `listed` peers first, because a host that has left can use up the time of a search.
+    /// The `known` ones stay, because the list may come from another cluster at the same address.
+    fn set_urls(&mut self, known: &[String], listed: &[String]) {
+        let unlisted = known.iter().filter(|url| !listed.contains(url));
+        self.urls = listed.iter().chain(unlisted).cloned().collect();
     }
 
     /// Returns the answer of a cluster with a quorum that lists this member's peer URL, if any.
@@ -337,7 +337,7 @@ async fn await_addition(config: &mut ServerConfig, join_urls: &[String]) -> Resu
         if !join_urls.is_empty() && list_at <= Instant::now() {
             list_at = Instant::now() + LIST_INTERVAL;
             match Box::pin(cli::peer_urls_at(join_urls, config)).await {
-                Ok(listed_urls) => peers.set_urls(&known_urls, listed_urls),
+                Ok(listed_urls) => peers.set_urls(&known_urls, &listed_urls),
                 Err(reason) => tracing::warn!(reason, "cannot list the members at --join"),
             }
         }
