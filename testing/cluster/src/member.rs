@@ -294,6 +294,8 @@ impl Member {
                     && let Some(header) = status.header
                     // This no-op update waits while another change is in progress.
                     && client.member_update(header.member_id, &[self.peer_url()]).await.is_ok()
+                    // An empty member learns only from the log that it has lost its vote.
+                    && self.status().await.is_ok_and(|status| !status.is_learner)
                 {
                     return;
                 }

@@ -112,6 +112,7 @@ fn a_lost_data_directory_is_replaced() {
     // Imitate a newly formatted volume.
     std::fs::create_dir_all(data_dir.join("lost+found")).unwrap();
     cluster.members[index].start();
+    cluster.members[index].wait_until_ready();
     runtime().block_on(cluster.members[index].votes());
     let list = succeeds(&cluster.members, &["member", "list"]);
     assert_eq!(list.matches(", false").count(), 3, "{list}");

@@ -225,9 +225,16 @@ fn doctor_warns_of_the_expiring_certificate_of_a_client() {
 
     let doctor = || run_command(&mut command(&cluster, "doctor --certs root")).stdout;
     let warning = r#"the certificate of the client "guest" expires at"#;
-    assert!(doctor().contains(warning), "{}", doctor());
+
+    // A member reuses its last report for a moment.
+    let wait_until_warns = |expected: bool| {
+        let is_reached = async || (doctor().contains(warning) == expected).then_some(());
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(quorate_cluster::wait_for("a current report", is_reached));
+    };
+    wait_until_warns(true);
 
     cluster.pki().directory.renew(&["guest".into()], 90 * day, false).unwrap();
     connect();
-    assert!(!doctor().contains(warning), "{}", doctor());
+    wait_until_warns(false);
 }
