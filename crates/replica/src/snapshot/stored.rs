@@ -90,6 +90,14 @@ impl<D: Disk> StoredCheckpoint<D> {
         self.values.iter().any(|values| values.file.is_none())
     }
 
+    /// Returns whether all value files are open, and all other files are intact. It reads the
+    /// latter completely.
+    pub(crate) fn is_complete(&self) -> bool {
+        let deltas = self.chains.0.iter().map(|delta| &delta.file);
+        let mut files = deltas.chain([&self.file]);
+        !self.lacks_value_files() && files.all(|file| file.verify().is_ok())
+    }
+
     /// Returns the deltas and the value files as the snapshot file lists them.
     pub(crate) fn infos(&self) -> impl Iterator<Item = DeltaInfo> {
         let deltas = self.chains.0.iter().map(|delta| delta.info);

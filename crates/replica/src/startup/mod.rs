@@ -3,7 +3,7 @@
 //! **Invariants**
 //! - The state machine starts either empty or from a snapshot that was read completely.
 //! - If the newest snapshot is damaged, the older one is restored. The log still has all entries
-//!   after the older snapshot.
+//!   after the older snapshot. The same holds if only the newest one has lost a value file.
 //! - If the log ends before the snapshot or conflicts with it, the snapshot is newer. The log is
 //!   then reset to the snapshot before anything else happens.
 //! - If every snapshot that covers the compacted entries is damaged, the state is fetched from a
@@ -239,7 +239,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let needs_pruning = found.len() > 2;
         let damage = replace_log::damage(&found, recovered.base.index);
 
-        let mut start = self.restore_newest(found, recovered.base.index, machine)?;
+        let mut start = self.restore_newest(found, &log, machine)?;
         // A log that has all its entries needs no snapshot.
         start = start.filter(|b| b.restored.is_some() || recovered.base != EntryId::ZERO);
 
@@ -248,20 +248,21 @@ impl<D: Disk> LogOpener<'_, D> {
             // The new log is empty, so even a snapshot that was too old for the previous log is
             // useful.
             let found = snapshots(self.disk, self.setup.identity)?;
-            start = self.restore_newest(found, Index::ZERO, machine)?;
+            start = self.restore_newest(found, &log, machine)?;
         }
 
         Ok(Found { log, recovered, start, needs_pruning })
     }
 
-    /// Restores the newest valid snapshot that includes the entries up to `base`. If no such
+    /// Restores the newest valid snapshot that includes the compacted entries of `log`. If no such
     /// snapshot can be restored, returns the newest one whose membership is readable.
     fn restore_newest<M: RawStateMachine>(
         &mut self,
         found: Vec<FoundSnapshot<D>>,
-        base: Index,
+        log: &Log<D>,
         machine: &mut M,
     ) -> Result<Option<StartSnapshot<D>>, OpenError> {
+        let base = log.base().index;
         let disk = self.disk;
         let identity = self.setup.identity;
         let notices = &mut *self.notices;
@@ -296,6 +297,17 @@ impl<D: Disk> LogOpener<'_, D> {
             }
 
             let opened = check_descriptors(open(file))?.map_err(std::io::Error::from);
+
+            // The checkpoint is usable without those values, but a sole member would lose them.
+            if let Ok(checkpoint) = &opened
+                && checkpoint.lacks_value_files()
+                && can_rebuild(disk, identity, log, checkpoint)?
+            {
+                let error = format!("a value file of {name} is missing or damaged");
+                notices.push(Notice::SnapshotUnusable { error });
+                continue;
+            }
+
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
                     machine.set_version(meta.membership.1.version);
@@ -314,6 +326,29 @@ impl<D: Disk> LogOpener<'_, D> {
 
         Ok(damaged)
     }
+}
+
+/// Returns whether a replay of `log` reaches the state of `checkpoint` without any lost file.
+fn can_rebuild<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    log: &Log<D>,
+    checkpoint: &StoredCheckpoint<D>,
+) -> Result<bool, OpenError> {
+    let last_included = checkpoint.last_included();
+    if log.term_at(last_included.index) != Some(last_included.term) {
+        return Ok(false);
+    }
+    if log.base() == EntryId::ZERO {
+        return Ok(true);
+    }
+
+    let replayable = log.base().index..last_included.index;
+    let mut found = snapshots(disk, identity)?;
+    found.retain(|found| replayable.contains(&found.last_included.index));
+
+    let older = open_older(disk, identity, found.into_iter(), checkpoint)?;
+    Ok(older.is_some_and(|older| older.is_complete()))
 }
 
 /// Opens the first usable checkpoint of those that were `found` before the `newest` one.

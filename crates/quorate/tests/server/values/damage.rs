@@ -30,6 +30,11 @@ fn rot_file(member: &Member, position: usize) -> u64 {
     files[..position].iter().map(|(_, bytes)| bytes / VALUE_BYTES as u64).sum()
 }
 
+/// Damages a file so that it cannot be opened.
+fn rot_header(member: &Member, name: &str) {
+    member.rot(name, 0);
+}
+
 /// Reads a key at one member, without a retry.
 async fn get(member: &Member, number: u64) -> Result<(), Status> {
     let request = RangeRequest { key: key(number).into(), ..Default::default() };
@@ -159,6 +164,50 @@ async fn a_sole_member_ends_a_watcher_that_needs_a_lost_value() {
     let mut watcher = client.watch(key(1), WatchOptions::new().prev_kv()).await.unwrap();
     client.put(key(1), "new", PutOptions::new()).await.unwrap();
     assert!(matches!(watcher.next().await, Err(Error::Compacted { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_member_rebuilds_a_value_file_while_its_log_has_all_entries() {
+    let (mut cluster, _) = start_filled(1).await;
+    let member = &mut cluster.members[0];
+    member.stop().await;
+
+    rot_header(member, &member.value_files()[0].0);
+    cluster.start_all().await;
+
+    for number in 0..KEYS {
+        get(&cluster.members[0], number).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_compaction_of_the_log_only_the_newest_value_file_is_rebuilt() {
+    // The log loses its first segment, which has 32 MiB.
+    const LAST_KEY: u64 = 400;
+    let (mut cluster, client) = start_filled(1).await;
+    for number in KEYS..=LAST_KEY {
+        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
+    }
+
+    let member = &mut cluster.members[0];
+    member.stop().await;
+    rot_header(member, &member.value_files().pop().unwrap().0);
+    cluster.start_all().await;
+
+    let member = &mut cluster.members[0];
+    for number in LAST_KEY - KEYS..=LAST_KEY {
+        get(member, number).await.unwrap();
+    }
+    assert!(logs::text().contains("a snapshot is unusable: a value file of"));
+
+    // Both checkpoints list the oldest file. The member starts, and serves the other values.
+    member.stop().await;
+    rot_header(member, &member.value_files()[0].0);
+    cluster.start_all().await;
+
+    let member = &cluster.members[0];
+    assert_eq!(get(member, 0).await.unwrap_err().code(), Code::Unavailable);
+    get(member, LAST_KEY).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
