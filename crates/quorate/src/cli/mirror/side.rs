@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use quorate_client::message::ResponseHeader;
-use quorate_client::{Client, Code, Error, ErrorKind, RangeOptions, Watch, WatchOptions};
+use quorate_client::{Client, Code, Endpoint, Error, ErrorKind, RangeOptions, Watch, WatchOptions};
 use tokio::time::{Instant, sleep};
 
 use super::{Failure, OWNER_KEY, Stop};
@@ -112,8 +112,8 @@ impl Side {
     pub(super) async fn history(&self) -> u64 {
         // All members are asked at once, so that a frozen one delays nothing.
         let first_answer = async |client: &Client| {
-            let requests = client.endpoints().map(|endpoint| Box::pin(client.status(endpoint)));
-            select_ok(requests).await.map(|(status, _)| status.quorate_history)
+            let requests = client.endpoints().map(|member| Box::pin(history_at(client, member)));
+            select_ok(requests).await.map(|(history, _)| history)
         };
 
         // An outage must not pass for an unknown history. Only a refusal of the user does.
@@ -155,6 +155,14 @@ impl Side {
             Err(error) => Err(self.stop(error)),
         }
     }
+}
+
+/// Returns the history of one member, if its cluster serves.
+async fn history_at(client: &Client, member: &Endpoint) -> Result<u64, Error> {
+    // A member that is left over from a replaced cluster still reports the old history. It has no
+    // quorum, so all reads go to the new cluster.
+    client.linearize(member).await?;
+    Ok(client.status(member).await?.quorate_history)
 }
 
 /// Returns whether the same request may succeed later.

@@ -12,7 +12,7 @@ use quorate_client::{
 };
 use quorate_cluster::process::{Lines, Process, WAIT_MAX, quorate, run, run_command};
 use quorate_cluster::programs::{require_etcd, require_etcdutl};
-use quorate_cluster::{Cluster, Server};
+use quorate_cluster::{Cluster, Member, Server, wait_for};
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
@@ -276,6 +276,43 @@ async fn no_event_of_another_history_reaches_the_copy() {
 
     assert_eq!(pairs(&client(&target)).await["only copy"].value, "original");
     fails(process, 3, "the target may have the only copy");
+}
+
+/// The source is founded again with the same id. One of its endpoints leads to an old member.
+#[tokio::test]
+async fn a_member_of_the_replaced_source_does_not_vouch_for_the_new_one() {
+    let mut source = Cluster::start(3);
+    let target = Cluster::start(1);
+    put(&client(&source), "only copy", "original").await;
+
+    let mut process = mirror(&source, &target, &[]);
+    printed(&process.stdout, "in sync", 1).await;
+    process.signal(Signal::STOP);
+
+    let first = source.members[0].data_dir.clone();
+    let old_copy = first.with_extension("old");
+    source.members.iter_mut().for_each(Member::kill);
+    std::fs::rename(&first, &old_copy).unwrap();
+    for member in &source.members[1..] {
+        std::fs::remove_dir_all(&member.data_dir).unwrap();
+    }
+
+    source.start_all();
+    for _ in 0..5 {
+        put(&client(&source), "only copy", "foreign").await;
+    }
+
+    source.members[0].kill();
+    std::fs::remove_dir_all(&first).unwrap();
+    std::fs::rename(&old_copy, &first).unwrap();
+    source.members[0].start();
+    let old_member = source.members[0].client(WAIT_MAX);
+    let endpoint = source.members[0].endpoint();
+    wait_for("the old member's status", async || old_member.status(&endpoint).await.ok()).await;
+
+    process.signal(Signal::CONT);
+    fails(process, 3, "founded again");
+    assert_eq!(pairs(&client(&target)).await["only copy"].value, "original");
 }
 
 /// Connects each caller to the first member of `cluster`. A drop ends the connections.
