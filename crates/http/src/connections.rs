@@ -36,10 +36,10 @@ const METRICS_CONNECTIONS_MAX: usize = 256;
 const METRICS_DIVISOR: usize = 8;
 
 /// The ratio of all file descriptors to those that no client connection may use. The member needs
-/// them for its log and its peers, and one for each value file. It stops if it cannot open its log.
+/// them for its log, its peers and its value files. It stops if it cannot open its log.
 const RESERVED_DIVISOR: usize = 8;
 
-/// The number of such descriptors under a low limit.
+/// The number of such descriptors under a low limit. It leaves none for value files.
 const RESERVED_MIN: usize = 128;
 
 /// The ratio of a table's descriptors to those that it keeps for connections that are closing.
@@ -47,6 +47,9 @@ const CLOSING_DIVISOR: usize = 32;
 
 /// The number of such descriptors in a small table.
 const CLOSING_MIN: usize = 4;
+
+/// The number of slots that a table never gives up for value files.
+const SLOTS_MIN: usize = 32;
 
 /// The time in which a new connection must send a request or complete the HTTP/2 handshake.
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
@@ -58,6 +61,8 @@ pub struct ConnectionTables {
     pub(crate) clients: Arc<Connections>,
     /// The connections to the metrics URLs.
     pub(crate) metrics: Arc<Connections>,
+    /// The number of value files that can be open while both tables are full.
+    value_files_max: usize,
 }
 
 impl ConnectionTables {
@@ -73,7 +78,14 @@ impl ConnectionTables {
         Self {
             clients: Connections::new(clients.max(1), FIRST_CALL_MAX),
             metrics: Connections::new(metrics, FIRST_CALL_MAX),
+            value_files_max: descriptors.saturating_sub(clients + metrics + RESERVED_MIN),
         }
+    }
+
+    /// Leaves a descriptor for each of this number of value files, and closes client connections
+    /// if necessary. Call this periodically, because those connections need time to close.
+    pub fn leave_room_for(&self, value_files: usize) {
+        self.clients.withhold(value_files.saturating_sub(self.value_files_max));
     }
 }
 
@@ -82,6 +94,8 @@ impl ConnectionTables {
 pub(crate) struct Connections {
     /// The permits, of which each connection holds one until it has closed.
     descriptors: Arc<Semaphore>,
+    /// The number of permits that [`Self::withhold`] has removed.
+    withheld: Mutex<usize>,
     /// The slots of the connections that were not evicted.
     slots: Budget,
     /// The time limit for the first call on a connection.
@@ -139,10 +153,26 @@ impl Connections {
 
         Arc::new(Self {
             descriptors: Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS))),
+            withheld: Mutex::new(0),
             slots: Budget::displaceable(descriptors - closing),
             first_call_max,
             epoch: Instant::now(),
         })
+    }
+
+    /// Shrinks the table by this number of descriptors from its original size.
+    fn withhold(&self, descriptors: usize) {
+        // Some slots remain, because an operator must be able to connect and delete data.
+        let descriptors = descriptors.min(self.slots.capacity().saturating_sub(SLOTS_MIN));
+        self.slots.withhold(descriptors);
+
+        let mut withheld = self.withheld.lock();
+        if let Some(missing) = descriptors.checked_sub(*withheld) {
+            *withheld += self.descriptors.forget_permits(missing);
+        } else {
+            self.descriptors.add_permits(*withheld - descriptors);
+            *withheld = descriptors;
+        }
     }
 
     /// Registers an accepted connection, and evicts another if the table is full. Waits while too
@@ -385,10 +415,43 @@ mod tests {
         const LIMIT: usize = 65_536;
         const VALUE_FILES: usize = 6000;
 
-        let ConnectionTables { clients, metrics } = ConnectionTables::new(usize::MAX, LIMIT);
+        let ConnectionTables { clients, metrics, .. } = ConnectionTables::new(usize::MAX, LIMIT);
         let connections =
             clients.descriptors.available_permits() + metrics.descriptors.available_permits();
         assert!(connections + VALUE_FILES + RESERVED_MIN <= LIMIT, "{connections}");
+    }
+
+    #[tokio::test]
+    async fn connections_give_way_to_value_files_under_a_low_limit() {
+        const LIMIT: usize = 1024;
+        const VALUE_FILES: usize = 300;
+
+        let tables = ConnectionTables::new(usize::MAX, LIMIT);
+        let ConnectionTables { clients, metrics, .. } = &tables;
+        let unused =
+            || clients.descriptors.available_permits() + metrics.descriptors.available_permits();
+        let unused_at_start = unused();
+
+        // Half of a full table belongs to users.
+        let mut slots = open(clients, clients.slots.capacity()).await;
+        for slot in slots.iter().step_by(2) {
+            drop(user_call(slot));
+        }
+
+        tables.leave_room_for(VALUE_FILES);
+        slots.retain(|slot| !slot.connection.is_evicted());
+        tables.leave_room_for(VALUE_FILES);
+        assert_eq!(slots.len() + unused() + VALUE_FILES + RESERVED_MIN, LIMIT);
+
+        // Even too many files leave room for a newcomer.
+        tables.leave_room_for(2 * LIMIT);
+        slots.retain(|slot| !slot.connection.is_evicted());
+        assert_eq!(slots.len(), SLOTS_MIN);
+        assert!(!open(clients, 1).await[0].connection.is_evicted());
+
+        drop(slots);
+        tables.leave_room_for(0);
+        assert_eq!(unused(), unused_at_start);
     }
 
     fn user_call(slot: &Slot) -> ActiveCall {

@@ -186,7 +186,7 @@ pub enum SyncFailure<D: Disk> {
         error: io::Error,
     },
     /// The disk failed, so durability is unknown. The log stops permanently.
-    #[error("{file} could not be made durable ({error}); stop this member and check the disk")]
+    #[error("{file} could not be made durable ({error}); stop this member and {}", remedy(error))]
     Failed {
         /// The path of the file.
         file: String,

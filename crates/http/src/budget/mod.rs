@@ -124,6 +124,8 @@ struct State {
     is_displaceable: bool,
     /// The part of the capacity that no owner holds.
     free: usize,
+    /// The part of the capacity that is neither free nor held, after [`Budget::withhold`].
+    withheld: usize,
     /// The amount that the exemption covers, or 0 while no charge holds it.
     exempt: usize,
     /// The largest amount that the exemption may cover.

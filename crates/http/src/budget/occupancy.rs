@@ -104,8 +104,43 @@ impl Budget {
     }
 
     fn has_vacancy_in(&self, state: &State) -> bool {
-        let for_anonymous = self.capacity().div_ceil(ANONYMOUS_DIVISOR);
-        state.occupants.authenticated.len < self.capacity() - for_anonymous
+        state.occupants.authenticated.len < self.authenticated_max(state)
+    }
+
+    /// Returns the number of units that authenticated owners may hold together.
+    fn authenticated_max(&self, state: &State) -> usize {
+        let usable = self.capacity() - state.withheld;
+        usable - usable.div_ceil(ANONYMOUS_DIVISOR)
+    }
+
+    /// Keeps this number of units unused, until the next call. Displaces the occupants that no
+    /// longer fit. `units` must be less than the capacity.
+    pub(crate) fn withhold(&self, units: usize) {
+        let mut state = self.shared.state.lock();
+        state.free += state.withheld;
+        state.withheld = units;
+
+        let mut displaced = Vec::new();
+        loop {
+            let Occupants { anonymous, authenticated } = &state.occupants;
+            let group = if self.authenticated_max(&state) < authenticated.len {
+                authenticated
+            } else if state.free < units {
+                anonymous
+            } else {
+                break;
+            };
+
+            let key = group.oldest_of_largest().expect("the group exceeds its part");
+            displaced.extend(state.remove_occupant(key));
+        }
+
+        state.free -= units;
+        drop(state);
+
+        for occupant in displaced {
+            occupant.displace();
+        }
     }
 }
 

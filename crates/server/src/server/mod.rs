@@ -350,7 +350,9 @@ impl Server {
     fn start_monitors(&mut self, host: Host, directory: PathBuf) {
         let measured = host.clone();
         let measure = move |directory: &Path, last| measured.measure(directory, last);
-        self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure));
+        let limited = host.clone();
+        let leave_room = move |value_files| limited.leave_room_for(value_files);
+        self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure, leave_room));
         self.tasks.spawn(tasks::upgrade::run(self.member.clone()));
 
         let resident_bytes = move || host.resident_bytes();
