@@ -5,13 +5,13 @@
 //! and the data directory reveal, so other pages in a browser cannot use it.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use axum::extract::Path as UrlPath;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -97,12 +97,23 @@ pub(super) async fn listen() -> Result<Controls> {
 }
 
 /// Stores the URL of the controls for `quorate dev stop`. Only this user can read it.
-pub(super) fn store_url(data_dir: &Path, url: &str) -> Result<()> {
+///
+/// The returned file excludes another `quorate dev`, even while all members are stopped.
+pub(super) fn store_url(data_dir: &Path, url: &str) -> Result<File> {
     let path = data_dir.join(URL_FILE);
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+    let cannot_write = || format!("cannot write {}", path.display());
 
-    file.and_then(|mut file| file.write_all(url.as_bytes()))
-        .with_context(|| format!("cannot write {}", path.display()))
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
+    let mut file = file.with_context(cannot_write)?;
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        bail!(
+            "another 'quorate dev' uses {}; start its members with 'quorate dev start', or end it",
+            data_dir.display()
+        );
+    }
+
+    file.set_len(0).and_then(|()| file.write_all(url.as_bytes())).with_context(cannot_write)?;
+    Ok(file)
 }
 
 /// Returns the URL that the last `quorate dev` has stored. That process may have ended.

@@ -237,8 +237,7 @@ impl Dev {
         let host = Host::detect(founders.len())?;
         let servers = self.start(&host, &members, &founders).await?;
 
-        // The members have locked their directories, so this is not the file of another process.
-        controls::store_url(&self.data_dir, &controls.url)?;
+        let _lock = controls::store_url(&self.data_dir, &controls.url)?;
         output::print(self.banner(&members, &servers))?;
 
         let mut cluster = LocalCluster { servers, members, host };

@@ -130,6 +130,14 @@ fn clients_survive_a_leader_that_a_command_stops_or_isolates() {
         assert_eq!(control(&["start"]).stdout, format!("{name} is running\n"));
     }
     assert_eq!(control(&["start"]).stdout, "no member has changed\n");
+
+    // Stopped members lock nothing, but a second cluster must not take over the controls.
+    for name in ["dev1", "dev2", "dev3"] {
+        assert_eq!(control(&["stop", name]).code, Some(0));
+    }
+    let ports = all.replace("127.0.0.1:", "");
+    fails(&control(&["--client-ports", &ports]), &["another 'quorate dev' uses"]);
+    assert_eq!(control(&["start", "dev1"]).stdout, "dev1 is running\n");
 }
 
 #[test]
