@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import queue
 import shutil
+import ssl
 import subprocess
 from pathlib import Path
 from typing import Any, Iterator
@@ -22,6 +23,8 @@ from quorate import (
     TlsError,
     aio,
 )
+from quorate._endpoint.security import NO_TLS, refusal_in
+from quorate._runtime import Unsent
 
 
 class Secured:
@@ -129,6 +132,14 @@ def test_tls_to_a_member_without_it_is_no_timeout(members: Members) -> None:
     with Cluster(f"https://{members.endpoints[0]}") as cluster:
         with pytest.raises(TlsError, match="use http://"):
             DistDict(cluster)["k"] = "v"
+
+
+@pytest.mark.parametrize("reason", NO_TLS)
+def test_a_damaged_response_is_no_refused_handshake(reason: str) -> None:
+    cause = ssl.SSLError()
+    cause.reason = reason
+    assert refusal_in(Unsent(cause)) is cause
+    assert refusal_in(OSError(cause)) is None
 
 
 def test_a_certificate_is_enough_for_transactions_and_past_reads(secured: Secured) -> None:

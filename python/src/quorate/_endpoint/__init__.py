@@ -116,7 +116,7 @@ class Endpoint:
         except OSError as error:
             if cause := refusal_in(error):
                 fix = "check certs, or cacert, cert and key"
-                if cause.reason == NO_TLS:
+                if cause.reason in NO_TLS:
                     fix = "the member has no TLS at this port, so use http:// and no certificates"
                 raise TlsError(f"{self.text}: the TLS handshake failed: {cause}; {fix}") from error
             raise

@@ -8,15 +8,16 @@ import ssl
 from dataclasses import dataclass, field
 from typing import NoReturn, Optional, Union
 
+from .._runtime import Unsent
+
 File = Union[str, "os.PathLike[str]"]
 
-#: OpenSSL's reason if the member answers a handshake in clear text.
-NO_TLS = "WRONG_VERSION_NUMBER"
+#: OpenSSL's reasons if the member answers a handshake in clear text. They depend on its version.
+NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 #: OpenSSL's reasons for a refused handshake. They prove that the member has read no request.
 _REFUSALS = re.compile(
-    "CERTIFICATE|UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|ACCESS_DENIED|PROTOCOL_VERSION|"
-    + NO_TLS
+    "CERTIFICATE|UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|ACCESS_DENIED|PROTOCOL_VERSION"
 )
 
 
@@ -113,8 +114,12 @@ def refusal_in(error: BaseException) -> Optional[ssl.SSLError]:
     """Returns the cause that shows that either side refused the other's certificate or protocol."""
     cause: Optional[BaseException] = error
     while cause is not None:
-        if _REFUSALS.search(str(getattr(cause, "reason", ""))) and isinstance(cause, ssl.SSLError):
+        reason = str(getattr(cause, "reason", ""))
+        # A damaged response has the same reasons as clear text, but its request may have applied.
+        lacks_tls = reason in NO_TLS and isinstance(error, Unsent)
+        if (lacks_tls or _REFUSALS.search(reason)) and isinstance(cause, ssl.SSLError):
             return cause
+
         # urllib3 keeps some causes only as an argument.
         wrapped = (part for part in cause.args if isinstance(part, BaseException))
         cause = cause.__cause__ or next(wrapped, None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ssl
 import threading
 import time
 from concurrent.futures import Future
@@ -90,7 +91,11 @@ def _pool(address: Address) -> urllib3.HTTPConnectionPool:
     class Connection(HTTPSConnection):
         def connect(self) -> None:
             self.ssl_context = context()
-            super().connect()
+            try:
+                super().connect()
+            except ssl.SSLError as error:
+                # urllib3 would report this like a failure after the request.
+                raise urllib3.exceptions.NewConnectionError(self, str(error)) from error
 
     pool = urllib3.HTTPSConnectionPool(address.host, address.port, maxsize=_CONNECTIONS_KEPT)
     pool.ConnectionCls = Connection
