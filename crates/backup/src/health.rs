@@ -79,7 +79,10 @@ impl Problem {
                 "{member} has no --backup-url, so nothing is uploaded while it leads. Set it, or \
                  end the backup with --backup-url=none on all members."
             ),
-            Self::Target => format!("{member} cannot use the backup's target. Read its log."),
+            Self::Target => format!(
+                "{member} cannot use the backup's target. Check that it may write to its \
+                 --backup-url, and that the target has space. Its log has the cause."
+            ),
             Self::KeyReplaced => format!(
                 "The --backup-key-file of {member} no longer has the archive's key. Put that key \
                  back, or restart all members to begin a new archive."

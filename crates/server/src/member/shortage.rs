@@ -16,9 +16,10 @@ impl LocalMember {
             Cause::Quota(quota) => Some(format!(
                 "memory is short: the keys and the small values need more than {quota} bytes"
             )),
-            Cause::Disk(quota) => {
-                Some(format!("disk space is short: the stored data exceeds {quota} bytes"))
-            }
+            Cause::Disk(quota) => Some(format!(
+                "disk space is short: the stored data exceeds the quota of {quota} bytes, which \
+                 --quota-backend-bytes or else the volume's size sets"
+            )),
             Cause::Operator => None,
         }
     }
