@@ -1,6 +1,7 @@
 //! The resident memory of real members, during an install and after deletes.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use quorate_client::{Client, CompactOptions, Error, Operation, PutOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX};
@@ -63,13 +64,17 @@ async fn an_install_holds_one_state_even_if_a_backup_uses_the_old_one() {
     // The leader's log loses the entries that the paused follower needs.
     follower.process().signal(Signal::STOP);
     let snapshots = |it: &mut Member| it.process().stderr.text().matches("took a snapshot").count();
+    let paused_at = Instant::now();
     let mut written = 0;
     let mut enough = usize::MAX;
     while snapshots(leader) < enough {
         let put = client.put("hot", vec![7; MIB], PutOptions::new()).await.unwrap();
         client.compact(put.header.unwrap().revision, CompactOptions::new()).await.unwrap();
         written += 1;
-        if written == 48 {
+
+        // For one election timeout, the leader still keeps its log for the follower.
+        let is_given_up = Duration::from_millis(Timing::SLOW.election_ms) < paused_at.elapsed();
+        if enough == usize::MAX && 48 <= written && is_given_up {
             enough = snapshots(leader) + 3;
         }
     }
