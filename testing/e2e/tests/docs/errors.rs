@@ -8,8 +8,9 @@ use libtest_mimic::Trial;
 use crate::{files, root, trial};
 
 /// The quoted texts that come from other programs or from libraries.
-const FOREIGN: [&str; 6] = [
+const FOREIGN: [&str; 7] = [
     "Connection refused",
+    "Too many open files",
     "WRONG_VERSION_NUMBER",
     "alert certificate required",
     "unable to get local issuer certificate",
