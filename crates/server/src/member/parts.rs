@@ -161,8 +161,8 @@ impl Telemetry {
 /// The signals of the member's progress from its start to its shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
-    /// The signal that a write would get the right time and revision. It precedes `caught_up`.
-    pub(crate) accepts_writes: SetOnce<()>,
+    /// The signal that a request would get the right time and revision. It precedes `caught_up`.
+    pub(crate) has_time_and_revision: SetOnce<()>,
     /// The signal that the member has applied all entries committed before its latest start.
     pub(crate) caught_up: SetOnce<()>,
     /// The ability to serve clients, which all probes, tools and listeners use.

@@ -92,9 +92,9 @@ impl Call {
     ) -> Result<Reply, Error> {
         let proposed = async {
             // A starting member first compares the clocks, and raises a restored revision.
-            if !self.member.lifecycle.accepts_writes.initialized() {
+            if !self.member.lifecycle.has_time_and_revision.initialized() {
                 // The box keeps the future of every other write small.
-                Box::pin(self.member.lifecycle.accepts_writes.wait()).await;
+                Box::pin(self.member.lifecycle.has_time_and_revision.wait()).await;
             }
 
             // If the caller leaves, the proposal continues, so the guard keeps its charges.

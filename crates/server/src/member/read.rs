@@ -85,8 +85,22 @@ impl Call {
             return self.catch_up().await;
         }
 
-        self.member.confirm(staleness, &self.measurements).await?;
+        self.confirm(staleness).await?;
         self.await_vote().await
+    }
+
+    /// Waits until the local state is current or within `staleness`, and has its final revision.
+    async fn confirm(&self, staleness: Option<Duration>) -> Result<(), Error> {
+        self.member.confirm(staleness, &self.measurements).await?;
+
+        // Before the bump of a restored cluster, a client would take its own cache for current,
+        // because that has a higher revision. Kubernetes would then list objects that are gone.
+        let has_revision = &self.member.lifecycle.has_time_and_revision;
+        if !has_revision.initialized() {
+            // The box keeps the future of every other request small.
+            Box::pin(self.member.in_time(has_revision.wait())).await?;
+        }
+        Ok(())
     }
 
     /// Delays the answer of a new or replaced voter until its vote counts. Scripts rely on that
@@ -104,7 +118,7 @@ impl Call {
 
     /// Waits until a read of the local state is linearizable.
     pub(crate) async fn linearize(&self) -> Result<(), Error> {
-        self.member.confirm(None, &self.measurements).await
+        self.confirm(None).await
     }
 
     /// Waits until the local state is at least as new as before the last restart. Otherwise, reads

@@ -39,7 +39,7 @@ pub(super) async fn run(
 }
 
 /// Catches up with the cluster, and completes a restore and the creation of root. Signals first
-/// that the member accepts writes, and then that it serves clients.
+/// that the member has its time and its revision, and then that it serves clients.
 async fn open_to_clients(
     member: &Arc<LocalMember>,
     root_password: Option<Password>,
@@ -49,11 +49,12 @@ async fn open_to_clients(
     // already waiting may fill the queue of reads, which must not end the start.
     LocalMember::until_accepted(|| member.node.linearize()).await?;
 
-    // A write needs the cluster's time and, after a restore, a revision that no client has seen.
+    // A write needs the cluster's time. After a restore, a read too needs a revision that no client
+    // has seen.
     member.compare_clocks().await;
     let revision_max = first_start.as_ref().and_then(FirstStart::revision_max);
     first_start::bump_revision(member, revision_max).await?;
-    member.lifecycle.accepts_writes.set(()).ok();
+    member.lifecycle.has_time_and_revision.set(()).ok();
 
     // Scripts rely on the vote of a member that answers, and may then stop another one.
     if member.node.status().awaits_vote {

@@ -7,8 +7,9 @@ mod target;
 
 use std::fs;
 
+use quorate_client::RangeOptions;
 use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, wait_for};
+use quorate_cluster::{Cluster, Member, wait_for};
 use serde_json::Value;
 
 use self::site::{Site, copy_directory};
@@ -68,11 +69,18 @@ fn revisions_and_delivery_numbers_rise_across_restores_of_any_points() {
             site.restore(member, &format!("--from {archive} --at {point}"));
         }
 
-        // A write that waits for the cluster's start must not precede the bump.
-        site.cluster.members.iter_mut().for_each(|member| member.start());
+        // Neither a read nor a write that waits for the cluster's start may precede the bump.
+        site.cluster.members[0].start();
         site.wait_for_log("member started");
         let client = site.cluster.members[0].client(WAIT_MAX);
-        let revision = runtime.block_on(super::put(&client, "k", "early"));
+        let read = client.get("k", RangeOptions::new());
+        let write = super::put(&client, "k", "early");
+        let start_others = async { site.cluster.members[1..].iter_mut().for_each(Member::start) };
+        let (read, revision, ()) =
+            runtime.block_on(async { tokio::join!(read, write, start_others) });
+
+        let read_revision = read.unwrap().header.unwrap().revision;
+        assert!(highest[0] < read_revision, "a read has seen revision {read_revision}");
 
         let json = |line| serde_json::from_str::<Value>(&site.expect(line, 0, "")).unwrap();
         let delivery = json("take t --ack-within 1h -w json")["messages"][0]["delivery"].as_i64();
