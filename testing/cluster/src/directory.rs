@@ -18,6 +18,21 @@ pub fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
+/// Returns the log and the checkpoints in the directory of [`crate::Member::files`]. A running
+/// member changes its other files, such as its record of events, at any time.
+pub fn replicated_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "seg" || extension == "snap") {
+            files.insert(path.clone(), fs::read(&path).unwrap());
+        }
+    }
+
+    assert!(!files.is_empty(), "{} has no log", directory.display());
+    files
+}
+
 /// Returns the name of a file that differs, if any. The contents are too large to print.
 pub fn difference(
     before: &BTreeMap<PathBuf, Vec<u8>>,

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use quorate_cluster::directory::{content, difference, newest_segment};
+use quorate_cluster::directory::{content, difference, newest_segment, replicated_files};
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run, run_command};
 use quorate_cluster::{Cluster, ports};
 
@@ -99,7 +99,7 @@ fn of_a_member_that_runs() {
     let client = ports::free();
     let peer = ports::free();
     let member = &cluster.members[0];
-    let before = content(&member.data_dir);
+    let before = replicated_files(&member.files());
     let mut command = quorate(&["serve", "--name", &member.name]);
     command.arg("--data-dir").arg(&member.data_dir);
     command.args(["--initial-cluster", &member.initial_cluster]);
@@ -114,7 +114,7 @@ fn of_a_member_that_runs() {
     {
         assert!(stderr.contains(text), "'{text}' is missing: {stderr}");
     }
-    assert_unchanged(&before, &member.data_dir);
+    assert_eq!(difference(&before, &replicated_files(&member.files())), None);
     assert!(cluster.members[0].stop().success(), "the first one is not disturbed");
 }
 

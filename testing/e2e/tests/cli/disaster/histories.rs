@@ -1,9 +1,8 @@
 //! Members with equal settings but different histories never mix.
 
-use std::collections::BTreeMap;
 use std::fs;
 
-use quorate_cluster::directory::difference;
+use quorate_cluster::directory::{difference, replicated_files};
 use quorate_cluster::{READY, ports};
 
 use super::*;
@@ -49,21 +48,6 @@ fn save(member: &Member, name: &str) -> PathBuf {
     file
 }
 
-/// Returns the log and the checkpoints of a member. A running member changes its other files, such
-/// as its record of events, at any time.
-fn replicated_files(member: &Member) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(member.data_dir.join("member/snap/db")).unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "seg" || extension == "snap") {
-            files.insert(path.clone(), fs::read(&path).unwrap());
-        }
-    }
-
-    assert!(!files.is_empty(), "{} has no log", member.data_dir.display());
-    files
-}
-
 /// All volumes fail to mount once, and are then repaired one by one.
 #[test]
 fn directories_of_two_foundings_refuse_each_other() {
@@ -78,10 +62,10 @@ fn directories_of_two_foundings_refuse_each_other() {
     mount(&mut cluster.members[0], "first");
     let line = cluster.members[0].process().stderr.wait_for("a peer rejected this member");
     assert_eq!(line.matches(" has history ").count(), 2, "{line}");
-    let before = replicated_files(&cluster.members[0]);
+    let before = replicated_files(&cluster.members[0].files());
     cluster.members[1].process().stderr.wait_for("different foundings or restores");
     write(&cluster.members[1], "third");
-    assert_eq!(difference(&before, &replicated_files(&cluster.members[0])), None);
+    assert_eq!(difference(&before, &replicated_files(&cluster.members[0].files())), None);
 
     unmount(&mut cluster.members[1], "second");
     mount(&mut cluster.members[1], "first");
