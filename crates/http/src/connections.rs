@@ -84,7 +84,7 @@ impl ConnectionTables {
 
     /// Leaves a descriptor for each of this number of value files, and closes client connections
     /// if necessary. Call this periodically, because those connections need time to close.
-    pub fn leave_room_for(&self, value_files: usize) {
+    pub fn reserve_descriptors(&self, value_files: usize) {
         self.clients.withhold(value_files.saturating_sub(self.value_files_max));
     }
 }
@@ -438,19 +438,19 @@ mod tests {
             drop(user_call(slot));
         }
 
-        tables.leave_room_for(VALUE_FILES);
+        tables.reserve_descriptors(VALUE_FILES);
         slots.retain(|slot| !slot.connection.is_evicted());
-        tables.leave_room_for(VALUE_FILES);
+        tables.reserve_descriptors(VALUE_FILES);
         assert_eq!(slots.len() + unused() + VALUE_FILES + RESERVED_MIN, LIMIT);
 
         // Even too many files leave room for a newcomer.
-        tables.leave_room_for(2 * LIMIT);
+        tables.reserve_descriptors(2 * LIMIT);
         slots.retain(|slot| !slot.connection.is_evicted());
         assert_eq!(slots.len(), SLOTS_MIN);
         assert!(!open(clients, 1).await[0].connection.is_evicted());
 
         drop(slots);
-        tables.leave_room_for(0);
+        tables.reserve_descriptors(0);
         assert_eq!(unused(), unused_at_start);
     }
 

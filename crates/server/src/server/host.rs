@@ -108,13 +108,13 @@ impl Host {
     }
 
     /// Leaves enough file descriptors for the value files of each member, which has about `files`.
-    pub(crate) fn leave_room_for(&self, files: u64) {
+    pub(crate) fn reserve_descriptors(&self, files: u64) {
         let members = match &self.platform {
             Platform::Process { members } => *members,
             #[cfg(feature = "testing")]
             Platform::InMemory { .. } => 1,
         };
-        self.connections.leave_room_for((members * files).try_into().unwrap_or(usize::MAX));
+        self.connections.reserve_descriptors((members * files).try_into().unwrap_or(usize::MAX));
     }
 
     /// Returns one member's share of the resident memory in bytes, if it is known.

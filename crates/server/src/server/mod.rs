@@ -351,8 +351,8 @@ impl Server {
         let measured = host.clone();
         let measure = move |directory: &Path, last| measured.measure(directory, last);
         let limited = host.clone();
-        let leave_room = move |value_files| limited.leave_room_for(value_files);
-        self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure, leave_room));
+        let reserve = move |value_files| limited.reserve_descriptors(value_files);
+        self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure, reserve));
         self.tasks.spawn(tasks::upgrade::run(self.member.clone()));
 
         let resident_bytes = move || host.resident_bytes();

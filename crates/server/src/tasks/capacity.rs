@@ -28,13 +28,13 @@ const CHANGE_DIVISOR: u64 = 16;
 const LOST_KEYS_MAX: usize = 100;
 
 /// Runs until the node stops. `directory` has the member's files. `measure_host` receives the last
-/// capacity and returns the present one, and may block. `leave_room_for` receives the number of
-/// value files, each of which needs a file descriptor.
+/// capacity and returns the present one, and may block. `reserve_descriptors` receives the number
+/// of value files, each of which needs a file descriptor.
 pub(crate) async fn run(
     member: Arc<LocalMember>,
     directory: PathBuf,
     measure_host: impl Fn(&Path, Capacity) -> Capacity + Clone + Send + 'static,
-    leave_room_for: impl Fn(u64),
+    reserve_descriptors: impl Fn(u64),
 ) {
     let mut reported_losses = Vec::new();
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(
 
         follow_capacity(&member, measurement.capacity);
         update_own_quotas(&member, measurement.free_quota);
-        leave_room_for(member.data.reader.files_status().files);
+        reserve_descriptors(member.data.reader.files_status().files);
 
         for resource in RESOURCES {
             let quotas = voter_quotas(&member, &members, resource);
