@@ -99,11 +99,21 @@ async fn wait_in_queue(call: &Call, claim: &Claim) -> Result<Option<i64>, Error>
 async fn await_notification(call: &Call, watchers: &[WatchCreateRequest]) -> Result<(), Error> {
     let mut watch = Watch::new(call);
     for watcher in watchers {
-        watch = watch.with(watcher)?;
+        watch = add_watcher(watch, watcher)?;
     }
 
     watch.next().await?;
     Ok(())
+}
+
+/// Adds a watcher that serves a waiting call.
+fn add_watcher(watch: Watch, watcher: &WatchCreateRequest) -> Result<Watch, Error> {
+    match watch.with(watcher) {
+        // The client has created no watcher that it could cancel. It gets the same refusal as if
+        // the call itself had not fitted into its share.
+        Err(Error::Exhausted(_)) => Err(Error::TooManyRequests),
+        result => result,
+    }
 }
 
 /// A claim that has acquired its lock.
@@ -310,7 +320,7 @@ impl Observer {
         let state = holder(&self.call, &self.name).await?;
 
         let watcher = self.holders.restart(state.revision);
-        self.watch = Some(Watch::new(&self.call).with(&watcher)?);
+        self.watch = Some(add_watcher(Watch::new(&self.call), &watcher)?);
         Ok(state)
     }
 }

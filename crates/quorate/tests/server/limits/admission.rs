@@ -1,5 +1,7 @@
 //! The turns and shares of clients that write heavily, grant leases or wait for locks.
 
+use std::time::Duration;
+
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_client::{DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
@@ -16,6 +18,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use tokio::time::timeout;
 
 use super::wait_until_published;
 use crate::cluster::{Cluster, Member};
@@ -266,8 +269,15 @@ async fn waiters_that_exhaust_their_share_leave_the_holder_able_to_unlock() {
     let key = lock().await.unwrap().into_inner().key;
 
     let mut waiters: FuturesUnordered<_> = (0..100).map(|_| lock()).collect();
-    let refused = waiters.next().await.unwrap().unwrap_err();
-    assert!(refused.message().contains("too many"), "{refused}");
+
+    // The share ends for some waiters at their arrival, and for others at their first watcher.
+    let mut refusals = 0;
+    while let Ok(ended) = timeout(Duration::from_secs(1), waiters.next()).await {
+        let refused = ended.expect("some waiters remain").unwrap_err();
+        assert!(refused.message().contains("too many"), "{refused}");
+        refusals += 1;
+    }
+    assert_ne!(refusals, 0);
 
     client.clone().unlock(UnlockRequest { key }).await.unwrap();
     while waiters.next().await.expect("a waiter acquires the lock").is_err() {}
