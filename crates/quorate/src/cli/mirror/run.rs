@@ -80,7 +80,7 @@ async fn observe(source: &Side, arguments: &Mirror) -> Result<Owner, Stop> {
     let header = source.header().await?;
     Ok(Owner {
         cluster: header.cluster_id,
-        history: source.history().await,
+        history: source.history().await?,
         revision: header.revision,
         prefix: arguments.prefix.clone(),
     })

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_client::message::ResponseHeader;
 use quorate_client::{Client, Code, Endpoint, Error, ErrorKind, RangeOptions, Watch, WatchOptions};
 use tokio::time::{Instant, sleep};
@@ -109,15 +109,8 @@ impl Side {
 
     /// Returns the id that changes with each founding and each restore. It is 0 if it is unknown,
     /// as for etcd.
-    pub(super) async fn history(&self) -> u64 {
-        // All members are asked at once, so that a frozen one delays nothing.
-        let first_answer = async |client: &Client| {
-            let requests = client.endpoints().map(|member| Box::pin(history_at(client, member)));
-            select_ok(requests).await.map(|(history, _)| history)
-        };
-
-        // An outage must not pass for an unknown history. Only a refusal of the user does.
-        self.retry(first_answer).await.unwrap_or(0)
+    pub(super) async fn history(&self) -> Result<u64, Stop> {
+        self.call(first_history).await
     }
 
     /// Returns the header of a linearizable read.
@@ -157,6 +150,40 @@ impl Side {
     }
 }
 
+/// Returns the first history that a member reports.
+async fn first_history(client: &Client) -> Result<u64, Error> {
+    // All members are asked at once, so that a frozen one delays nothing.
+    let requests = client.endpoints().map(|member| history_at(client, member));
+    let mut answers: FuturesUnordered<_> = requests.collect();
+
+    let mut errors = Vec::new();
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(history) => return Ok(history),
+            Err(error) => errors.push(error),
+        }
+    }
+
+    history_without_answer(errors)
+}
+
+/// Returns the unknown history, 0, if the cluster does not tell it to this user. Otherwise returns
+/// one of the members' errors, because an unknown history would turn the comparison off.
+fn history_without_answer(errors: Vec<Error>) -> Result<u64, Error> {
+    let is_refusal = |error: &Error| {
+        // A failed TLS handshake is a denial too, but it says nothing about the other members.
+        let Error::Rejected { code, .. } = error else { return false };
+        *code == Code::Unimplemented || error.is_access_denied()
+    };
+    if errors.iter().any(is_refusal) {
+        return Ok(0);
+    }
+
+    // A learner never answers, but a voter that is down may return.
+    let most_hopeful = errors.into_iter().max_by_key(is_transient);
+    Err(most_hopeful.expect("a client has an endpoint"))
+}
+
 /// Returns the history of one member, if its cluster serves.
 async fn history_at(client: &Client, member: &Endpoint) -> Result<u64, Error> {
     // A member that is left over from a replaced cluster still reports the old history. It has no
@@ -177,5 +204,32 @@ pub(super) fn is_transient(error: &Error) -> bool {
             TRANSIENT_CODES.contains(code) || error.kind() == Some(ErrorKind::TooManyRequests)
         }
         Error::Endpoint(_) | Error::Compacted { .. } | Error::Lost(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rejection(code: Code) -> Error {
+        let endpoint = "127.0.0.1:2379".parse().unwrap();
+        Error::Rejected { endpoint, code, message: String::new(), cause: None }
+    }
+
+    #[test]
+    fn only_a_refusal_makes_the_history_unknown() {
+        let history = |codes: &[Code]| {
+            let errors = codes.iter().copied().map(rejection).collect();
+            history_without_answer(errors).map_err(|error| error.code().unwrap())
+        };
+        let (outage, learner) = (Code::Unavailable, Code::FailedPrecondition);
+
+        assert_eq!(history(&[Code::PermissionDenied, outage]), Ok(0));
+        assert_eq!(history(&[Code::Unimplemented]), Ok(0));
+
+        // The order in which the members answer must not matter.
+        assert_eq!(history(&[outage, learner]), Err(outage));
+        assert_eq!(history(&[learner, outage]), Err(outage));
+        assert_eq!(history(&[learner]), Err(learner));
     }
 }
