@@ -43,6 +43,8 @@ pub(crate) struct Server {
     pub(super) renewals: Vec<(i64, Moment)>,
     /// The store's revision at the last dispatch.
     pub(super) dispatched: i64,
+    /// True from the discard of the state until the first dispatch after the next snapshot.
+    pub(super) are_watches_paused: bool,
     state: Option<State>,
     runners: Vec<Runner>,
     rounds: Vec<Round>,
@@ -223,9 +225,11 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
         let steps = cluster.random.magnitude(1, 1000);
         if (0..steps).any(|_| !server.reader().dispatch().has_more) {
             server.dispatched = server.reader().revision();
+            server.are_watches_paused = false;
             server.dispatch_at = cluster.now.at + cluster.delay() / 8;
         }
     }
+    server.are_watches_paused |= server.reader().status().is_discarded;
 
     if let Some(state) = server.state.as_mut().filter(|_| cluster.is_closing) {
         // The operator raises the quota, so the alarms must end.

@@ -275,12 +275,14 @@ impl Connection {
     }
 
     fn check_idle(&mut self, cluster: &Cluster) {
-        if self.is_awake.0.load(Relaxed) {
+        // A discarded state has no events. The dispatch must wake the stream after the snapshot.
+        let server = &cluster.servers[self.member];
+        if self.is_awake.0.load(Relaxed) || server.are_watches_paused {
             return;
         }
 
         ensure!(self.progress.is_none(), Watch, "an idle stream has an open progress request");
-        let dispatched = cluster.servers[self.member].dispatched;
+        let dispatched = server.dispatched;
         self.watchers.values_mut().for_each(|watcher| watcher.on_idle(&cluster.model, dispatched));
     }
 
