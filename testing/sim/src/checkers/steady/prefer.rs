@@ -67,6 +67,17 @@ impl<W: Workload> World<W> {
             return self.check_again(timeout);
         }
 
+        // The members report their priorities until a suspension ends, even to the right leader.
+        if let Some(member) = members.iter().copied().find(|member| self.is_suspended(*member)) {
+            ensure!(
+                self.now < self.steady().deadline,
+                Priority,
+                "the priorities are still suspended at member {}",
+                member + 1
+            );
+            return self.check_again(timeout);
+        }
+
         if 0 < elections {
             self.marks.hit(Mark::PreferredInCalm);
         }
@@ -86,6 +97,12 @@ impl<W: Workload> World<W> {
             leader + 1,
             target + 1
         );
+    }
+
+    /// Returns whether an operator's transfer still suspends the priorities at a member.
+    fn is_suspended(&self, member: usize) -> bool {
+        let Some(replica) = &self.members[member].replica else { return false };
+        self.local(member) < replica.priority_status().suspended_until
     }
 
     /// Returns a voter among `members` whose priority exceeds that of `leader`.
