@@ -74,8 +74,18 @@ impl Site<'_> {
 
         // A term that has lost its manifests looks like another branch, which lacks the checkpoint.
         let is_branch = verified.as_ref().is_ok_and(|it| 1 < it.url.matches('/').count());
+
+        // A leader reads a value file only for the first base that has it. Later damage also ruins
+        // that earlier base, so its deletion loses nothing.
+        let errors = match &verified {
+            Ok(verified) => verified.errors.clone(),
+            Err(error) => vec![error.to_string()],
+        };
+        let mut damaged = errors.iter().filter_map(|error| value_file_revision(error));
+        let shares_damage = damaged.any(|uploaded| uploaded <= self.base_revision);
+
         ensure!(
-            has_base || is_branch,
+            has_base || is_branch || shares_damage,
             Backup,
             "revision {revision} replaced nothing: {verified:?}"
         );
@@ -381,4 +391,11 @@ fn follows(entry: &Committed, time: u64) -> bool {
 
 fn precedes(entry: &Committed, time: u64) -> bool {
     entry.time + TIME_ERROR_MAX < Duration::from_secs(time)
+}
+
+/// Returns the revision at the upload of the value file that an error names, if it names one.
+fn value_file_revision(error: &str) -> Option<i64> {
+    // The name of its folder continues with `INDEX-REVISION-`.
+    let (_, numbers) = error.split_once("-values-")?;
+    numbers.split('-').nth(1)?.parse().ok()
 }

@@ -113,6 +113,8 @@ struct Site<'a> {
     losses: usize,
     /// The time until which a loss may have followed a leader's reading of that object.
     disturbed_until: Time,
+    /// The revision of the last checkpoint before which a leader has deleted everything.
+    base_revision: i64,
     marks: &'a mut Marks,
     trace: &'a mut Trace,
 }
@@ -148,6 +150,7 @@ pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
         promised: Vec::new(),
         losses: 0,
         disturbed_until: 0,
+        base_revision: 0,
         marks,
         trace,
     };
@@ -193,6 +196,7 @@ impl Site<'_> {
         self.note(format_args!("the leader of term {term}: {notice:?}"));
         if let Notice::Expired(revision) = notice {
             self.check_base(term, *revision);
+            self.base_revision = *revision;
         }
 
         let is_full = self.world.storage.borrow().is_full;
