@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use serde_json::Value;
 
+use super::BATCH_PROGRAM;
 use super::process::{Build, MEMORY_KIB_MAX, Runner, limited};
 use super::switches::ACTIVE_VARIABLE;
 
@@ -87,6 +88,8 @@ pub(super) struct Violation {
 #[derive(Debug)]
 pub(super) struct Hunter {
     tree: PathBuf,
+    /// The saved simulator with switches.
+    batch_program: PathBuf,
     pub(super) runner: Runner,
     /// The duration of one seed on this machine.
     pace: Duration,
@@ -95,7 +98,8 @@ pub(super) struct Hunter {
 impl Hunter {
     pub(super) fn new(tree: &Path, root: &Path) -> Self {
         let runner = Runner { folder: root.join("target/mutants"), deadline: None };
-        Self { tree: tree.to_owned(), runner, pace: Duration::ZERO }
+        let batch_program = root.join(BATCH_PROGRAM);
+        Self { tree: tree.to_owned(), batch_program, runner, pace: Duration::ZERO }
     }
 
     /// Builds the tests of a package, or the simulator if there is no package.
@@ -146,6 +150,13 @@ impl Hunter {
         }
     }
 
+    /// Returns whether one seed passes without a mutant.
+    pub(super) fn passes_unchanged(&self, profile: &str, seed: &str) -> anyhow::Result<bool> {
+        let arguments = ["run", "--no-shrink", "--profile", profile, "--first", seed];
+        let end = self.run_program(&self.batch_program, &arguments, 1, NO_SWITCH, HUNT_MAX)?;
+        Ok(end.summary(share)?.failed == 0)
+    }
+
     /// Runs all seeds and returns the number of failures.
     pub(super) fn count(&self, profile: &str, seeds: u64, switch: usize) -> anyhow::Result<Share> {
         let arguments = ["run", "--no-shrink", "--profile", profile, "--keep-going"];
@@ -157,8 +168,20 @@ impl Hunter {
         self.run(&["script", path], SCRIPT_SEEDS, switch, HUNT_MAX)?.summary(violations)
     }
 
+    /// Runs the simulator's latest build.
     fn run(
         &self,
+        arguments: &[&str],
+        seeds: u64,
+        switch: usize,
+        at_most: Duration,
+    ) -> anyhow::Result<End> {
+        self.run_program(&self.program(), arguments, seeds, switch, at_most)
+    }
+
+    fn run_program(
+        &self,
+        program: &Path,
         arguments: &[&str],
         seeds: u64,
         switch: usize,
@@ -167,7 +190,7 @@ impl Hunter {
         // The simulator starts one thread for each core.
         let jobs = thread::available_parallelism().map_or(1, usize::from);
         let memory_kib = MEMORY_KIB_MAX + jobs * THREAD_MEMORY_KIB;
-        let mut command = limited(&self.program(), "unlimited", memory_kib);
+        let mut command = limited(program, "unlimited", memory_kib);
         command.args(arguments).args(["--json", "--seeds", &seeds.to_string()]);
         command.env(ACTIVE_VARIABLE, switch.to_string()).current_dir(&self.tree);
         let status = self.runner.run(&mut command, Some(at_most))?;

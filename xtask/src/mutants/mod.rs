@@ -43,7 +43,8 @@ const UNPATCHED_SEEDS: u32 = 10;
 /// The number of seeds that measure the failure rate of a rarely visible mutant.
 const EXPECTED_SEEDS: u64 = 500;
 
-/// The copy of the simulator with switches, for runs by hand. A `.tsv` file beside it lists them.
+/// The copy of the simulator with switches, which later builds do not overwrite. A `.tsv` file
+/// beside it lists them, for runs by hand.
 const BATCH_PROGRAM: &str = "target/mutants/hunt-batch";
 
 /// Mutants by the values of their switches.
@@ -224,7 +225,7 @@ fn hunt_one(
         Ok(match &mutant.expectation {
             Expectation::Caught => match &mutant.script {
                 Some(script) => Verdict::of_script(mutant, hunter.run_script(script, switch)?),
-                None => Verdict::of(mutant, hunter.hunt(&mutant.profile, seeds, switch)?),
+                None => Verdict::of(mutant, search_seeds(hunter, mutant, switch, seeds)?),
             },
             Expectation::OneSeedIn(seldom) => {
                 let count = seeds.max(EXPECTED_SEEDS);
@@ -238,6 +239,25 @@ fn hunt_one(
     });
     let verdict = verdict.unwrap_or_else(|error| Verdict::Error(format!("{error:#}")));
     Outcome { name: mutant.name.clone(), verdict, building, hunting: began.elapsed() - building }
+}
+
+/// Runs random seeds until one fails. That seed must pass without the mutant, because a rare
+/// failure of the unchanged sources would otherwise catch every mutant that survives until then.
+fn search_seeds(
+    hunter: &Hunter,
+    mutant: &Mutant,
+    switch: usize,
+    seeds: u64,
+) -> anyhow::Result<Found> {
+    let profile = &mutant.profile;
+    let found = hunter.hunt(profile, seeds, switch)?;
+
+    if let Found::Caught { seed, checker, message, .. } = &found
+        && !hunter.passes_unchanged(profile, seed)?
+    {
+        bail!("seed {seed} of {profile} also fails without the mutant; {checker}: {message}");
+    }
+    Ok(found)
 }
 
 fn build_separately(

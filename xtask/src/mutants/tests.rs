@@ -22,9 +22,9 @@ use quorate_raft::*;
 pub fn sum() -> u32 { BASE + one() + two() }
 ";
 
-/// A simulator that reports a wrong sum as the failing seed.
+/// A simulator that reports a wrong sum as the failing seed. Its seed 77 always fails.
 const HUNT: &str = r##"fn main() {
-    let sum = quorate_sim::sum();
+    let sum = if std::env::args().any(|it| it == "77") { 77 } else { quorate_sim::sum() };
     if sum == 310 { return println!(r#"{{"seeds":1,"failed":0,"failures":[]}}"#); }
     print!(r#"{{"failures":[{{"seed":{sum},"checker":"liveness","message":"wrong"}}],"#);
     println!(r#""first":1,"seeds":1,"failed":1,"simulated_us":1}}"#);
@@ -119,4 +119,14 @@ fn sources_that_fail_without_a_mutant_catch_nothing() {
     let root = workspace("baseline", &RAFT_SOURCE.replace("200", "201"));
     let error = hunt_each(&root, &[mutant("a", "", &[("BASE +", "")])], 1).unwrap_err();
     assert!(error.to_string().starts_with("the unchanged tree fails: seed 311"), "{error}");
+}
+
+#[test]
+fn a_later_seed_that_fails_without_a_mutant_catches_nothing() {
+    let root = workspace("later-seed", RAFT_SOURCE);
+    let harmless = mutant("harmless", "", &[("200", "2 * 100")]);
+
+    let result = hunt_each(&root, &[harmless], 77).unwrap().remove(0);
+    assert!(!result.is_good(), "{result}");
+    assert!(result.to_string().contains("seed 77 of standard also fails without"), "{result}");
 }
