@@ -1,6 +1,6 @@
 //! Runs the checkers after every step of a member, and the disk check periodically.
 
-use quorate_log::{Choices, DiskSpace, Log};
+use quorate_log::{Block, Choices, DiskSpace, EntryKind, Log, MemDisk};
 use quorate_raft::{
     CampaignCause, EntryId, Event as CoreEvent, IgnoreReason, Index, NodeId, ProbeCause, Refusal,
     Run, StepDownCause, invariants,
@@ -9,7 +9,7 @@ use quorate_replica::{Availability, Notice};
 
 use crate::checkers::{Checker, Party, Promises, Timers, ensure, violated};
 use crate::runner::Mark;
-use crate::schedule::{Action, Fault, Rates, Schedule};
+use crate::schedule::{Action, Fault, Rates, Schedule, wide};
 use crate::workload::Workload;
 use crate::world::{Event, Health, INSPECT_INTERVAL, Observation, World, setup};
 
@@ -24,7 +24,11 @@ const HELD_SHARES: u64 = 4;
 /// The allowance for a leader's own entries: membership changes and consistency checks.
 const OWN_ENTRIES: u64 = 16;
 
-/// The allowance for the size of those entries.
+/// The number of consistency checks for which a leader accepts a report from each member. Members
+/// that catch up report all of them.
+const RECENT_CHECKS: u64 = 8;
+
+/// The allowance for the size of the leader's own entries, and of the reports.
 const OWN_BYTES: u64 = 8 << 10;
 
 impl<W: Workload> World<W> {
@@ -112,8 +116,13 @@ impl<W: Workload> World<W> {
         let settled = raft.commit_index().min(raft.durable_index()).max(term_start);
         let held = raft.last().index.since(settled);
         let proposals = self.schedule.settings.proposals;
+        let held_max = HELD_SHARES * proposals + OWN_ENTRIES;
+
+        // The log is read only if the count alone is too high, which is rare.
+        let reports_max = RECENT_CHECKS * wide(self.members.len());
+        let reports = || count_check_entries(replica.log(), settled).min(reports_max);
         ensure!(
-            held <= HELD_SHARES * proposals + OWN_ENTRIES,
+            held <= held_max || held <= held_max + reports(),
             Memory,
             "the leader of term {}, member {}, holds {held} entries in memory, although the limit \
              is {proposals} proposals per member",
@@ -393,4 +402,11 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
         | CoreEvent::AcknowledgedEntryMissing { .. }
         | CoreEvent::PeerMisbehaved { .. } => return None,
     })
+}
+
+/// Returns the number of requests and reports of consistency checks after the index `after`.
+fn count_check_entries(log: &Log<MemDisk>, after: Index) -> u64 {
+    let blocks = log.read(after.next(), log.last().index.next(), u64::MAX).unwrap_or_default();
+    let entries = blocks.iter().flat_map(Block::borrowed_entries);
+    wide(entries.filter(|entry| entry.kind == EntryKind::Check).count())
 }
