@@ -424,7 +424,11 @@ impl<W: Workload> World<W> {
 
     /// Notifies clients that the proposals up to sequence `through` have an unknown outcome.
     fn on_unanswered(&mut self, member: usize, through: u64) {
+        // A snapshot may cover only a part of a batch, which is then resent whole. The leader has
+        // accepted it, so its abandoned proposals cannot take effect again.
         let here = &mut self.members[member];
+        here.abandoned.retain(|sequence, _| through < *sequence);
+
         let later = here.proposed.split_off(&(through + 1));
         let unanswered = std::mem::replace(&mut here.proposed, later);
         for (attempt, _) in unanswered.into_values() {
