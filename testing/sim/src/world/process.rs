@@ -56,8 +56,12 @@ impl<W: Workload> World<W> {
         // Let a member with a damaged log rejoin with a new data directory, without asking its
         // peers. `disk_loss.rs` limits the damage, so the peers always keep a quorum.
         let next = (here.health == Health::Damaged).then(|| here.next_id().directory());
-        let mut may_rejoin = |_: u64, _: &str| next;
         let disk = here.disk.clone();
+        let replaced = here.disk.clone();
+        let mut may_rejoin = |_: u64, _: &str| {
+            // The member then counts as healthy, so no earlier fault may damage its new log.
+            next.inspect(|_| replaced.cancel_silent_faults())
+        };
 
         let cut = here.crashes_starting.take().map(|salt| Random::new(u64::from(salt), 16));
         if let Some(mut random) = cut {

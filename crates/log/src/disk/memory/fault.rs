@@ -109,6 +109,10 @@ impl Faults {
         self.silent.push((skip, fault));
     }
 
+    pub(crate) fn cancel_silent(&mut self) {
+        self.silent.clear();
+    }
+
     pub(crate) fn break_sector(&mut self, file: usize, sector: usize) {
         self.broken.insert((file, sector));
     }

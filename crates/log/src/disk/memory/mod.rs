@@ -191,6 +191,11 @@ impl MemDisk {
         self.state().faults_mut().fail_silently(skip, SilentFault::Misdirected { by });
     }
 
+    /// Cancels the lost and the misdirected writes that have not happened yet.
+    pub fn cancel_silent_faults(&self) {
+        self.state().faults_mut().cancel_silent();
+    }
+
     /// Clears all active and scheduled faults, as if the machine were repaired while running.
     /// Existing damage remains, and so does a power failure that has already happened.
     pub fn recover(&self) {
