@@ -118,8 +118,10 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let archive = self.archive();
         let Some(checkpoint) = archive.get_checkpoint(folder).await? else { return Ok(false) };
         for content in checkpoint.contents(folder) {
-            // Most value files belong to many checkpoints. The audit reads them again.
-            if self.state.borrow().values.was_read(content.folder) {
+            // Most value files belong to many checkpoints, and the audit reads them again. A cheap
+            // listing shows a loss since the download, such as one in an outage of the target.
+            let was_read = self.state.borrow().values.was_read(content.folder);
+            if was_read && archive.has_all_parts(content).await? {
                 continue;
             }
 

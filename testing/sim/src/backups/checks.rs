@@ -75,20 +75,28 @@ impl Site<'_> {
         // A term that has lost its manifests looks like another branch, which lacks the checkpoint.
         let is_branch = verified.as_ref().is_ok_and(|it| 1 < it.url.matches('/').count());
 
-        // A leader reads a value file only for the first base that has it. Later damage also ruins
-        // that earlier base, so its deletion loses nothing.
         let errors = match &verified {
             Ok(verified) => verified.errors.clone(),
             Err(error) => vec![error.to_string()],
         };
-        let mut damaged = errors.iter().filter_map(|error| value_file_revision(error));
-        let shares_damage = damaged.any(|uploaded| uploaded <= self.base_revision);
+        let has_later_damage = errors.iter().any(|error| self.may_follow_download(error));
 
         ensure!(
-            has_base || is_branch || shares_damage,
+            has_base || is_branch || has_later_damage,
             Backup,
             "revision {revision} replaced nothing: {verified:?}"
         );
+    }
+
+    /// Returns whether an error names a value file that may have been damaged after its download.
+    /// A leader downloads each one only once, and then only checks that it is still there.
+    fn may_follow_download(&self, error: &str) -> bool {
+        let Some((folder, revision)) = value_file_of(error) else { return false };
+        let storage = self.world.storage.borrow();
+        let exists = storage.objects.keys().any(|path| path.starts_with(folder));
+
+        // That download was for the previous base, or for an attempt that the target interrupted.
+        exists && (revision <= self.base_revision || self.has_failed_since_base)
     }
 
     /// Ends all faults, and checks that each leader recovers.
@@ -393,9 +401,12 @@ fn precedes(entry: &Committed, time: u64) -> bool {
     entry.time + TIME_ERROR_MAX < Duration::from_secs(time)
 }
 
-/// Returns the revision at the upload of the value file that an error names, if it names one.
-fn value_file_revision(error: &str) -> Option<i64> {
-    // The name of its folder continues with `INDEX-REVISION-`.
-    let (_, numbers) = error.split_once("-values-")?;
-    numbers.split('-').nth(1)?.parse().ok()
+/// Returns the folder of the value file that an error names, and the revision at its upload.
+fn value_file_of(error: &str) -> Option<(&str, i64)> {
+    let folder = error.split(' ').find(|word| word.contains("-values-"))?;
+
+    // The name continues with `INDEX-REVISION-`.
+    let (_, numbers) = folder.split_once("-values-")?;
+    let revision = numbers.split('-').nth(1)?.parse().ok()?;
+    Some((folder, revision))
 }

@@ -115,6 +115,8 @@ struct Site<'a> {
     disturbed_until: Time,
     /// The revision of the last checkpoint before which a leader has deleted everything.
     base_revision: i64,
+    /// True if the target has failed since that deletion, which may have interrupted the next one.
+    has_failed_since_base: bool,
     marks: &'a mut Marks,
     trace: &'a mut Trace,
 }
@@ -151,6 +153,7 @@ pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
         losses: 0,
         disturbed_until: 0,
         base_revision: 0,
+        has_failed_since_base: false,
         marks,
         trace,
     };
@@ -174,6 +177,7 @@ impl Site<'_> {
         if 0 < world.storage.borrow().delay_max {
             self.disturbed_until = now + 6 * SECOND;
         }
+        self.has_failed_since_base |= world.storage.borrow().is_failing();
 
         for cluster in self.clusters.clone() {
             cluster.borrow_mut().compare_clocks(&world);
@@ -197,6 +201,7 @@ impl Site<'_> {
         if let Notice::Expired(revision) = notice {
             self.check_base(term, *revision);
             self.base_revision = *revision;
+            self.has_failed_since_base = false;
         }
 
         let is_full = self.world.storage.borrow().is_full;

@@ -34,6 +34,11 @@ pub(super) struct Storage {
 struct Change(String, Option<Bytes>);
 
 impl Storage {
+    /// Returns whether some requests fail.
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_full || 0 < self.failures
+    }
+
     pub(super) fn apply_late_changes(&mut self, now: Time) {
         let due = Vec::from_iter(self.late.extract_if(.., |(at, _)| *at <= now));
         for (_, change) in due {
