@@ -127,8 +127,12 @@ impl Site<'_> {
             }
         }
 
-        directory.is_only_founder &=
-            replica.raft().membership().members().all(|id| id == directory.id);
+        // A crash undoes a change of the membership that is not durable yet.
+        let raft = replica.raft();
+        if raft.membership_index() <= raft.durable_index() {
+            directory.is_only_founder &= raft.membership().members().all(|id| id == directory.id);
+        }
+
         if directory.is_restored && !replica.raft().is_blank() {
             directory.is_restored = false;
             self.marks.hit(Mark::RestoredFounded);
