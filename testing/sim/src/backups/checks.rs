@@ -75,11 +75,11 @@ impl Site<'_> {
         // A term that has lost its manifests looks like another branch, which lacks the checkpoint.
         let is_branch = verified.as_ref().is_ok_and(|it| 1 < it.url.matches('/').count());
 
-        let errors = match &verified {
-            Ok(verified) => verified.errors.clone(),
+        let faults = match &verified {
+            Ok(verified) => [verified.errors.clone(), verified.warnings.clone()].concat(),
             Err(error) => vec![error.to_string()],
         };
-        let has_later_damage = errors.iter().any(|error| self.may_follow_download(error));
+        let has_later_damage = faults.iter().any(|fault| self.may_follow_download(fault));
 
         ensure!(
             has_base || is_branch || has_later_damage,
@@ -403,7 +403,7 @@ fn precedes(entry: &Committed, time: u64) -> bool {
 
 /// Returns the folder of the value file that an error names, and the revision at its upload.
 fn value_file_of(error: &str) -> Option<(&str, i64)> {
-    let folder = error.split(' ').find(|word| word.contains("-values-"))?;
+    let folder = error.split_once(" is unusable")?.0.rsplit(' ').next()?;
 
     // The name continues with `INDEX-REVISION-`.
     let (_, numbers) = folder.split_once("-values-")?;
