@@ -167,11 +167,11 @@ async fn first_history(client: &Client) -> Result<u64, Error> {
     history_without_answer(errors)
 }
 
-/// Returns the unknown history, 0, if the cluster does not tell it to this user. Otherwise returns
+/// Returns the unknown history, 0, if the cluster withholds it from this user. Otherwise returns
 /// one of the members' errors, because an unknown history would turn the comparison off.
 fn history_without_answer(errors: Vec<Error>) -> Result<u64, Error> {
     let is_refusal = |error: &Error| {
-        // A failed TLS handshake is a denial too, but it says nothing about the other members.
+        // A failed TLS handshake is a denial too, but it concerns only one member.
         let Error::Rejected { code, .. } = error else { return false };
         *code == Code::Unimplemented || error.is_access_denied()
     };
