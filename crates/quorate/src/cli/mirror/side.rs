@@ -222,7 +222,8 @@ mod tests {
             let errors = codes.iter().copied().map(rejection).collect();
             history_without_answer(errors).map_err(|error| error.code().unwrap())
         };
-        let (outage, learner) = (Code::Unavailable, Code::FailedPrecondition);
+        let outage = Code::Unavailable;
+        let learner = Code::FailedPrecondition;
 
         assert_eq!(history(&[Code::PermissionDenied, outage]), Ok(0));
         assert_eq!(history(&[Code::Unimplemented]), Ok(0));
