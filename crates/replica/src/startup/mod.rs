@@ -3,7 +3,7 @@
 //! **Invariants**
 //! - The state machine starts either empty or from a snapshot that was read completely.
 //! - If the newest snapshot is damaged, the older one is restored. The log still has all entries
-//!   after the older snapshot. The same holds if only the newest one has lost a value file.
+//!   after the older snapshot. The same holds if a lost value file is newer than that snapshot.
 //! - If the log ends before the snapshot or conflicts with it, the snapshot is newer. The log is
 //!   then reset to the snapshot before anything else happens.
 //! - If every snapshot that covers the compacted entries is damaged, the state is fetched from a
@@ -347,8 +347,14 @@ fn can_rebuild<D: Disk>(
     let mut found = snapshots(disk, identity)?;
     found.retain(|found| replayable.contains(&found.last_included.index));
 
-    let older = open_older(disk, identity, found.into_iter(), checkpoint)?;
-    Ok(older.is_some_and(|older| older.is_complete()))
+    // The previous checkpoint may list the lost file too, while a third one does not.
+    for candidate in found {
+        let older = open_older(disk, identity, std::iter::once(candidate), checkpoint)?;
+        if older.is_some_and(|older| older.is_complete()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Opens the first usable checkpoint of those that were `found` before the `newest` one.

@@ -15,7 +15,10 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::{KEYS, VALUE_BYTES, key, start_filled, value};
-use crate::cluster::{Member, logs};
+use crate::cluster::{Cluster, Member, logs};
+
+/// The key before which the log loses its first segment, which has 32 MiB.
+const LAST_KEY: u64 = 400;
 
 /// Damages the value of one of the first few keys, which lie in the first file.
 fn rot_value(member: &Member, number: u64) {
@@ -33,6 +36,15 @@ fn rot_file(member: &Member, position: usize) -> u64 {
 /// Damages a file so that it cannot be opened.
 fn rot_header(member: &Member, name: &str) {
     member.rot(name, 0);
+}
+
+/// Starts a sole member that has all keys up to [`LAST_KEY`], and a compacted log.
+async fn start_compacted() -> Cluster {
+    let (cluster, client) = start_filled(1).await;
+    for number in KEYS..=LAST_KEY {
+        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
+    }
+    cluster
 }
 
 /// Reads a key at one member, without a retry.
@@ -182,13 +194,7 @@ async fn a_sole_member_rebuilds_a_value_file_while_its_log_has_all_entries() {
 
 #[tokio::test(start_paused = true)]
 async fn after_a_compaction_of_the_log_only_the_newest_value_file_is_rebuilt() {
-    // The log loses its first segment, which has 32 MiB.
-    const LAST_KEY: u64 = 400;
-    let (mut cluster, client) = start_filled(1).await;
-    for number in KEYS..=LAST_KEY {
-        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
-    }
-
+    let mut cluster = start_compacted().await;
     let member = &mut cluster.members[0];
     member.stop().await;
     rot_header(member, &member.value_files().pop().unwrap().0);
@@ -208,6 +214,30 @@ async fn after_a_compaction_of_the_log_only_the_newest_value_file_is_rebuilt() {
     let member = &cluster.members[0];
     assert_eq!(get(member, 0).await.unwrap_err().code(), Code::Unavailable);
     get(member, LAST_KEY).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_file_that_two_checkpoints_list_is_rebuilt_from_a_third() {
+    let mut cluster = start_compacted().await;
+    cluster.members[0].stop().await;
+
+    // Each stop adds a checkpoint with a value file. Only the next start deletes the third one.
+    let mut added_files = Vec::new();
+    for number in [LAST_KEY + 1, LAST_KEY + 2] {
+        cluster.start_all().await;
+        let member = &mut cluster.members[0];
+        member.client(WAIT_MAX).put(key(number), value(number), PutOptions::new()).await.unwrap();
+        member.stop().await;
+        added_files.push(member.value_files().pop().unwrap().0);
+    }
+
+    rot_header(&cluster.members[0], &added_files[0]);
+    cluster.start_all().await;
+
+    assert_eq!(logs::text().matches("a snapshot is unusable: a value file of").count(), 2);
+    for number in LAST_KEY..=LAST_KEY + 2 {
+        get(&cluster.members[0], number).await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
