@@ -45,7 +45,10 @@ impl Key {
 
         let bytes = read(file).map_err(|error| failed(format!("{error}; check the path")))?;
         let secret = bytes.trim_ascii();
-        if secret.len() < KEY_BYTES_MIN {
+
+        // One key of raw random bytes in 25 begins or ends with white space by chance.
+        let length = if bytes.is_ascii() { secret.len() } else { bytes.len() };
+        if length < KEY_BYTES_MIN {
             let advice = "a new key is the output of 'head -c 32 /dev/urandom | base64'";
             return Err(failed(format!("the key is too short; {advice}")));
         }
@@ -185,6 +188,17 @@ mod tests {
             changed[position] ^= 1;
             assert_eq!(key.open("a/b", changed), None, "{position}");
             assert_eq!(key.open("a/b", sealed[position + 1..].to_vec()), None, "{position}");
+        }
+    }
+
+    #[test]
+    fn surrounding_white_space_counts_for_the_length_of_a_binary_key_only() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (byte, is_accepted) in [(0xff, true), (b'a', false)] {
+            let mut content = [byte; KEY_BYTES_MIN];
+            content[0] = b'\r';
+            fs::write(&file, content).unwrap();
+            assert_eq!(Key::load(Some(file.path())).is_ok(), is_accepted);
         }
     }
 
