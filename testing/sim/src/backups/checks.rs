@@ -404,9 +404,12 @@ fn precedes(entry: &Committed, time: u64) -> bool {
 /// Returns the folder of the value file that an error names, and the revision at its upload.
 fn value_file_of(error: &str) -> Option<(&str, i64)> {
     let folder = error.split_once(" is unusable")?.0.rsplit(' ').next()?;
+    Some((folder, value_file_revision(folder)?))
+}
 
+/// Returns the revision at the upload of a value file, if the path belongs to one.
+pub(super) fn value_file_revision(path: &str) -> Option<i64> {
     // The name continues with `INDEX-REVISION-`.
-    let (_, numbers) = folder.split_once("-values-")?;
-    let revision = numbers.split('-').nth(1)?.parse().ok()?;
-    Some((folder, revision))
+    let (_, numbers) = path.split_once("-values-")?;
+    numbers.split('-').nth(1)?.parse().ok()
 }

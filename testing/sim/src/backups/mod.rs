@@ -21,6 +21,8 @@ mod cluster;
 mod faults;
 mod leader;
 mod target;
+#[cfg(test)]
+mod tests;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -123,41 +125,7 @@ struct Site<'a> {
 
 /// Runs the simulation. Panics if a check fails.
 pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
-    let world = Rc::new(World {
-        now: Cell::new(0),
-        random: RefCell::new(Random::new(seed, 70)),
-        storage: RefCell::default(),
-        notices: RefCell::default(),
-    });
-
-    // With a short retention, a damaged object would expire even if no leader ever read it.
-    let seconds = if world.one_in(3) { 700 } else { world.magnitude(12, 60) };
-    let retention = Duration::from_secs(seconds);
-    let limits = Limits {
-        part_bytes: world.magnitude(300, 5000),
-        segment_objects: world.magnitude(3, 40),
-        log_bytes_min: world.magnitude(2000, 100_000),
-    };
-
-    let cluster = Cluster::found(&world, retention);
-    let mut site = Site {
-        is_lossy: world.one_in(2),
-        has_copies: world.one_in(3),
-        world,
-        clusters: vec![Rc::new(cluster.into())],
-        processes: Vec::new(),
-        retention,
-        limits,
-        swapped: BTreeMap::new(),
-        promised: Vec::new(),
-        losses: 0,
-        disturbed_until: 0,
-        base_revision: 0,
-        has_failed_since_base: false,
-        marks,
-        trace,
-    };
-
+    let mut site = Site::new(seed, marks, trace);
     while site.world.now.get() < FAULT_TIME {
         site.maybe_inject();
         site.maybe_write();
@@ -167,7 +135,44 @@ pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
     site.check_recovery();
 }
 
-impl Site<'_> {
+impl<'a> Site<'a> {
+    fn new(seed: u64, marks: &'a mut Marks, trace: &'a mut Trace) -> Self {
+        let world = Rc::new(World {
+            now: Cell::new(0),
+            random: RefCell::new(Random::new(seed, 70)),
+            storage: RefCell::default(),
+            notices: RefCell::default(),
+        });
+
+        // With a short retention, a damaged object would expire even if no leader ever read it.
+        let seconds = if world.one_in(3) { 700 } else { world.magnitude(12, 60) };
+        let retention = Duration::from_secs(seconds);
+        let limits = Limits {
+            part_bytes: world.magnitude(300, 5000),
+            segment_objects: world.magnitude(3, 40),
+            log_bytes_min: world.magnitude(2000, 100_000),
+        };
+
+        let cluster = Cluster::found(&world, retention);
+        Self {
+            is_lossy: world.one_in(2),
+            has_copies: world.one_in(3),
+            world,
+            clusters: vec![Rc::new(cluster.into())],
+            processes: Vec::new(),
+            retention,
+            limits,
+            swapped: BTreeMap::new(),
+            promised: Vec::new(),
+            losses: 0,
+            disturbed_until: 0,
+            base_revision: 0,
+            has_failed_since_base: false,
+            marks,
+            trace,
+        }
+    }
+
     /// Advances the time, and runs all that is due.
     fn tick(&mut self) {
         let world = self.world.clone();

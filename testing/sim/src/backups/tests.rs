@@ -1,0 +1,80 @@
+//! Faults that random runs hit only once in thousands of seeds.
+
+use super::checks::value_file_revision;
+use super::{FAULT_TIME, Site, TICK};
+use crate::runner::{Marks, Trace};
+use crate::world::Time;
+
+/// The time from the check of a base to the end of the deletion, which waits for a quorum.
+const DELETION_TIME_MAX: Time = 3 * TICK;
+
+/// A deletion whose base shares a value file with the base before it.
+struct Deletion {
+    time: Time,
+    base_revision: i64,
+    /// A part of that value file.
+    shared_part: String,
+}
+
+/// Calls `work` with a site whose value files have several parts.
+fn with_site<T>(seed: u64, work: impl FnOnce(&mut Site<'_>) -> T) -> T {
+    let mut marks = Marks::default();
+    let mut trace = Trace::new(None, 1);
+    let mut site = Site::new(seed, &mut marks, &mut trace);
+
+    // A leader's regular check notices the loss of a whole folder, but not that of one part.
+    site.limits.part_bytes = 64;
+    work(&mut site)
+}
+
+fn step(site: &mut Site<'_>) {
+    site.maybe_write();
+    site.tick();
+}
+
+fn run_until(site: &mut Site<'_>, time: Time) {
+    while site.world.now.get() < time {
+        step(site);
+    }
+}
+
+/// Runs without faults until a deletion keeps a value file that an earlier one has downloaded.
+fn find_deletion(site: &mut Site<'_>) -> Option<Deletion> {
+    while site.world.now.get() < FAULT_TIME {
+        let previous = site.base_revision;
+        step(site);
+        if site.base_revision == previous {
+            continue;
+        }
+
+        let is_shared = |path: &&String| value_file_revision(path).is_some_and(|it| it <= previous);
+        if let Some(path) = site.world.storage.borrow().objects.keys().find(is_shared) {
+            return Some(Deletion {
+                time: site.world.now.get(),
+                base_revision: site.base_revision,
+                shared_part: path.clone(),
+            });
+        }
+    }
+    None
+}
+
+#[test]
+fn a_value_file_that_loses_a_part_after_its_download_prevents_a_deletion() {
+    let mut trials = 0;
+    for seed in 0..12 {
+        let Some(deletion) = with_site(seed, find_deletion) else { continue };
+        trials += 1;
+
+        // The same run again, with the loss just before that deletion.
+        with_site(seed, |site| {
+            run_until(site, deletion.time - DELETION_TIME_MAX);
+            let lost = site.world.storage.borrow_mut().objects.remove(&deletion.shared_part);
+            assert!(lost.is_some(), "seed {seed}: the runs differ");
+
+            run_until(site, deletion.time);
+            assert_ne!(site.base_revision, deletion.base_revision, "seed {seed}");
+        });
+    }
+    assert!(3 <= trials, "only {trials} runs had such a deletion");
+}
