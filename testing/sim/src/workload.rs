@@ -46,11 +46,11 @@ pub trait Workload: Clone + Debug + Sync {
         Ok(())
     }
 
-    /// Returns whether a member can answer a query. If not, its client tries another member. Only
-    /// the built-in workload uses this.
+    /// Answers a query at a member with a damaged disk. After `None`, its client tries another
+    /// member. Only the built-in workload uses this.
     #[doc(hidden)]
-    fn can_answer(&self, _machine: &Self::Machine, _query: &Self::Query) -> bool {
-        true
+    fn try_query(&self, machine: &Self::Machine, query: &Self::Query) -> Option<Self::Answer> {
+        Some(self.query(machine, query))
     }
 
     /// Returns a state machine in its initial state. Called each time a member starts.

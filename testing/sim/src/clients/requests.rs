@@ -301,11 +301,13 @@ impl<W: Workload> World<W> {
         };
 
         let workload = self.clients.workload();
-        if self.members[member].was_damaged && !workload.can_answer(machine.inner(), query) {
-            return self.reject(attempt);
-        }
+        let answer = if self.members[member].was_damaged {
+            workload.try_query(machine.inner(), query)
+        } else {
+            Some(workload.query(machine.inner(), query))
+        };
 
-        let answer = workload.query(machine.inner(), query);
+        let Some(answer) = answer else { return self.reject(attempt) };
         self.answer(member, attempt, Answer::Response(Response::Answer(answer)));
     }
 

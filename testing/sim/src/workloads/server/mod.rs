@@ -136,15 +136,20 @@ impl Workload for ServerWorkload {
         CheckedState::new(Store::with_value_limits(self.value_limits))
     }
 
-    fn can_answer(&self, machine: &CheckedState, query: &Query) -> bool {
+    fn try_query(&self, machine: &CheckedState, query: &Query) -> Option<Answer> {
         let store = machine.state.store();
-        let error = match query {
-            _ if store.status().is_discarded => return false,
-            Query::Simple(query) => store::error_of(store, query),
-            Query::Store(_, query) => requests::answer(store, query, self.limits()).error(),
-            Query::Topics(..) | Query::Status => None,
-        };
-        !error.as_ref().is_some_and(is_unavailable)
+        if store.status().is_discarded {
+            return None;
+        }
+
+        // A trial read would prove nothing, because it can evict a damaged value from the cache.
+        if let Query::Simple(query) = query {
+            return store::try_answer(store, query).map(Answer::Simple);
+        }
+
+        let answer = self.query(machine, query);
+        let error = if let Answer::Store(answer) = &answer { answer.error() } else { None };
+        (!error.as_ref().is_some_and(is_unavailable)).then_some(answer)
     }
 
     fn next(&mut self, mut turn: Turn<'_>) -> Request<Command, Query> {

@@ -179,9 +179,13 @@ pub(super) fn answer(store: &Store, request: &history::Request) -> history::Resp
     expect_valid(translate::of_range(store.reader().range(&translate::to_range(request))))
 }
 
-/// Returns the error of a read, if it fails.
-pub(super) fn error_of(store: &Store, request: &history::Request) -> Option<quorate_store::Error> {
-    store.reader().range(&translate::to_range(request)).err()
+/// Works like [`answer`], but returns `None` if this member cannot read a value.
+pub(super) fn try_answer(store: &Store, request: &history::Request) -> Option<history::Response> {
+    let result = store.reader().range(&translate::to_range(request));
+    if result.as_ref().is_err_and(super::is_unavailable) {
+        return None;
+    }
+    Some(expect_valid(translate::of_range(result)))
 }
 
 /// Converts the reply to a [`Change`].
