@@ -30,7 +30,7 @@ const DELTA_BYTES: usize = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DeltaInfo {
     pub(crate) chain: u8,
-    /// The last entry of the checkpoint that wrote the delta.
+    /// The last entry of the checkpoint that wrote the delta. A base may have term 0 instead.
     pub(crate) last_included: EntryId,
     /// The revision after which the delta begins.
     pub(crate) after: u64,

@@ -16,8 +16,9 @@ use std::sync::Arc;
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
-use quorate_raft::EntryId;
+use quorate_raft::{EntryId, Term};
 
+use crate::membership::version::Release;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
@@ -304,7 +305,7 @@ impl<D: Disk> CheckpointWrite<D> {
 
         match history.base.take().filter(|base| is_due && history.can_continue && is_useful(base)) {
             Some(base) => {
-                let delta = self.create(0, base.revision, base.content)?;
+                let delta = self.create(self.base_id(), base.revision, base.content)?;
                 self.stage = Stage::Delta(Box::new(DeltaWrite { then: Some(history), ..delta }));
                 Ok(())
             }
@@ -312,9 +313,24 @@ impl<D: Disk> CheckpointWrite<D> {
         }
     }
 
-    fn create(&self, after: u64, through: u64, from: DeltaReader) -> io::Result<DeltaWrite<D>> {
+    fn delta_id(&self, after: u64) -> FileId {
         let Self { last_included, chain, .. } = *self;
-        let id = FileId { last_included, after: Some(after), chain, through: 0 };
+        FileId { last_included, after: Some(after), chain, through: 0 }
+    }
+
+    /// Returns the id of a base. From cluster version 0.3, it has term 0, which no entry has.
+    ///
+    /// A peer may have written the whole history at the same entry. That delta ends at another
+    /// revision, so a download must neither replace the base nor be replaced by it.
+    fn base_id(&self) -> FileId {
+        let mut id = self.delta_id(0);
+        if Release::FIRST < self.meta.membership.1.version.release {
+            id.last_included.term = Term::ZERO;
+        }
+        id
+    }
+
+    fn create(&self, id: FileId, through: u64, from: DeltaReader) -> io::Result<DeltaWrite<D>> {
         let file = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes())?;
         let to =
             FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), file);
@@ -358,7 +374,8 @@ impl<D: Disk> CheckpointWrite<D> {
         let (earlier, stored) =
             if is_from_memory { (Vec::new(), after) } else { (merged.readers(), stored) };
         let is_merge = after != 0 && !merged.0.is_empty();
-        let delta = self.create(after, history.revision, (history.encode)(earlier, stored)?)?;
+        let content = (history.encode)(earlier, stored)?;
+        let delta = self.create(self.delta_id(after), history.revision, content)?;
         self.stage = Stage::Delta(Box::new(DeltaWrite { is_merge, ..delta }));
         Ok(())
     }

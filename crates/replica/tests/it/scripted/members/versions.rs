@@ -32,7 +32,7 @@ impl Member {
     }
 
     /// Delivers the committed entry that raises the version.
-    fn raise(&mut self) {
+    pub(crate) fn raise(&mut self) {
         let members = Members { version: NEW, ..self.replica.members().clone() };
         self.append(&internal(EntryKind::Membership, &members.encode()));
     }
