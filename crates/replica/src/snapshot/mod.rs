@@ -655,7 +655,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let last_included = checkpoint.last_included();
         let bytes = checkpoint.bytes();
-        let new = checkpoint.files().skip(1).filter(|file| file.last_included() == last_included);
+
+        // Only the index identifies the new files, because a base has term 0.
+        let listed = checkpoint.files().skip(1);
+        let new = listed.filter(|file| file.last_included().index == last_included.index);
         let written = checkpoint.file.file_bytes() + new.map(|file| file.body_bytes()).sum::<u64>();
         self.effects.notices.push(Notice::Taken { last_included, bytes, written });
 
