@@ -47,7 +47,8 @@ impl Key {
         let secret = bytes.trim_ascii();
 
         // One key of raw random bytes in 25 begins or ends with white space by chance.
-        let length = if bytes.is_ascii() { secret.len() } else { bytes.len() };
+        let is_text = str::from_utf8(&bytes).is_ok();
+        let length = if is_text { secret.len() } else { bytes.len() };
         if length < KEY_BYTES_MIN {
             let advice = "a new key is the output of 'head -c 32 /dev/urandom | base64'";
             return Err(failed(format!("the key is too short; {advice}")));
