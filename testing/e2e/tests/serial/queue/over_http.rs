@@ -42,7 +42,8 @@ fn consume(
     let path = format!("/message/{TOPIC}?wait_ms=50");
     let mut taken = Taken::new();
     for number in 0.. {
-        if left.load(Ordering::Relaxed) == 0 {
+        // The channel closes if the test fails. A lost message would keep `left` above 0 forever.
+        if left.load(Ordering::Relaxed) == 0 || progress.is_closed() {
             break;
         }
         let answer = retry(ports, consumer, &keyed("GET", &path, &who, number));
