@@ -43,13 +43,7 @@ pub(crate) fn kill_leaders(
     mut done: watch::Receiver<u64>,
 ) -> usize {
     let mut deaths = 0;
-    let mut work = |goal: u64| {
-        let waited = runtime.block_on(async {
-            tokio::time::timeout(WAIT_MAX, done.wait_for(|done| *done >= goal)).await.is_ok()
-        });
-        assert!(waited, "the cluster serves");
-        *done.borrow()
-    };
+    let mut work = |goal: u64| runtime.block_on(wait_for_progress(&mut done, goal));
     let is_small = total <= MESSAGES_SMALL;
     let all = 2 * total;
     let part = all / 8;
@@ -70,6 +64,20 @@ pub(crate) fn kill_leaders(
     }
     work(all);
     deaths
+}
+
+/// Waits until `done` reaches `goal`, and returns its value. The time limit applies to each step,
+/// so that a slow machine is not mistaken for a stopped cluster.
+async fn wait_for_progress(done: &mut watch::Receiver<u64>, goal: u64) -> u64 {
+    loop {
+        let reached = *done.borrow_and_update();
+        if reached >= goal {
+            return reached;
+        }
+
+        let step = tokio::time::timeout(WAIT_MAX, done.changed()).await;
+        assert!(matches!(step, Ok(Ok(()))), "the load has stopped at {reached} of {goal} steps");
+    }
 }
 
 /// Appends the messages of one producer, in batches of one to four.
@@ -112,7 +120,11 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
             Some(left.saturating_sub(count))
         })
         .unwrap();
-        progress.send_modify(|done| *done += count);
+
+        // An empty response is no progress. Otherwise, a lost message would never end the test.
+        if count > 0 {
+            progress.send_modify(|done| *done += count);
+        }
     }
     taken
 }
