@@ -183,11 +183,12 @@ func countInstalled(t *testing.T, c *cluster) (members int) {
 
 // check returns nil only if all of etcd's checkers ran, and accepted the history.
 func check(lg *zap.Logger, h history) error {
-	order, err := writeOrder(h.reports, searchLimit)
+	order, err := linearize(h.reports, searchLimit)
 	if err != nil {
 		return fmt.Errorf("linearization: %w", err)
 	}
-	result := validate.ValidateAndReturnVisualize(lg, h.config, h.reports, order, searchLimit)
+	reports := order.narrow(h.reports)
+	result := validate.ValidateAndReturnVisualize(lg, h.config, reports, order.writes, searchLimit)
 	if err := result.Error(); err != nil {
 		return err
 	}
