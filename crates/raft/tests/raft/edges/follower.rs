@@ -1,6 +1,6 @@
 //! Followers and candidates.
 
-use quorate_raft::{Installed, LeaseConfig, Misbehaviour, RoleName};
+use quorate_raft::{Installed, LeaseConfig, Misbehaviour, RoleName, Tally};
 
 use super::*;
 use crate::rig::entry;
@@ -57,6 +57,28 @@ fn the_commit_of_the_founding_entry_starts_the_election_timer() {
     assert_eq!(solo.raft.deadline(), Instant::NEVER);
     solo.hear(2, 1, heartbeat(1));
     assert!(solo.raft.deadline() < Instant::NEVER);
+}
+
+#[test]
+fn the_tally_counts_the_pre_votes_and_then_the_votes() {
+    let nodes = |ids: &[u64]| ids.iter().copied().map(node).collect();
+    let tally = |granted, missing| Some(Tally { granted: nodes(granted), missing: nodes(missing) });
+    let granted = VoteResult::Granted;
+    let pre_vote = Message::PreVoteReply { next_term: term(2), granted };
+    let mut solo = Solo::new(disk(members(5, &[6]), 1));
+    assert_eq!(solo.raft.tally(), None);
+
+    solo.start_pre_vote();
+    solo.hear(2, 1, pre_vote.clone());
+    assert_eq!(solo.raft.tally(), tally(&[1, 2], &[3, 4, 5]));
+
+    // The third pre-vote starts the election, in which only votes count.
+    solo.hear(3, 1, pre_vote);
+    solo.hear(4, 2, Message::VoteReply { granted });
+    assert_eq!(solo.raft.tally(), tally(&[1, 4], &[2, 3, 5]));
+
+    solo.hear(5, 2, Message::VoteReply { granted });
+    assert_eq!(solo.raft.tally(), None);
 }
 
 #[test]
