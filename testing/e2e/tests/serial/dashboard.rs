@@ -247,7 +247,10 @@ fn is_explained_after_a_reload(browser: &mut Browser, address: &str, lost: &str)
 
     browser.wait_for(&format!("{}.includes('{lost} does not respond')", text_of("findings")));
     browser.wait_for(&format!("{} === '0'", figure("Tolerated failures")));
-    browser.wait_for("document.querySelector('#figures .event.period')");
+
+    // The loss and the failover each have a mark. A slow failover counts as a problem too.
+    let marks = "document.querySelectorAll('#figures .event:is(.period, .problem)')";
+    browser.wait_for(&format!("{marks}.length >= 2"));
 
     let problems = "[...document.querySelectorAll('#events .problem span')]";
     browser
