@@ -5,6 +5,7 @@ mod damage;
 mod directory;
 mod download;
 mod faults;
+mod parts;
 mod stream;
 mod write;
 
