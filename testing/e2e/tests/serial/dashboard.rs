@@ -248,7 +248,7 @@ fn is_explained_after_a_reload(browser: &mut Browser, address: &str, lost: &str)
     browser.wait_for(&format!("{}.includes('{lost} does not respond')", text_of("findings")));
     browser.wait_for(&format!("{} === '0'", figure("Tolerated failures")));
 
-    // The loss and the failover each have a mark. A slow failover counts as a problem too.
+    // The loss and the failover each have a mark. A slow failover is marked as a problem.
     let marks = "document.querySelectorAll('#figures .event:is(.period, .problem)')";
     browser.wait_for(&format!("{marks}.length >= 2"));
 

@@ -37,7 +37,7 @@ fn a_part_has_the_bytes_of_the_body_without_the_headers_of_chunks() {
 }
 
 #[test]
-fn a_part_beyond_the_body_is_an_error() {
+fn a_part_past_the_body_is_an_error() {
     let file = Sample::new(5, BODY_BYTES).write(&MemDisk::new()).unwrap();
 
     for offset in OUTSIDE {

@@ -72,7 +72,7 @@ fn the_tally_counts_the_pre_votes_and_then_the_votes() {
     solo.hear(2, 1, pre_vote.clone());
     assert_eq!(solo.raft.tally(), tally(&[1, 2], &[3, 4, 5]));
 
-    // The third pre-vote starts the election, in which only votes count.
+    // The third pre-vote starts the election, whose tally ignores the pre-votes.
     solo.hear(3, 1, pre_vote);
     solo.hear(4, 2, Message::VoteReply { granted });
     assert_eq!(solo.raft.tally(), tally(&[1, 4], &[2, 3, 5]));
