@@ -82,7 +82,15 @@ impl Store {
     }
 
     /// Returns the files that a checkpoint must write, for the result of [`Self::checkpoint`].
+    ///
+    /// If new large values have reached their limit, this first evicts those of earlier flushes.
     pub fn flush(&mut self, snapshot: &Snapshot) -> NewValueFiles {
+        // An eviction visits all changes, so it falls behind after a huge delete, for example.
+        // The values of any number of flushes could then pile up in memory.
+        if self.has_flush_backlog() {
+            while self.flushes.evictor.step(&self.shared) {}
+        }
+
         self.on_flush();
 
         if self.flushes.has_durable_files {
