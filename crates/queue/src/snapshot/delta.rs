@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use super::Snapshot;
-use super::format4::{self, Position};
+use super::format::{self, Position};
 use super::stream::Output;
 
 impl Snapshot {
@@ -33,7 +33,7 @@ impl Read for Delta {
             && let Some(position) = self.next
         {
             let mut out = Output::to(&mut self.unread);
-            self.next = format4::write_part(&self.snapshot, self.after, position, &mut out)?;
+            self.next = format::write_part(&self.snapshot, self.after, position, &mut out)?;
             out.finish()?;
         }
 

@@ -23,8 +23,8 @@
 //! The enclosing file stores the cluster identity, the log position and checksums.
 
 mod delta;
+mod format;
 mod format3;
-mod format4;
 mod stream;
 
 use std::io::{self, Read, Write};
@@ -148,7 +148,7 @@ impl Snapshot {
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         match self.revision() {
             None => write_framed(out, format3::VERSION, |out| format3::write(self, out)),
-            Some(_) => write_framed(out, format4::VERSION, |out| format4::write_whole(self, out)),
+            Some(_) => write_framed(out, format::VERSION, |out| format::write_whole(self, out)),
         }
     }
 
@@ -160,7 +160,7 @@ impl Snapshot {
     pub fn write_head(&self, out: &mut dyn Write) -> io::Result<()> {
         match self.revision() {
             None => self.write_to(out),
-            Some(_) => write_framed(out, format4::VERSION, |out| format4::write_head(self, out)),
+            Some(_) => write_framed(out, format::VERSION, |out| format::write_head(self, out)),
         }
     }
 
@@ -171,7 +171,7 @@ impl Snapshot {
     /// Fails if `out` fails.
     pub fn write_delta(&self, after: u64, out: &mut dyn Write) -> io::Result<()> {
         let mut out = Output::to(out);
-        format4::write_contents(self, after, &mut out)?;
+        format::write_contents(self, after, &mut out)?;
         out.finish()
     }
 }
@@ -233,7 +233,7 @@ pub fn load(
     deltas: Vec<Box<dyn Read + Send>>,
 ) -> Result<Loaded, RestoreError> {
     let version = u32::from_le_bytes(array(source)?);
-    if ![format3::VERSION, format4::VERSION].contains(&version) {
+    if ![format3::VERSION, format::VERSION].contains(&version) {
         return Err(RestoreError::Incompatible { found: version });
     }
 
@@ -241,7 +241,7 @@ pub fn load(
     let mut input = Input::new(source, length);
     let mut state = match version {
         format3::VERSION => format3::read(&mut input)?,
-        _ => format4::read(&mut input, deltas)?,
+        _ => format::read(&mut input, deltas)?,
     };
 
     if input.array()? != END {
