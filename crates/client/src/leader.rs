@@ -42,8 +42,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// See [`Error`]. No other endpoint is tried. etcd and quorate 0.2 neither forward the request
-    /// nor choose a target. They report `NotLeader` or `InvalidTransferee` instead.
+    /// See [`Error`]. No other endpoint is tried. etcd neither forwards the request nor chooses a
+    /// target. It reports `NotLeader` or `InvalidTransferee` instead.
     pub async fn move_leader_through(
         &self,
         endpoint: &Endpoint,

@@ -1256,7 +1256,7 @@ pub mod tunnel_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Connections in the opposite direction, for a member that cannot dial its peer. Since 0.3.
+    /// Connections in the opposite direction, for a member that cannot dial its peer.
     #[derive(Debug, Clone)]
     pub struct TunnelClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1382,7 +1382,7 @@ pub mod tunnel_server {
             request: tonic::Request<tonic::Streaming<::quorate_wire::peer::Payload>>,
         ) -> std::result::Result<tonic::Response<Self::OfferStream>, tonic::Status>;
     }
-    /// Connections in the opposite direction, for a member that cannot dial its peer. Since 0.3.
+    /// Connections in the opposite direction, for a member that cannot dial its peer.
     #[derive(Debug)]
     pub struct TunnelServer<T> {
         inner: Arc<T>,

@@ -67,7 +67,7 @@ pub use quorate_replica::typed::{self, Snapshot, StateMachine};
 pub use quorate_replica::{
     Availability, Checkpoint, Command, DeltaReader, EncodeDelta, EnqueueError, History, Impairment,
     Members, OpenError, RawStateMachine, Release, ReplyMode, SnapshotPolicy, UnsupportedVersion,
-    Upgrade, UpgradeHold, UpgradePolicy, Version, WriteSnapshot, sessions,
+    Upgrade, UpgradePolicy, Version, WriteSnapshot, sessions,
 };
 #[cfg(feature = "certs")]
 pub use quorate_tls::pki;

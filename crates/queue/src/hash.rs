@@ -12,7 +12,7 @@ pub(crate) struct StateHash(u64);
 
 impl StateHash {
     /// The hash before the first change. It must be 0, so that an unused queue leaves the member's
-    /// digest unchanged. The digest then matches that of releases without topics.
+    /// digest unchanged.
     pub(crate) const UNTOUCHED: Self = Self(0);
 
     /// Resumes from a saved [`value`](Self::value).
@@ -67,7 +67,7 @@ impl StateHash {
         self.numbers(KIND_SKIP, count);
     }
 
-    /// Hashes a change that only cluster version 0.3 has, with all numbers that describe it.
+    /// Hashes a change, with all numbers that describe it.
     pub(crate) fn change(&mut self, change: Change, numbers: &[u64]) {
         for number in numbers {
             self.numbers(change as u64, *number);

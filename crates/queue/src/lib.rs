@@ -58,5 +58,5 @@ pub use error::Error;
 pub use quorate_codec::ReplyMode;
 pub use reader::Reader;
 pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
-pub use state::{Rules, Status};
+pub use state::Status;
 pub use topics::{Observer, Topics};

@@ -11,7 +11,7 @@ use crate::messages::{Key, Message, Messages, Progress, Stage, number};
 use crate::topic::{Amount, INDEXED, Position, TOPIC_BYTES, Topic, TopicData};
 use crate::{Clock, Error};
 
-/// The revision of the topics as long as cluster version 0.2 can represent them.
+/// The revision of the topics before their first message.
 pub(crate) const FIRST_REVISION: u64 = 1;
 
 /// The state behind a lock, which is held for one command or one read at a time.
@@ -26,16 +26,6 @@ impl Shared {
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {
         self.0.write().expect(NO_PANIC)
     }
-}
-
-/// The cluster version whose behaviour the commands have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Rules {
-    /// An expired delivery is invalid, and its message always keeps its position.
-    #[default]
-    Version0_2,
-    /// Messages have times, delays and limits.
-    Version0_3,
 }
 
 /// The totals over all topics, without the delayed messages and those in flight.
@@ -87,7 +77,7 @@ pub(crate) struct Counters {
     pub(crate) next_topic: u64,
     /// The number of the latest delivery or timer, or 0 if acknowledgements were never used.
     pub(crate) last_delivery: u64,
-    /// A number that rises with each arrival and each delay, from cluster version 0.3 on.
+    /// A number that rises with each arrival and each delay.
     pub(crate) revision: u64,
     pub(crate) clock: Clock,
 }
@@ -135,15 +125,10 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Returns a new revision, for a command that only cluster version 0.3 has.
+    /// Raises the revision, and returns it.
     pub(crate) fn new_revision(&mut self) -> u64 {
         self.revision += 1;
         self.revision
-    }
-
-    /// Records that the format of cluster version 0.2 can no longer represent the topics.
-    pub(crate) fn leave_first_revision(&mut self) {
-        self.revision = self.revision.max(FIRST_REVISION + 1);
     }
 
     /// Returns an unused number for a delivery or a timer.
@@ -261,9 +246,8 @@ impl State {
         self.index(Indexed { progress, ..before });
     }
 
-    /// Like [`Self::set_progress`], for a change that only cluster version 0.3 has. Also hashes it.
+    /// Like [`Self::set_progress`], but also hashes the change.
     pub(crate) fn advance(&mut self, key: Key, progress: Progress) {
-        self.counters.leave_first_revision();
         self.hash_progress(key, progress);
         self.set_progress(key, progress);
     }

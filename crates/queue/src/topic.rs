@@ -32,7 +32,7 @@ pub(crate) struct TopicData {
     /// The creation number.
     pub(crate) created: u64,
     pub(crate) next_id: u64,
-    /// The position behind all waiting messages. In cluster version 0.2, it equals `next_id`.
+    /// The position behind all waiting messages.
     pub(crate) next_position: u64,
     pub(crate) settings: Settings,
     pub(crate) ages: Ages,

@@ -11,7 +11,7 @@ use quorate_proto::v1::{
 
 use crate::snapshot::Loaded;
 use crate::state::{Notices, Shared, State, Status};
-use crate::{Error, Proposal, Reader, ReplyMode, Rules, Snapshot};
+use crate::{Error, Proposal, Reader, ReplyMode, Snapshot};
 
 /// Callbacks for waking waiting consumers and tasks. They run on the thread that applies commands,
 /// and must not block.
@@ -38,7 +38,6 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
 pub struct Topics {
     shared: Arc<Shared>,
     observer: Option<Arc<dyn Observer>>,
-    rules: Rules,
 }
 
 impl Topics {
@@ -52,11 +51,6 @@ impl Topics {
     #[must_use]
     pub fn with_observer(self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..self }
-    }
-
-    /// Sets the rules for the following commands. A snapshot does not contain them.
-    pub fn set_rules(&mut self, rules: Rules) {
-        self.rules = rules;
     }
 
     /// Creates a topic, and its dead-letter topic if that is missing.
@@ -100,8 +94,7 @@ impl Topics {
         request: &AppendRequest,
         proposal: Proposal,
     ) -> Result<AppendResponse, Error> {
-        let rules = self.rules;
-        self.change(|state| state.append(request, proposal, rules))
+        self.change(|state| state.append(request, proposal))
     }
 
     /// Removes and returns the oldest messages. Without a reply, the response may lack them.
@@ -172,19 +165,17 @@ impl Topics {
             return Ok(Vec::new());
         }
 
-        let rules = self.rules;
         Ok(self.change(|state| {
             acknowledged.into_iter().for_each(|key| state.acknowledge(key));
 
             let appends = request.appends.iter();
-            appends.map(|append| state.append_checked(append, proposal, rules)).collect()
+            appends.map(|append| state.append_checked(append, proposal)).collect()
         }))
     }
 
     /// Returns the messages of expired timers to their topics. Unknown timers are ignored.
     pub fn redeliver(&mut self, timers: &[u64]) {
-        let rules = self.rules;
-        self.change(|state| state.redeliver(timers, rules));
+        self.change(|state| state.redeliver(timers));
     }
 
     /// Advances the clock of delays and ages. A tick that has missed an earlier one is ignored.

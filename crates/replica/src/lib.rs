@@ -136,7 +136,7 @@ pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
 pub use history::{HistoryConflict, HistoryId, SUPERSEDED};
 pub use membership::history::{ChangeOutcome, ChangeRejected};
 pub use membership::version::{
-    Greeting, Release, UnsupportedVersion, Upgrade, UpgradeHold, UpgradePolicy, Version,
+    Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version,
 };
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{

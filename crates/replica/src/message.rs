@@ -70,7 +70,7 @@ pub enum Body {
         /// The cause, which determines how the receiver retries.
         reason: RejectReason,
     },
-    /// A follower with a slow disk has received entries, but not synced them. Since release 0.3.
+    /// A follower with a slow disk has received entries, but not synced them.
     Received {
         /// The last such entry. The follower's log matches the leader's up to it.
         index: Index,
@@ -82,7 +82,7 @@ pub enum Body {
         /// True if the sender asks for the receiver's lag.
         wants_reply: bool,
     },
-    /// The sender's leader priority, between a leader and a follower. Since release 0.3.
+    /// The sender's leader priority, between a leader and a follower.
     Priority(PriorityReport),
     /// A request for a part of a snapshot. The message's term is ignored.
     SnapshotRequest {
@@ -93,7 +93,7 @@ pub enum Body {
         /// The offset of the requested part.
         offset: u64,
         /// True if a damaged value file is useful too, because the requester repairs its own file
-        /// and verifies each value. Since cluster version 0.3.
+        /// and verifies each value.
         accepts_damage: bool,
     },
     /// A part of the requested snapshot. If that snapshot no longer exists, this is the first part

@@ -21,7 +21,7 @@ const QUOTA_TAG: u8 = 0;
 /// The tag of [`Cause::Operator`], whose encoded quota is 0.
 const OPERATOR_TAG: u8 = 1;
 
-/// The tag of [`Cause::Disk`]. It needs cluster version 0.3.
+/// The tag of [`Cause::Disk`].
 const DISK_TAG: u8 = 2;
 
 /// The reason for an alarm.
@@ -39,7 +39,7 @@ impl Cause {
     /// Returns the cause that an entry names.
     #[must_use]
     pub fn of(alarm: RaiseAlarm) -> Self {
-        if alarm.is_disk() { Self::Disk(alarm.quota) } else { Self::Quota(alarm.quota) }
+        if alarm.is_disk { Self::Disk(alarm.quota) } else { Self::Quota(alarm.quota) }
     }
 
     /// Returns the exceeded quota, if it is one of this resource.

@@ -7,14 +7,10 @@ use quorate_proto::entry::LeasedTxn;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::AppendRequest;
-use quorate_replica::Release;
 use quorate_store::{Cost, Reader, WorkLimit, Write, is_short_txn};
 
 use crate::tasks::Usage;
 use crate::{Entry, Operation};
-
-/// The first release in which apply bounds the work of a transaction.
-pub const RELEASE_WITH_WORK_LIMIT: Release = Release { major: 0, minor: 3 };
 
 /// The default limit on the size of a request, as in etcd.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;
@@ -38,13 +34,6 @@ const EXTENSION_STEPS: u64 = 16;
 
 /// The number of comparisons and operations whose estimate takes about a millisecond.
 const SHORT_ESTIMATE_OPS_MAX: usize = 512;
-
-/// The estimated steps that a transaction may need in any store, while apply has no bound. They are
-/// several seconds of work, during which no member applies anything else.
-const ESTIMATED_STEPS_MAX: u64 = 1 << 28;
-
-/// The additional steps that a transaction may need for each key of the store.
-const KEY_STEPS_MAX: u64 = 64;
 
 impl Entry {
     /// Returns the estimated memory that the entry adds, or 0 if it is accepted during an alarm.
@@ -131,11 +120,8 @@ impl Entry {
         (SHORT_ESTIMATE_OPS_MAX < count_ops(txn)).then_some(txn)
     }
 
-    /// Returns the limit on the entry's work, if the cluster version at its index has `release`.
-    pub(crate) fn work_limit(&self, release: Release) -> WorkLimit {
-        if release < RELEASE_WITH_WORK_LIMIT {
-            return WorkLimit::Unlimited;
-        }
+    /// Returns the limit on the entry's work.
+    pub(crate) fn work_limit(&self) -> WorkLimit {
         self.steps_reserved.map_or(WorkLimit::Bounded, WorkLimit::Reserved)
     }
 
@@ -178,19 +164,6 @@ pub fn cost_of_txn(txn: &TxnRequest, store: &Reader) -> Cost {
     let steps = cost.steps.saturating_add(RANGE_STEPS * ranges);
     let margin = cost.counted_steps / 4 + RANGE_COUNTED_STEPS * ranges;
     Cost { steps, counted_steps: cost.counted_steps.saturating_add(margin), ..cost }
-}
-
-/// Returns whether an entry would stall the cluster for longer than any client waits. From
-/// [`RELEASE_WITH_WORK_LIMIT`] on, apply decides that instead.
-#[must_use]
-pub fn is_too_slow(cost: Cost, store: &Reader) -> bool {
-    let excess = cost.steps.saturating_sub(ESTIMATED_STEPS_MAX);
-    if excess == 0 {
-        return false;
-    }
-
-    let keys = store.status().keys.unsigned_abs();
-    keys < excess / KEY_STEPS_MAX
 }
 
 /// Returns whether a transaction may copy `bytes` of values. Each of the `members` may admit one

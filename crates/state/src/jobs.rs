@@ -1,14 +1,10 @@
 //! The rules of apply for *jobs*: messages with delays, limits, dead letters and transactions.
 
 use quorate_proto::v1::{TakeRequest, TransactRequest};
-use quorate_queue::{Rules, Topics};
-use quorate_replica::Release;
+use quorate_queue::Topics;
 use quorate_store::is_short_txn;
 
 use crate::{Entry, Operation};
-
-/// The first release with jobs.
-pub const RELEASE_WITH_JOBS: Release = Release { major: 0, minor: 3 };
 
 /// The number of messages that a short operation may append, take, acknowledge or extend.
 pub(crate) const SHORT_MESSAGES_MAX: usize = 8;
@@ -17,24 +13,6 @@ pub(crate) const SHORT_MESSAGES_MAX: usize = 8;
 const SHORT_TAKE_BYTES_MAX: u64 = 16 * 1024;
 
 impl Entry {
-    /// Returns whether the operation is one on topics that needs [`RELEASE_WITH_JOBS`]. A member of
-    /// an earlier release stops at such an entry.
-    #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are not a part of jobs")]
-    pub fn needs_jobs(&self) -> bool {
-        match &self.operation {
-            Operation::CreateTopic(create) => create.settings.is_some(),
-            Operation::Append(append) => append.delay_ms > 0,
-            Operation::UpdateTopic(_)
-            | Operation::Extend(_)
-            | Operation::Nack(_)
-            | Operation::Redrive(_)
-            | Operation::Transact(_)
-            | Operation::Tick(_) => true,
-            _ => false,
-        }
-    }
-
     /// Returns whether the entry appends messages, and so needs [`Self::topics_usage_max`].
     #[must_use]
     pub fn has_appends(&self) -> bool {
@@ -44,18 +22,13 @@ impl Entry {
         matches!(self.operation, Operation::Append(_))
     }
 
-    /// Returns whether the entry creates a topic that already exists. From [`RELEASE_WITH_JOBS`]
-    /// on, an alarm does not hide that error, because many consumers first create their topic.
+    /// Returns whether the entry creates a topic that already exists. An alarm does not hide that
+    /// error, because many consumers first create their topic.
     #[must_use]
     pub fn creates_existing_topic(&self, topics: &quorate_queue::Reader) -> bool {
         let Operation::CreateTopic(create) = &self.operation else { return false };
         topics.length(&create.topic).is_ok()
     }
-}
-
-/// Returns the rules of the topics in a release.
-pub(crate) fn rules_of(release: Release) -> Rules {
-    if release < RELEASE_WITH_JOBS { Rules::Version0_2 } else { Rules::Version0_3 }
 }
 
 /// Returns whether a take is certain to return only a few small messages.

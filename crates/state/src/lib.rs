@@ -38,20 +38,13 @@ pub use alarms::{ALARMS_MAX, Alarms, Cause};
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
-pub use growth::{
-    RELEASE_WITH_WORK_LIMIT, REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn, is_too_slow,
-};
-pub use jobs::RELEASE_WITH_JOBS;
+pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
-pub use recovery::{
-    Backups, Lineage, RELEASE_WITH_BUMP, RELEASE_WITH_LINEAGE, REVISION_BUMP, REVISION_FLOOR_MAX,
-    Span, bump_at,
-};
-pub use snapshot::RELEASE_WITH_VALUE_FILES;
+pub use recovery::{Backups, Lineage, REVISION_BUMP, REVISION_FLOOR_MAX, Span, bump_at};
 pub use tasks::Ticker;
-pub use time::{RELEASE_WITH_TIMES, Times};
+pub use time::Times;
 
 /// The newest release whose entries and checkpoints the server supports.
 pub const RELEASE: quorate_replica::Release = next_release::NEWEST;

@@ -9,24 +9,22 @@ use quorate_auth::Auth;
 use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
 use quorate_proto::etcdserverpb::TxnResponse;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
-use quorate_queue::{Proposal, Rules, Topics};
+use quorate_queue::{Proposal, Topics};
 use quorate_raft::{EntryId, Term};
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
     Base, Checkpoint, Command, DeltaReader, Failure, History, RawStateMachine, ReplyMode,
     ValueFile, Version, WriteSnapshot,
 };
-use quorate_store::{Snapshot, Store, WorkLimit};
+use quorate_store::{Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
-use crate::jobs::rules_of;
 use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore};
 use crate::{
-    Alarms, Backups, Cause, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE,
-    RELEASE_WITH_TIMES, RELEASE_WITH_VALUE_FILES, Reply, Response, Times, entry,
+    Alarms, Backups, Cause, Entry, Error, Lineage, Operation, Reply, Response, Times, entry,
 };
 
 /// The response to an operation that returns no data.
@@ -105,8 +103,6 @@ struct Execution {
     /// True if a session saves the reply, which is then a part of the state.
     is_saved: bool,
     work_limit: WorkLimit,
-    /// The rules of the topics at the entry's index.
-    rules: Rules,
     proposal: Proposal,
 }
 
@@ -200,36 +196,25 @@ impl ServerState {
         self.version
     }
 
-    /// Returns whether large values leave the memory under the current cluster version.
-    pub fn has_value_files(&self) -> bool {
-        RELEASE_WITH_VALUE_FILES <= self.version.release
-    }
-
     /// Returns the estimated memory of the store, the topics and the users. It excludes the large
     /// values that only wait for the next checkpoint.
     pub fn usage(&self) -> u64 {
-        let unflushed = if self.has_value_files() { self.store().status().large.memory } else { 0 };
+        let unflushed = self.store().status().large.memory;
         self.store().usage().saturating_sub(unflushed) + self.topics().usage() + self.auth().usage()
     }
 
     /// Returns the part of [`Self::usage`] that old versions of keys and the list of changes need.
     pub fn history_usage(&self) -> u64 {
         let status = self.store().status();
-        let old_memory = status.large.memory - status.large_live.memory;
-        let unflushed = if self.has_value_files() { old_memory } else { 0 };
+        let unflushed = status.large.memory - status.large_live.memory;
         (status.usage.values - status.usage_live).saturating_sub(unflushed)
-    }
-
-    /// Captures the store in the format of the cluster version.
-    pub fn store_snapshot(&self) -> Snapshot {
-        self.in_current_format(self.store().snapshot())
     }
 
     /// Captures the state like [`RawStateMachine::snapshot`], but without the large values up to
     /// the revision `covered`. Value files must supply those to [`Self::restore_spooled`].
     pub fn snapshot_after(&self, covered: i64) -> WriteSnapshot {
         let topics = Arc::new(self.topics().snapshot());
-        let keys = Keys::with_values_after(self.store_snapshot(), covered);
+        let keys = Keys::with_values_after(self.store().snapshot(), covered);
         self.capture(topics, Contents::InSection, keys)
     }
 
@@ -274,16 +259,12 @@ impl ServerState {
         if self.failure.is_some() {
             return Err(UNREADABLE);
         }
-        if RELEASE_WITH_LINEAGE <= self.version.release {
-            self.lineage.record(command);
-        }
+        self.lineage.record(command);
 
         let command = self.proposers.apply(command, self.version);
-        let has_times = RELEASE_WITH_TIMES <= self.version.release;
         let steps_before = self.store().steps();
         let reply = match Entry::decode(&command.body) {
-            Ok(entry) if has_times => self.run_timed_entry(&command, entry),
-            Ok(entry) => self.run_entry(&command, entry),
+            Ok(entry) => self.run_timed_entry(&command, entry),
             Err(Error::Unknown) => return Err(Error::Unknown),
             // No member can decode the entry, so all of them skip it.
             Err(error) if command.reply_mode == ReplyMode::Reply => Some(Err(error)),
@@ -333,7 +314,6 @@ impl ServerState {
     /// Checks the access, the session and the alarms, and executes the operation. Returns the reply
     /// if this member wants it.
     fn run_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
-        let release = self.version.release;
         let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
 
@@ -349,8 +329,7 @@ impl ServerState {
             reply_mode: command.reply_mode,
             pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
             is_saved: session.is_some(),
-            work_limit: entry.work_limit(release),
-            rules: rules_of(release),
+            work_limit: entry.work_limit(),
             proposal: Proposal { time: entry.time, usage_max: entry.topics_usage_max },
         };
         let Some(header) = session else {
@@ -401,10 +380,6 @@ impl ServerState {
         self.proposers = loaded.proposers;
         self.failure = None;
         Ok(())
-    }
-
-    fn in_current_format(&self, store: Snapshot) -> Snapshot {
-        if self.has_value_files() { store.omitting_values() } else { store }
     }
 
     /// Captures everything except the `topics` and the `keys`.
@@ -462,8 +437,7 @@ impl Data {
 
         let grows_during_alarm = !self.alarms.is_empty() && 0 < entry.growth();
         if grows_during_alarm || entry.is_over_quota {
-            let exists = execution.rules != Rules::Version0_2
-                && entry.creates_existing_topic(&self.topics.reader());
+            let exists = entry.creates_existing_topic(&self.topics.reader());
             return Err(if exists { quorate_queue::Error::Exists.into() } else { Error::NoSpace });
         }
 
@@ -660,7 +634,6 @@ impl RawStateMachine for ServerState {
 
     fn set_version(&mut self, version: Version) {
         self.version = version;
-        self.data.topics.set_rules(rules_of(version.release));
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
@@ -676,11 +649,11 @@ impl RawStateMachine for ServerState {
     }
 
     fn retains_too_much(&self) -> bool {
-        self.has_value_files() && self.store().has_flush_backlog()
+        self.store().has_flush_backlog()
     }
 
     fn wants_checkpoint(&self) -> bool {
-        self.has_value_files() && self.store().wants_flush()
+        self.store().wants_flush()
     }
 
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
@@ -712,8 +685,7 @@ impl RawStateMachine for ServerState {
         let end_of = |chain: usize| stored.get(chain).copied().unwrap_or(0);
         let stored_revision = end_of(0).cast_signed();
         let store = self.data.store.checkpoint(stored_revision);
-        let store = self.in_current_format(store);
-        let values = self.has_value_files().then(|| self.data.store.flush(&store));
+        let values = Some(self.data.store.flush(&store));
 
         // The head has the leases and the compacted revision, which change without a new revision.
         let store_head = store.head();

@@ -326,7 +326,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if `input` fails, or if the snapshot is truncated, damaged or in an unknown format.
-    /// The store is then unchanged.
+    /// The store is then unchanged. Large values need [`Self::restore_spooled`].
     pub fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
         self.restore_deltas(Vec::new(), input)
     }

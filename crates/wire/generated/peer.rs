@@ -304,7 +304,7 @@ pub mod append_entries_response {
         /// The follower's state digest, which the leader puts into the log for all members to compare.
         #[prost(message, tag = "7")]
         Digest(super::Digest),
-        /// The entries up to this index match the leader's, but wait for a slow disk. Since 0.3.
+        /// The entries up to this index match the leader's, but wait for a slow disk.
         #[prost(uint64, tag = "8")]
         Received(u64),
     }
@@ -455,7 +455,7 @@ pub struct SnapshotRequest {
     /// The number of one of the snapshot's deltas, from 1, or 0 for the snapshot file.
     #[prost(uint32, tag = "4")]
     pub delta: u32,
-    /// True if the member wants a value file even if it is damaged. Since release 0.3.
+    /// True if the member wants a value file even if it is damaged.
     #[prost(bool, tag = "5")]
     pub accepts_damage: bool,
 }
@@ -523,7 +523,7 @@ pub mod forward_response {
         /// The sender's lag, which any member may send to any other.
         #[prost(message, tag = "8")]
         Lag(super::Lag),
-        /// The sender's leader priority, between a leader and a follower. Since 0.3.
+        /// The sender's leader priority, between a leader and a follower.
         #[prost(message, tag = "9")]
         Priority(super::Priority),
     }

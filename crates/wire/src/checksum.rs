@@ -260,14 +260,13 @@ impl Checked for wire::ForwardRequest {
                     accepts_damage,
                 } = request;
 
-                // Without that flag, the checksum is the one of release 0.2.
-                let kind = if *accepts_damage { 6 } else { 5 };
                 sum.numbers([
-                    kind,
+                    5,
                     *last_included_index,
                     *last_included_term,
                     *offset,
                     u64::from(*delta),
+                    u64::from(*accepts_damage),
                 ])
             }
         };

@@ -25,7 +25,7 @@ pub(crate) struct Report {
     pub(crate) skipped: Vec<Skipped>,
     pub(crate) totals: Totals,
     pub(crate) services: Option<Counts>,
-    /// The number of transfers that were sent. It is 0 below cluster version 0.3.
+    /// The number of transfers that were sent.
     pub(crate) transfers: u32,
     pub(crate) failures: Vec<String>,
     /// The directory with the logs and the history, which remains after a failure.

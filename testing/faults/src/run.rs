@@ -143,11 +143,6 @@ impl Run<'_> {
 
     /// Stops the producer, lets the workers finish, and checks the accounts.
     async fn finish_transfers(&mut self) -> Result<()> {
-        let has_transact = async |run: &mut Self| Ok(run.load.has_transact().await);
-        if !self.wait_for("the cluster version", has_transact).await? {
-            return Ok(());
-        }
-
         // The check must not pass only because the transfers have not begun.
         self.wait_for_transfer().await?;
         self.load.transfers.phase.set(Phase::Stopping);
@@ -202,9 +197,7 @@ impl Run<'_> {
         let resolve = async |run: &mut Self| Ok(run.load.resolve(0).await);
         let revision = self.wait_for("n1 to serve historical reads", resolve).await?;
         self.wait_for_watchers(revision).await?;
-        if self.load.transfers.phase.get() == Phase::Sending {
-            self.wait_for_transfer().await?;
-        }
+        self.wait_for_transfer().await?;
         self.wait_for_services("each message to return", |counts| counts.delivery_rounds).await?;
         self.wait_for_services("the check of a lease", |counts| counts.lease_checks).await?;
         self.wait_for_services("a message in the topic", |counts| counts.messages).await?;

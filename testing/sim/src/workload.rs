@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_replica::{RawStateMachine, Version};
+use quorate_replica::RawStateMachine;
 
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
@@ -199,8 +199,6 @@ pub struct History<W: Workload> {
     pub operations: Vec<Operation<W>>,
     /// The numbers of the operations whose commands were applied, in the order of the log.
     pub applied: Vec<usize>,
-    /// The cluster versions in the order of the log, each with its first index.
-    pub versions: Vec<(u64, Version)>,
 }
 
 impl<W: Workload> Operation<W> {

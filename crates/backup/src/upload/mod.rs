@@ -36,8 +36,6 @@ const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 const OPEN_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Maintains the archive of the cluster in `target`. The runner drops the future after the term.
-///
-/// The cluster version must be 0.3 or later.
 pub async fn lead(
     member: &impl Member,
     target: &impl Target,

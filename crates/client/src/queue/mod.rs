@@ -19,12 +19,10 @@ use quorate_proto::v1::{
 use tokio::time::Instant;
 
 use self::options::TopicOptions;
-use self::txn::QueueTxn;
 use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 use crate::message::{ListTopicsResponse, Message, RedriveResponse, Topic, TopicSettings};
-use crate::request::txn::Txn;
 
 /// The longest time that one call waits for a message. A longer wait uses several calls, so that
 /// the client notices an unresponsive member.
@@ -42,7 +40,7 @@ impl Client {
         self.create_topic_with(topic, TopicOptions::new()).await
     }
 
-    /// Like [`Self::create_topic`], with settings. These need cluster version 0.3.
+    /// Like [`Self::create_topic`], with settings.
     ///
     /// # Errors
     ///
@@ -53,12 +51,7 @@ impl Client {
         options: TopicOptions,
     ) -> Result<u64, Error> {
         let topic = topic.into();
-
-        // A request without settings also works in cluster version 0.2.
         let settings = options.with_default_dead_letter_topic(&topic).into_settings();
-        if settings.is_some() {
-            self.check_settings_supported(&topic).await?;
-        }
         let request = CreateTopicRequest { topic, settings };
 
         let call = |channel| async { queue(channel).create_topic(request.clone()).await };
@@ -86,15 +79,6 @@ impl Client {
                 self.send_update(&topic, with_default).await
             }
             result => result,
-        }
-    }
-
-    /// Fails before cluster version 0.3, by an update that changes nothing. A member of quorate 0.2
-    /// would ignore the settings of a new topic.
-    async fn check_settings_supported(&self, topic: &str) -> Result<(), Error> {
-        match self.send_update(topic, TopicOptions::new()).await {
-            Err(error) if error.kind() != Some(ErrorKind::TopicNotFound) => Err(error),
-            Ok(_) | Err(_) => Ok(()),
         }
     }
 
@@ -173,13 +157,6 @@ impl Client {
         I: IntoIterator,
         I::Item: Into<Bytes>,
     {
-        // A member of quorate 0.2 would ignore the delay of an append, but refuses a transaction.
-        if !delay.is_zero() {
-            let txn = QueueTxn::new(Txn::new()).append_delayed(topic, messages, delay);
-            let response = self.transact(txn).await?;
-            return Ok(response.first_ids.first().copied().unwrap_or_default());
-        }
-
         let request = append_request(topic.into(), messages, delay);
         let call = |channel| async { queue(channel).append(request.clone()).await };
         Ok(self.pool.write(call).await?.first_id)

@@ -87,8 +87,7 @@ impl From<Txn> for QueueTxn {
 }
 
 impl Client {
-    /// Changes keys, acknowledges deliveries and appends messages atomically. It needs cluster
-    /// version 0.3.
+    /// Changes keys, acknowledges deliveries and appends messages atomically.
     ///
     /// # Errors
     ///

@@ -11,7 +11,7 @@ use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
     AppendRead, ApplyDone, Deltas, Greeting, HistoryId, Impairment, Members, PeerMessage,
-    RawStateMachine, SnapshotDone, Survivor, UpgradeHold, Version, WriteSnapshot,
+    RawStateMachine, SnapshotDone, Survivor, Version, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -93,8 +93,6 @@ pub(crate) enum Event<M: RawStateMachine> {
     ReadLog(Range<Index>, oneshot::Sender<Result<ReadJob<Storage>, ReadError>>),
     /// The application requests a snapshot.
     TakeSnapshot,
-    /// The application stops or resumes the automatic finalization of upgrades.
-    HoldUpgrade(UpgradeHold),
     /// The application reports that this member cannot serve.
     Impair(Impairment),
     /// The application requests a shutdown.

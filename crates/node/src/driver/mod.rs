@@ -268,7 +268,6 @@ impl<M: Machine> Driver<M> {
                 self.on_transfer(now, to, suspension, waiter);
             }
             Event::TakeSnapshot => self.replica.take_snapshot(),
-            Event::HoldUpgrade(hold) => self.replica.hold_upgrade(hold),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.on_stop(now),
             Event::Failed(reason) => return Err(reason.into()),

@@ -98,7 +98,6 @@ impl<M: Machine> Driver<M> {
             | Event::AppendRead(_)
             | Event::Panicked(_)
             | Event::TakeSnapshot
-            | Event::HoldUpgrade(_)
             | Event::Impair(_)
             | Event::Stop => {}
         }

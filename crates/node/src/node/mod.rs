@@ -20,7 +20,7 @@ use quorate_log::{Block, ReadError};
 use quorate_raft::{EntryId, Index, Membership, NodeId};
 use quorate_replica::{
     Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, RawStateMachine,
-    Upgrade, UpgradeHold, Version, WriteSnapshot,
+    Upgrade, Version, WriteSnapshot,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -536,12 +536,6 @@ where
 
         self.linearize().await.ok();
         Ok(self.status().cluster_version)
-    }
-
-    /// Sets whether this member, while it leads, waits for [`Self::finalize_upgrade`] even after
-    /// the delay. Hold an upgrade while the next cluster version would harm the application.
-    pub fn hold_upgrade(&self, hold: UpgradeHold) {
-        self.inner.inbox.push(Event::HoldUpgrade(hold));
     }
 
     /// Returns the state of an upgrade, without waiting for the driver thread.

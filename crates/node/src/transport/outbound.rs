@@ -23,7 +23,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::dialer::Dial;
 use super::services::raft_client::RaftClient;
-use super::tunnel::{self, Offer, RELEASE_WITH_TUNNELS};
+use super::tunnel::{self, Offer};
 use super::{
     ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, Outbound, Path, PeerState,
     QUEUE_MAX, Requests, STREAM_WINDOW, SharedPeers, Timeouts, identity,
@@ -152,10 +152,9 @@ impl<M: Machine> Link<M> {
             tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
         }
 
-        let greeting = streams.control.replies.greeting;
         let control = streams.control.requests.channel.clone();
         let data = streams.data.requests.channel.clone();
-        let offer = |channel, class| self.offer_tunnels(&url, greeting, channel, class);
+        let offer = |channel, class| self.offer_tunnels(&url, channel, class);
 
         // The messages are polled first. The offers never finish, and are dropped with the streams.
         let ended = tokio::select! {
@@ -327,12 +326,11 @@ impl<M: Machine> Link<M> {
     async fn offer_tunnels(
         &self,
         url: &str,
-        greeting: Greeting,
         channel: Channel,
         class: ConnectionClass,
     ) -> Infallible {
         loop {
-            if self.can_offer_tunnel(url, greeting) {
+            if self.is_listed(url) {
                 let introduce = |request| self.introduce(request, class);
                 let offered = tunnel::offer(&self.peers, self.id, channel.clone(), introduce);
                 if let Err(status) = offered.await {
@@ -344,16 +342,11 @@ impl<M: Machine> Link<M> {
         }
     }
 
-    /// Returns whether the cluster version has tunnels, and the membership lists `url` for the
-    /// peer.
-    fn can_offer_tunnel(&self, url: &str, greeting: Greeting) -> bool {
-        // A member with an empty disk knows the cluster version only from its peer.
-        let version = self.local.greeting().cluster.highest(greeting.cluster);
-        let has_tunnels = RELEASE_WITH_TUNNELS <= version.release;
-
+    /// Returns whether the membership lists `url` for the peer.
+    fn is_listed(&self, url: &str) -> bool {
         let members = self.peers.members.lock();
         let Some(urls) = members.get(&self.id) else { return false };
-        has_tunnels && urls.iter().any(|listed| listed == url)
+        urls.iter().any(|listed| listed == url)
     }
 
     /// Opens the streams of both connections.

@@ -17,7 +17,6 @@ use bytes::BytesMut;
 use futures_util::{Stream, StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use quorate_raft::NodeId;
-use quorate_replica::Release;
 use quorate_wire::peer::Payload;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tonic::codegen::BoxStream;
@@ -32,9 +31,6 @@ use super::outbound::causes;
 use super::services::tunnel_client::TunnelClient;
 use super::services::tunnel_server::Tunnel;
 use super::{Peers, SharedPeers, identity};
-
-/// The first release with tunnels.
-pub(super) const RELEASE_WITH_TUNNELS: Release = Release { major: 0, minor: 3 };
 
 /// The maximum size of a payload, and of the buffer in each direction.
 const PAYLOAD_BYTES_MAX: usize = 64 * 1024;

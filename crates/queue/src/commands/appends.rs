@@ -13,7 +13,7 @@ use quorate_proto::v1::{AppendRequest, AppendResponse, TransactRequest};
 
 use crate::hash::Change;
 use crate::messages::{Content, Key, Message, Progress, Stage, number};
-use crate::state::{FIRST_REVISION, Rules, State};
+use crate::state::State;
 use crate::topic::Amount;
 use crate::{Error, check};
 
@@ -21,7 +21,7 @@ use crate::{Error, check};
 /// therefore use seven eighths of the shared space.
 pub const FREE_SPACE_FACTOR: u64 = 7;
 
-/// The facts that the proposer has added to the entry of an append. Both need cluster version 0.3.
+/// The facts that the proposer has added to the entry of an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Proposal {
     /// The cluster's time, in seconds since 1970. It is stored, but decides nothing.
@@ -42,12 +42,11 @@ impl State {
         &mut self,
         request: &AppendRequest,
         proposal: Proposal,
-        rules: Rules,
     ) -> Result<AppendResponse, Error> {
         check::append(request)?;
         self.check_delays(slice::from_ref(request))?;
         self.check_space(slice::from_ref(request), &BTreeSet::new(), proposal)?;
-        Ok(self.append_checked(request, proposal, rules))
+        Ok(self.append_checked(request, proposal))
     }
 
     /// Checks the operations of a transaction on topics. Returns the messages that it acknowledges.
@@ -77,20 +76,14 @@ impl State {
         &mut self,
         request: &AppendRequest,
         proposal: Proposal,
-        rules: Rules,
     ) -> AppendResponse {
         let topic = self.find(&request.topic).expect("the request was checked");
         let first_id = self.topic(topic).data.next_id;
         let sent_at = proposal.time.unwrap_or(0);
         let delay_ms = request.delay_ms;
 
-        // At the first revision, the topics keep the hash and the format of cluster version 0.2.
-        let is_plain = rules == Rules::Version0_2 && delay_ms == 0 && sent_at == 0;
-        if !is_plain || FIRST_REVISION < self.counters.revision {
-            let revision = self.counters.new_revision();
-            self.counters.hash.change(Change::Arrival, &[revision, sent_at, delay_ms]);
-        }
-        let revision = self.counters.revision;
+        let revision = self.counters.new_revision();
+        self.counters.hash.change(Change::Arrival, &[revision, sent_at, delay_ms]);
 
         for body in &request.messages {
             let data = self.data_mut(topic);

@@ -66,7 +66,6 @@ impl State {
 
         self.counters.clock = Clock { ms: tick.clock, term: tick.term };
         self.counters.hash.change(Change::Tick, &[tick.clock, tick.term]);
-        self.counters.leave_first_revision();
         self.notices.has_new_schedule = true;
 
         self.start_delays(tick);

@@ -3,8 +3,7 @@
 //! A take with `ack_within_ms` puts each message *in flight* under a new delivery number, and with
 //! a timer of the same number. An extension replaces that timer with a new one.
 //!
-//! From cluster version 0.3, a delivery stays *valid* after its timer has expired, until another
-//! consumer takes its message.
+//! A delivery stays *valid* after its timer has expired, until another consumer takes its message.
 //!
 //! **Invariant:** the number of a delivery or a timer is never reused, not even in another topic. A
 //! late or repeated command therefore cannot affect another delivery, or an extended one.
@@ -19,7 +18,7 @@ use quorate_proto::v1::{
 
 use crate::check::{self, IN_FLIGHT_MAX, ReplyBudget};
 use crate::messages::{Key, Progress, Stage};
-use crate::state::{Rules, State};
+use crate::state::State;
 use crate::{Error, ReplyMode};
 
 /// The number of deliveries after which an expired message goes behind the waiting ones. The first
@@ -145,16 +144,11 @@ impl State {
     }
 
     /// Returns the messages of the expired timers to their topics.
-    pub(crate) fn redeliver(&mut self, timers: &[u64], rules: Rules) {
+    pub(crate) fn redeliver(&mut self, timers: &[u64]) {
         for timer in timers {
             let Some(&key) = self.timers.get(timer) else { continue };
             let mut progress = Progress { stage: Stage::Waiting, ..self.message(key).progress };
             self.counters.hash.redeliver(*timer);
-
-            if rules == Rules::Version0_2 {
-                self.set_progress(key, Progress { delivery: 0, ..progress });
-                continue;
-            }
 
             if FRONT_DELIVERIES_MAX < progress.delivery_count {
                 progress.position = self.data_mut(key.topic).new_position();

@@ -16,9 +16,7 @@ impl State {
         &mut self,
         request: &CreateTopicRequest,
     ) -> Result<CreateTopicResponse, Error> {
-        // Empty settings must not end the hash and the format of cluster version 0.2.
-        let no_changes = TopicSettings::default();
-        let changes = request.settings.as_ref().filter(|changes| **changes != no_changes);
+        let changes = request.settings.as_ref();
         check::settings(&request.topic, changes)?;
         if self.find(&request.topic).is_ok() {
             return Err(Error::Exists);
@@ -141,6 +139,5 @@ impl State {
 
         let numbers = [created, max_deliveries.into(), dead_letter_topic, max_bytes, max_age_ms];
         self.counters.hash.change(Change::Settings, &numbers);
-        self.counters.leave_first_revision();
     }
 }

@@ -1,4 +1,4 @@
-//! The format of cluster version 0.3, in which the contents of the messages may lie in deltas.
+//! The encoding of the head, and of the contents of the messages.
 //!
 //! The head lists the progress of the messages as *runs*. A backlog is one run, so it adds only a
 //! few bytes to each checkpoint.
@@ -18,7 +18,7 @@ use crate::messages::{Content, Key, Message, Origin, Progress, Stage, number};
 use crate::state::{Counters, FIRST_REVISION, State};
 use crate::topic::{AgeMark, Settings, TopicData};
 
-pub(super) const VERSION: u32 = 4;
+pub(super) const VERSION: u32 = 5;
 
 /// The number that ends a list. No element begins with it.
 const LIST_END: u64 = 0;
@@ -208,7 +208,7 @@ impl Loader {
         let term = input.fixed()?;
         let [next_topic, last_delivery, revision, ms, count] = input.varints()?;
         check_topic_count(count)?;
-        if revision <= FIRST_REVISION {
+        if revision < FIRST_REVISION {
             return Err(damaged("the revision is out of range"));
         }
 

@@ -1,12 +1,8 @@
 //! Snapshots of all topics and their messages (`docs/internals/snapshots.md`).
 //!
-//! A snapshot has the oldest format that can represent the topics:
-//!
-//! - **Format 3** is that of cluster version 0.2. It serves until the topics leave their first
-//!   revision.
-//! - **Format 4** separates the *head*, which has the topics and the progress of their messages,
-//!   from the contents of the messages. Those follow the head, or lie in *deltas*. A delta has the
-//!   contents that arrived after a revision, and that still existed when it was written.
+//! The *head* has the topics and the progress of their messages. The contents of the messages
+//! follow the head, or lie in *deltas*. A delta has the contents that arrived after a revision, and
+//! that still existed when it was written.
 //!
 //! The bytes depend only on the applied commands. A snapshot includes its own length, so other data
 //! may follow it.
@@ -24,7 +20,6 @@
 
 mod delta;
 mod format;
-mod format3;
 mod stream;
 
 use std::io::{self, Read, Write};
@@ -32,7 +27,7 @@ use std::io::{self, Read, Write};
 use self::stream::{Input, Output, array};
 use crate::hash::StateHash;
 use crate::messages::number;
-use crate::state::{Counters, FIRST_REVISION, Notices, State, Status};
+use crate::state::{Counters, Notices, State, Status};
 use crate::topic::{Amount, TopicData};
 
 /// The reason for rejecting a snapshot.
@@ -126,11 +121,10 @@ impl Snapshot {
     }
 
     /// Returns the revision at which a delta of this snapshot ends. It is equal on all members, and
-    /// rises with each new message. It is `None` while the topics have the format of cluster
-    /// version 0.2, which has no deltas.
+    /// rises with each new message.
     #[must_use]
-    pub fn revision(&self) -> Option<u64> {
-        (FIRST_REVISION < self.counters.revision).then_some(self.counters.revision)
+    pub fn revision(&self) -> u64 {
+        self.counters.revision
     }
 
     /// Returns the approximate size of the whole snapshot, or of a delta with all messages.
@@ -146,22 +140,16 @@ impl Snapshot {
     /// # Errors
     /// Fails if `out` fails. The partial output is not a valid snapshot.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        match self.revision() {
-            None => write_framed(out, format3::VERSION, |out| format3::write(self, out)),
-            Some(_) => write_framed(out, format::VERSION, |out| format::write_whole(self, out)),
-        }
+        write_framed(out, |out| format::write_whole(self, out))
     }
 
-    /// Like [`Self::write_to`], but omits the contents of the messages if there is a
-    /// [revision](Self::revision). [`load`] then needs deltas that cover all revisions up to it.
+    /// Like [`Self::write_to`], but omits the contents of the messages. [`load`] then needs deltas
+    /// that cover all revisions up to [`Self::revision`].
     ///
     /// # Errors
     /// Fails if `out` fails.
     pub fn write_head(&self, out: &mut dyn Write) -> io::Result<()> {
-        match self.revision() {
-            None => self.write_to(out),
-            Some(_) => write_framed(out, format::VERSION, |out| format::write_head(self, out)),
-        }
+        write_framed(out, |out| format::write_head(self, out))
     }
 
     /// Writes the contents of the messages that arrived after a revision; 0 selects all of them.
@@ -179,7 +167,6 @@ impl Snapshot {
 /// Writes the magic, the version, the length, the output of `write`, and the end marker.
 fn write_framed(
     out: &mut dyn Write,
-    version: u32,
     write: impl Fn(&mut Output<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     // This pass copies no body.
@@ -189,7 +176,7 @@ fn write_framed(
 
     let mut out = Output::to(out);
     out.bytes(&MAGIC)?;
-    out.bytes(&version.to_le_bytes())?;
+    out.bytes(&format::VERSION.to_le_bytes())?;
     out.fixed(length)?;
     write(&mut out)?;
     out.bytes(&END)?;
@@ -233,16 +220,13 @@ pub fn load(
     deltas: Vec<Box<dyn Read + Send>>,
 ) -> Result<Loaded, RestoreError> {
     let version = u32::from_le_bytes(array(source)?);
-    if ![format3::VERSION, format::VERSION].contains(&version) {
+    if version != format::VERSION {
         return Err(RestoreError::Incompatible { found: version });
     }
 
     let length = u64::from_le_bytes(array(source)?);
     let mut input = Input::new(source, length);
-    let mut state = match version {
-        format3::VERSION => format3::read(&mut input)?,
-        _ => format::read(&mut input, deltas)?,
-    };
+    let mut state = format::read(&mut input, deltas)?;
 
     if input.array()? != END {
         return Err(damaged("there is no end marker after the last topic"));

@@ -1,4 +1,4 @@
-//! The numbers and strings of which both formats consist, and the checks that they share.
+//! The numbers and strings of which a snapshot consists, and their checks.
 
 use std::io::{self, BufReader, ErrorKind, Read, Take, Write};
 
@@ -90,12 +90,6 @@ impl<'r> Input<'r> {
     /// Reads any number with 64 bits.
     pub(super) fn fixed(&mut self) -> Result<u64, RestoreError> {
         self.array().map(u64::from_le_bytes)
-    }
-
-    /// Reads a counter with 64 bits. If it is out of range, the error says `what`.
-    pub(super) fn counter(&mut self, what: &'static str) -> Result<u64, RestoreError> {
-        let value = self.fixed()?;
-        if value <= NUMBER_MAX { Ok(value) } else { Err(damaged(what)) }
     }
 
     /// Reads a varint that may have any value.

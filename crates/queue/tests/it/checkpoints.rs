@@ -1,8 +1,8 @@
-//! Tests of snapshot format 4: its bytes, its deltas and its damage.
+//! Tests of the snapshot format: its bytes, its deltas and its damage.
 
 use quorate_proto::v1::{AppendRequest, RedriveRequest, TopicSettings};
 use quorate_queue::check::MESSAGES_MAX;
-use quorate_queue::{MAGIC, Proposal, RestoreError, Rules, Topics, load};
+use quorate_queue::{MAGIC, Proposal, RestoreError, Topics, load};
 
 use crate::command::{
     batch, bytes_of, deliver, delta_of, head_of, load_checkpoint, load_whole, send, tick,
@@ -14,7 +14,7 @@ const HEAD: &[&[u8]] = &[
     // The term of the last tick.
     &[2, 0, 0, 0, 0, 0, 0, 0],
     // The next topic, the last delivery, the revision, the clock and the number of topics.
-    &[3, 2, 5, 10, 2],
+    &[3, 2, 4, 10, 2],
     // The first topic: its name, next ID and position, its settings, and its ages with one mark.
     b"\x01\x01\0t",
     &[5, 4, 1, 2, 0xe8, 7, 100],
@@ -35,11 +35,11 @@ const HEAD: &[&[u8]] = &[
 /// The contents of [`sample`]. Each has its ID, revision, time, origin and body.
 const CONTENTS: &[&[u8]] = &[
     &[1],
-    &[2, 3, 7, 0, 1, b'b'],
-    &[3, 3, 7, 0, 1, b'c'],
-    &[4, 4, 7, 0, 1, b'e'],
+    &[2, 2, 7, 0, 1, b'b'],
+    &[3, 2, 7, 0, 1, b'c'],
+    &[4, 3, 7, 0, 1, b'e'],
     &[0, 2],
-    &[1, 5, 7, 1, 1, 1, 0, 1, 1, b'a'],
+    &[1, 4, 7, 1, 1, 1, 0, 1, 1, b'a'],
     &[0, 0],
 ];
 
@@ -65,7 +65,7 @@ fn sample() -> Topics {
 fn framed(hash: u64, rest: &[u8]) -> Vec<u8> {
     let content = [&hash.to_le_bytes()[..], &HEAD.concat(), rest, b"\nquoend\n"].concat();
     let length = u64::try_from(content.len()).unwrap().to_le_bytes();
-    [&b"quorqu\r\n"[..], &4_u32.to_le_bytes(), &length, &content].concat()
+    [&b"quorqu\r\n"[..], &5_u32.to_le_bytes(), &length, &content].concat()
 }
 
 /// Returns copies of `valid` in which one byte from `start` on is wrong.
@@ -84,7 +84,6 @@ fn damaged_copies(valid: &[u8], start: usize) -> Vec<Vec<u8>> {
 
 /// Checks that topics with undetected damage still apply commands, and survive a snapshot.
 fn exercise(mut topics: Topics) {
-    topics.set_rules(Rules::Version0_3);
     topics.redeliver(&[1, 2]);
     for clock in [200, 5000] {
         tick(&mut topics, clock);
@@ -109,6 +108,38 @@ fn the_bytes_are_those_that_are_described() {
 
     assert_eq!(bytes_of(&load_whole(&whole).unwrap()), whole);
     assert_eq!(bytes_of(&load_checkpoint(&head, &[CONTENTS.concat()]).unwrap()), whole);
+}
+
+#[test]
+fn only_an_unused_queue_is_untouched() {
+    let topics = Topics::new();
+    assert_eq!(topics.state_hash(), 0);
+    assert!(load_whole(&bytes_of(&topics)).unwrap().snapshot().is_untouched());
+    assert!(!sample().snapshot().is_untouched());
+}
+
+#[test]
+fn inconsistent_fields_are_rejected() {
+    let valid = bytes_of(&sample());
+    let name = valid.windows(4).position(|bytes| bytes == b"\x02\x01\0d").unwrap() + 3;
+
+    for (at, byte, reason) in [
+        (8, 4, "format 4 is unknown"),
+        (8, 6, "format 6 is unknown"),
+        // The declared length is huge, and must allocate no memory.
+        (19, 0xff, "the length is wrong"),
+        (name - 3, 1, "topics are out of order"),
+        (name - 3, 3, "topics are out of order"),
+        (name, b't', "duplicated"),
+        (name, 0xff, "not UTF-8"),
+        (name + 1, 0, "a message ID"),
+        (valid.len() - 1, 0, "no end marker"),
+    ] {
+        let mut wrong = valid.clone();
+        wrong[at] = byte;
+        let error = load_whole(&wrong).unwrap_err().to_string();
+        assert!(error.contains(reason), "{at}: {error}");
+    }
 }
 
 #[test]
@@ -160,7 +191,7 @@ fn a_missing_or_misplaced_delta_is_an_error() {
     let mut topics = with_topic(TopicSettings::default());
     send(&mut topics, 2, 0);
     let first = delta_of(&topics, 0);
-    let revision = topics.snapshot().revision().unwrap();
+    let revision = topics.snapshot().revision();
 
     send(&mut topics, 2, 0);
     let second = delta_of(&topics, revision);
@@ -188,7 +219,7 @@ fn a_backlog_adds_only_a_few_bytes_to_each_checkpoint() {
         (2..=4).for_each(|clock| tick(&mut topics, clock));
         assert!(head_of(&topics).len() < small_head + 50);
 
-        let revision = topics.snapshot().revision().unwrap();
+        let revision = topics.snapshot().revision();
         send(&mut topics, 1, 0);
         assert!(delta_of(&topics, revision).len() < 20);
     }

@@ -11,7 +11,7 @@ use quorate_proto::v1::{
     TakeResponse, Tick, TopicSettings, TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
 };
 use quorate_queue::{
-    Error, MAGIC, Proposal, ReplyMode, RestoreError, Rules, Schedule, Snapshot, Topics, load,
+    Error, MAGIC, Proposal, ReplyMode, RestoreError, Schedule, Snapshot, Topics, load,
 };
 
 use crate::model::Model;
@@ -142,10 +142,9 @@ impl Command {
     }
 }
 
-/// Returns a state machine of cluster version 0.3 with the topic `t`.
+/// Returns a state machine with the topic `t`.
 pub(crate) fn with_topic(settings: TopicSettings) -> Topics {
     let mut topics = Topics::new();
-    topics.set_rules(Rules::Version0_3);
     topics.create(&CreateTopicRequest { topic: "t".into(), settings: Some(settings) }).unwrap();
     topics
 }

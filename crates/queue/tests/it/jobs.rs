@@ -4,7 +4,7 @@ use quorate_proto::v1::{
     AckRequest, AppendRequest, ExtendRequest, RedriveRequest, Tick, TopicSettings, TransactRequest,
 };
 use quorate_queue::check::MESSAGES_MAX;
-use quorate_queue::{Error, Proposal, Rules, Topics};
+use quorate_queue::{Error, Proposal, Topics};
 
 use crate::command::{batch, bytes_of, deliver, send, tick, with_dead_letters, with_topic};
 
@@ -37,18 +37,15 @@ fn aging() -> TopicSettings {
 }
 
 #[test]
-fn a_late_acknowledgement_counts_from_version_0_3_until_another_take() {
-    for (rules, is_valid) in [(Rules::Version0_2, false), (Rules::Version0_3, true)] {
-        let mut topics = with_topic(TopicSettings::default());
-        topics.set_rules(rules);
-        send(&mut topics, 2, 0);
-        deliver(&mut topics, 2);
-        topics.redeliver(&[1, 2]);
+fn a_late_acknowledgement_counts_until_another_take() {
+    let mut topics = with_topic(TopicSettings::default());
+    send(&mut topics, 2, 0);
+    deliver(&mut topics, 2);
+    topics.redeliver(&[1, 2]);
 
-        deliver(&mut topics, 1);
-        assert!(!ack(&mut topics, 1));
-        assert_eq!(ack(&mut topics, 2), is_valid);
-    }
+    deliver(&mut topics, 1);
+    assert!(!ack(&mut topics, 1));
+    assert!(ack(&mut topics, 2));
 }
 
 #[test]

@@ -10,4 +10,3 @@ mod limits;
 #[path = "../../../../testing/sim/src/workloads/topics/model/mod.rs"]
 mod model;
 mod properties;
-mod snapshot;

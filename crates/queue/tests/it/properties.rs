@@ -1,4 +1,4 @@
-//! Property tests that compare the queue with the simulator's model, across an upgrade.
+//! Property tests that compare the queue with the simulator's model.
 
 use bytes::Bytes;
 use proptest::option;
@@ -9,7 +9,7 @@ use quorate_proto::v1::{
     Redelivery, RedriveRequest, TakeRequest, Tick, Topic, TopicSettings, TransactRequest,
     UpdateTopicRequest,
 };
-use quorate_queue::{Proposal, ReplyMode, Rules, Snapshot, Status, Topics};
+use quorate_queue::{Proposal, ReplyMode, Snapshot, Status, Topics};
 
 use crate::command::{Command, bytes_of, delta_of, head_of, load_checkpoint, load_whole, written};
 use crate::model::{Model, all_messages};
@@ -42,10 +42,8 @@ enum Interlude {
 }
 
 impl Cluster {
-    fn run(&mut self, rules: Rules, steps: Vec<(Command, Interlude)>) {
-        self.model.rules = rules;
+    fn run(&mut self, steps: Vec<(Command, Interlude)>) {
         for (command, interlude) in steps {
-            self.members.iter_mut().for_each(|member| member.set_rules(rules));
             self.apply(&self.resolve(command));
             self.interrupt(interlude);
         }
@@ -113,11 +111,9 @@ impl Cluster {
             }
             Interlude::Checkpoint { writer, overlap } => {
                 let topics = &self.members[writer];
-                if let Some(revision) = topics.snapshot().revision() {
-                    let after = self.delta_ends.iter().nth_back(overlap).copied().unwrap_or(0);
-                    self.deltas.push(delta_of(topics, after));
-                    self.delta_ends.push(revision);
-                }
+                let after = self.delta_ends.iter().nth_back(overlap).copied().unwrap_or(0);
+                self.deltas.push(delta_of(topics, after));
+                self.delta_ends.push(topics.snapshot().revision());
 
                 let head = head_of(&self.members[1 - writer]);
                 self.members[1 - writer] = load_checkpoint(&head, &self.deltas).unwrap();
@@ -221,8 +217,8 @@ fn tick() -> impl Strategy<Value = Tick> {
         .prop_map(|(previous, clock, revision)| Tick { previous, clock, revision, term: 1 })
 }
 
-/// Returns a command of cluster version 0.2.
-fn old_command() -> impl Strategy<Value = Command> {
+/// Returns a command without settings, delays and times.
+fn plain_command() -> impl Strategy<Value = Command> {
     let take = (name(), prop_oneof![4 => 0_u32..4, 1 => Just(u32::MAX)], 0_u64..5)
         .prop_map(|(topic, max, ack_within_ms)| TakeRequest { topic, max, ack_within_ms });
     let plain = |request: AppendRequest| AppendRequest { delay_ms: 0, ..request };
@@ -238,7 +234,7 @@ fn old_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Returns a command of cluster version 0.3.
+/// Returns any command.
 fn command() -> impl Strategy<Value = Command> {
     let create =
         (name(), settings()).prop_map(|(topic, settings)| CreateTopicRequest { topic, settings });
@@ -262,7 +258,7 @@ fn command() -> impl Strategy<Value = Command> {
     );
 
     prop_oneof![
-        16 => old_command(),
+        16 => plain_command(),
         1 => create.prop_map(Command::CreateTopic),
         3 => update.prop_map(Command::UpdateTopic),
         4 => (append(), proposal()).prop_map(|(batch, proposal)| Command::Append(batch, proposal)),
@@ -293,18 +289,13 @@ proptest! {
         ..Default::default()
     })]
 
-    /// Every reply matches the model, even across restores and an upgrade. A member that builds no
-    /// replies reaches the same state.
+    /// Every reply matches the model, even across restores. A member that builds no replies reaches
+    /// the same state.
     #[test]
     fn replies_match_the_model(
-        before in prop::collection::vec((old_command(), interlude()), 0..50),
-        after in prop::collection::vec((command(), interlude()), 0..120),
+        steps in prop::collection::vec((command(), interlude()), 0..170),
     ) {
-        let mut cluster = Cluster::default();
-        cluster.run(Rules::Version0_2, before);
-        prop_assert_eq!(cluster.members[0].snapshot().revision(), None);
-
-        cluster.run(Rules::Version0_3, after);
+        Cluster::default().run(steps);
     }
 
     /// Commands with one flipped bit never cause a panic, and have the same effect on every member.
@@ -313,7 +304,6 @@ proptest! {
         commands in prop::collection::vec((command(), any::<usize>()), 1..20),
     ) {
         let mut cluster = Cluster::default();
-        cluster.members.iter_mut().for_each(|member| member.set_rules(Rules::Version0_3));
 
         for (command, bit) in commands {
             let command = cluster.resolve(command);

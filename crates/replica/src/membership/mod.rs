@@ -9,7 +9,7 @@
 //! 4. The list of removed ids, oldest first.
 //! 5. The index and cluster id of the [`Fork`], or two zeros without a fork.
 //! 6. The id of the history and the fingerprint of its backup, with 0 for a missing one.
-//! 7. The cluster version (64 bits), unless it is the first one.
+//! 7. The cluster version (64 bits).
 //!
 //! A later release may only append fields, so that every release can read the cluster version.
 
@@ -162,9 +162,7 @@ impl Members {
         let (index, cluster) = self.fork.map_or((0, 0), |fork| (fork.index.value(), fork.cluster));
         let [history, backup] = [self.history, self.backup].map(|id| id.map_or(0, NonZeroU64::get));
         out.extend([index, cluster, history, backup].map(u64::to_le_bytes).as_flattened());
-        if self.version != Version::FIRST {
-            out.extend(self.version.to_number().to_le_bytes());
-        }
+        out.extend(self.version.to_number().to_le_bytes());
 
         out
     }
@@ -200,12 +198,8 @@ impl Members {
         members.history = NonZeroU64::new(take_number(&mut rest)?);
         members.backup = NonZeroU64::new(take_number(&mut rest)?);
 
-        if rest.is_empty() {
-            return Some(members);
-        }
-
         members.version = Version::from_number(take_number(&mut rest)?);
-        let is_valid = members.version != Version::FIRST && members.version.covers(Version::FIRST);
+        let is_valid = members.version.covers(Version::FIRST);
         let is_later = Release::CURRENT < members.version.release;
         (is_valid && (rest.is_empty() || is_later)).then_some(members)
     }

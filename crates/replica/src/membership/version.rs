@@ -34,11 +34,11 @@ pub struct Release {
 }
 
 impl Release {
-    /// The first release.
-    pub const FIRST: Self = Self { major: 0, minor: 2 };
+    /// The oldest release that this build supports.
+    pub const FIRST: Self = Self { major: 0, minor: 4 };
 
     /// The newest release that this build supports.
-    pub const CURRENT: Self = Self { major: 0, minor: 3 };
+    pub const CURRENT: Self = Self { major: 0, minor: 4 };
 
     /// Returns the next minor release.
     #[must_use]
@@ -131,8 +131,6 @@ pub struct UpgradePolicy {
     /// `None`, only [`Replica::finalize_upgrade`] raises it. The default is 24 hours. A restart
     /// resets the time, unless [`Replica::save_upgrade_delay`] precedes it.
     pub delay: Option<Duration>,
-    /// The hold until the first call of [`Replica::hold_upgrade`].
-    pub hold: UpgradeHold,
     /// The newest release that this member supports. Only tests change it.
     pub release: Release,
 }
@@ -140,19 +138,8 @@ pub struct UpgradePolicy {
 impl Default for UpgradePolicy {
     fn default() -> Self {
         let delay = Some(Duration::from_hours(24));
-        Self { delay, hold: UpgradeHold::Released, release: Release::CURRENT }
+        Self { delay, release: Release::CURRENT }
     }
-}
-
-/// The application's verdict on whether its member may finalize an upgrade by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpgradeHold {
-    /// The leader finalizes once all delays have ended.
-    Released,
-    /// The application has not finished its checks. The leader waits, but still reports the delay.
-    Pending,
-    /// The leader waits for the operator.
-    Held,
 }
 
 /// The versions that a member announces to each peer that connects to it.
@@ -220,7 +207,6 @@ pub(crate) struct Versions {
     peers: BTreeMap<NodeId, Support>,
     /// The highest cluster version that a peer has announced.
     announced: Version,
-    hold: UpgradeHold,
     retry: Retry,
 }
 
@@ -240,7 +226,6 @@ impl Versions {
             earlier_time,
             peers: BTreeMap::new(),
             announced: Version::FIRST,
-            hold: policy.hold,
             retry: Retry::new(election_timeout),
         }
     }
@@ -329,12 +314,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let last = known().max_by_key(|support| support.ready_at);
         let delay = last.and_then(|support| support.delay(now));
-        Upgrade::Ready { target, delay: delay.filter(|_| self.versions.hold != UpgradeHold::Held) }
-    }
-
-    /// Sets whether this member, while it leads, waits even after all delays have ended.
-    pub fn hold_upgrade(&mut self, hold: UpgradeHold) {
-        self.versions.hold = hold;
+        Upgrade::Ready { target, delay }
     }
 
     /// Lets the next start continue this member's [`UpgradePolicy::delay`]. Call this at a clean
@@ -392,9 +372,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
 
         self.versions.retry.start(now);
-        if self.versions.hold == UpgradeHold::Released
-            && let Upgrade::Ready { delay: Some(Duration::ZERO), .. } = self.upgrade(now)
-        {
+        if let Upgrade::Ready { delay: Some(Duration::ZERO), .. } = self.upgrade(now) {
             // A rejected change is retried later.
             self.finalize_upgrade(now).ok();
         }

@@ -22,7 +22,6 @@ use quorate_log::Disk;
 use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 
 use crate::effects::Notice;
-use crate::membership::version::Release;
 use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
@@ -37,9 +36,6 @@ const RETRY_TIMEOUTS: u32 = 8;
 
 /// A follower's disk is slow if a write needs the election timeout divided by this number.
 const SLOW_WRITE_DIVISOR: u32 = 10;
-
-/// The first release with [`Body::Received`].
-const RELEASE_WITH_RECEIVED: Release = Release { major: 0, minor: 3 };
 
 /// The comparison of the local disk's latency with the quorum's.
 #[derive(Debug)]
@@ -84,7 +80,6 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let is_slow = self.election_timeout / SLOW_WRITE_DIVISOR <= self.monitor.write_time(now);
         if is_slow
             && self.raft.leader() == Some(sender)
-            && RELEASE_WITH_RECEIVED <= self.cluster_version().release
             && let Some(index) = self.raft.unsynced_index()
         {
             self.send(sender, Body::Received { index });

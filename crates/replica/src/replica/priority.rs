@@ -29,15 +29,11 @@ use quorate_log::Disk;
 use quorate_raft::{Index, Instant, NodeId, PeerView, Term, TransferError};
 
 use crate::effects::Notice;
-use crate::membership::version::Release;
 use crate::message::{Body, PriorityReport, Suspension};
 use crate::replica::Replica;
 use crate::replica::availability::Availability;
 use crate::replica::retry::Retry;
 use crate::state_machine::RawStateMachine;
-
-/// The first release with [`Body::Priority`].
-const RELEASE_WITH_PRIORITIES: Release = Release { major: 0, minor: 3 };
 
 /// The time for which a leader must have led, and its successor must have been healthy, in election
 /// timeouts.
@@ -354,7 +350,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let healthy_since = healthy_since.filter(|_| is_preferred && self.is_quorum(responds));
         let healthy_for = healthy_since.map_or(Duration::ZERO, |since| now.since(since));
 
-        if is_preferred && self.has_priority_messages() {
+        if is_preferred {
             self.probe_peers();
         }
         self.priorities.report.start(now);
@@ -369,15 +365,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn send_priority(&mut self, now: Instant, to: NodeId, healthy_for: Duration) {
-        if self.has_priority_messages() {
-            let priority = self.priorities.own;
-            let suspension = self.priorities.suspension(now);
-            self.send(to, Body::Priority(PriorityReport { priority, healthy_for, suspension }));
-        }
-    }
-
-    fn has_priority_messages(&self) -> bool {
-        RELEASE_WITH_PRIORITIES <= self.cluster_version().release
+        let priority = self.priorities.own;
+        let suspension = self.priorities.suspension(now);
+        self.send(to, Body::Priority(PriorityReport { priority, healthy_for, suspension }));
     }
 
     /// Records the peers that have promptly stored the entries that preceded their reports.

@@ -7,10 +7,9 @@
 //! 4. The index up to which incarnations were evicted (64 bits).
 //! 5. The number of incarnations (32 bits).
 //! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
-//! 7. The number of deltas in chain 0 (32 bits).
-//! 8. For each of them: the index, the term, both revisions and the file's size (64 bits each).
-//! 9. For each delta of a later chain, up to the end: the chain (8 bits), then the same fields.
-//!    The value files come last, as chain 255.
+//! 7. The number of deltas (32 bits).
+//! 8. For each delta: its chain (8 bits), then the index, the term, both revisions and the file's
+//!    size (64 bits each). The chains ascend, and the value files are chain 255.
 //!
 //! No release moves the first three fields, so that every release can read the cluster version.
 
@@ -21,7 +20,7 @@ use crate::membership::Members;
 use crate::membership::version::Version;
 use crate::proposals::dedup::AppliedProposals;
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// The size of an encoded [`DeltaInfo`] without its chain.
 const DELTA_BYTES: usize = 40;
@@ -30,7 +29,7 @@ const DELTA_BYTES: usize = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DeltaInfo {
     pub(crate) chain: u8,
-    /// The last entry of the checkpoint that wrote the delta. A base may have term 0 instead.
+    /// The last entry of the checkpoint that wrote the delta. A base has term 0 instead.
     pub(crate) last_included: EntryId,
     /// The revision after which the delta begins.
     pub(crate) after: u64,
@@ -53,9 +52,7 @@ impl DeltaInfo {
 
     fn encode(&self, out: &mut Vec<u8>) {
         let Self { chain, last_included, after, through, file_bytes } = *self;
-        if chain != 0 {
-            out.push(chain);
-        }
+        out.push(chain);
 
         let numbers =
             [last_included.index.value(), last_included.term.value(), after, through, file_bytes];
@@ -116,8 +113,7 @@ impl Meta {
             }
         }
 
-        let first_chain = self.deltas.iter().filter(|delta| delta.chain == 0);
-        out.extend_from_slice(&number(first_chain.count()));
+        out.extend_from_slice(&number(self.deltas.len()));
         for delta in &self.deltas {
             delta.encode(&mut out);
         }
@@ -170,23 +166,14 @@ fn deltas(bytes: &[u8]) -> Option<Vec<DeltaInfo>> {
     let (count, mut unread) = bytes.split_first_chunk::<4>()?;
     let mut deltas = Vec::new();
     for _ in 0..u32::from_le_bytes(*count) {
-        let (fields, rest) = unread.split_first_chunk::<DELTA_BYTES>()?;
-        deltas.push(DeltaInfo::decode(0, fields));
-        unread = rest;
-    }
-
-    let mut chain_min = 1;
-    while let Some((&chain, rest)) = unread.split_first() {
-        if chain < chain_min {
-            return None;
-        }
-
+        let (&chain, rest) = unread.split_first()?;
         let (fields, rest) = rest.split_first_chunk::<DELTA_BYTES>()?;
         deltas.push(DeltaInfo::decode(chain, fields));
-        chain_min = chain;
         unread = rest;
     }
-    Some(deltas)
+
+    let is_valid = unread.is_empty() && deltas.is_sorted_by_key(|delta| delta.chain);
+    is_valid.then_some(deltas)
 }
 
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
@@ -242,13 +229,6 @@ mod tests {
             assert_eq!(Meta::decode(&meta(chains).encode()), Some(meta(chains)));
         }
         assert_eq!(Meta::decode(&meta(&[0, 2, 1]).encode()), None);
-
-        let first = meta(&[0]).encode();
-        let both = meta(&[0, 1]).encode();
-        assert!(both.starts_with(&first));
-        for end in first.len() + 1..both.len() {
-            assert_eq!(Meta::decode(&both[..end]), None, "cut at {end}");
-        }
     }
 
     #[test]

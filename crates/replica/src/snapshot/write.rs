@@ -18,7 +18,6 @@ use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::{EntryId, Term};
 
-use crate::membership::version::Release;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
@@ -318,15 +317,13 @@ impl<D: Disk> CheckpointWrite<D> {
         FileId { last_included, after: Some(after), chain, through: 0 }
     }
 
-    /// Returns the id of a base. From cluster version 0.3, it has term 0, which no entry has.
+    /// Returns the id of a base. It has term 0, which no entry has.
     ///
     /// A peer may have written the whole history at the same entry. That delta ends at another
     /// revision, so a download must neither replace the base nor be replaced by it.
     fn base_id(&self) -> FileId {
         let mut id = self.delta_id(0);
-        if Release::FIRST < self.meta.membership.1.version.release {
-            id.last_included.term = Term::ZERO;
-        }
+        id.last_included.term = Term::ZERO;
         id
     }
 

@@ -3,8 +3,8 @@
 //! All values are encoded as MessagePack, with the names of their fields and variants. A later
 //! version can therefore add variants, reorder them, and add named fields with a default.
 //!
-//! MessagePack writes `Some(None)` like `None`. From release 0.3 on, a state with such a value is
-//! therefore saved in the slower text format RON. Commands and replies must not contain one.
+//! MessagePack writes `Some(None)` like `None`. A state with such a value is therefore saved in the
+//! slower text format RON. Commands and replies must not contain one.
 //!
 //! **Invariant.** A member never skips data that it does not understand. An unknown variant, an
 //! unknown field or a trailing byte stops it, because its state would otherwise diverge.
@@ -24,14 +24,11 @@ use super::audit::Audit;
 pub use super::audit::Witness;
 use super::validate::{DEPTH_MAX, Invalid, validate};
 use super::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
-use crate::membership::version::{Release, Version};
+use crate::membership::version::Version;
 use crate::sessions::SavedReply;
 
 /// The start of a state in RON. MessagePack never uses the first byte.
 const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";
-
-/// The first release that reads a state in RON.
-const RELEASE_WITH_RON: Release = Release { major: 0, minor: 3 };
 
 /// A deterministic state machine, of which each member has a copy (§2).
 ///
@@ -155,25 +152,6 @@ fn ron_options() -> ron::Options {
     ron::Options::default().with_recursion_limit(DEPTH_MAX as usize)
 }
 
-/// A writer that rejects a state in RON, because members of an older release could not read it.
-struct WithoutRon<'a> {
-    out: &'a mut dyn Write,
-    has_begun: bool,
-}
-
-impl Write for WithoutRon<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !std::mem::replace(&mut self.has_begun, true) && ron_text(bytes).is_some() {
-            return Err(invalid_data("Some(None) needs cluster version 0.3; finalize the upgrade"));
-        }
-        self.out.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
-}
-
 fn invalid_data(reason: impl Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -252,11 +230,7 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        let write = self.machine.snapshot();
-        if RELEASE_WITH_RON <= self.version.release {
-            return write;
-        }
-        Box::new(move |out| write(&mut WithoutRon { out, has_begun: false }))
+        self.machine.snapshot()
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -466,16 +440,13 @@ mod tests {
     }
 
     #[test]
-    fn a_state_with_some_none_gets_a_snapshot_once_all_members_can_read_it() {
+    fn a_state_with_some_none_gets_a_snapshot() {
         let by_key =
             [((1, i128::MIN), Some(None)), ((2, 0), None), ((3, 0), Some(Some("a".into())))];
         let last_change = Some(New::Add { times: 1, amount: u64::MAX });
         let state = Optional { by_key: by_key.into(), last_change, flag: Some(()) };
-        let mut typed = Typed::new(state.clone());
-        let error = RawStateMachine::snapshot(&typed)(&mut io::sink()).unwrap_err();
-        assert!(error.to_string().contains("finalize the upgrade"), "{error}");
+        let typed = Typed::new(state.clone());
 
-        typed.set_version(Version { release: Release::CURRENT, machine: 0 });
         let mut bytes = Vec::new();
         let mut restored = Optional::default();
         RawStateMachine::snapshot(&typed)(&mut bytes).unwrap();

@@ -157,8 +157,7 @@ pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
         }
     };
 
-    let warning = member.describe_future_shortage().unwrap_or_default();
-    Some(format!("{progress}. A rollback is still possible.{warning}"))
+    Some(format!("{progress}. A rollback is still possible."))
 }
 
 /// Changes the membership, and returns the members once the change is complete.

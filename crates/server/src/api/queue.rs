@@ -29,7 +29,7 @@ use quorate_proto::v1::{
     CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
     LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse, NackRequest, NackResponse,
     PeekRequest, PeekResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse,
-    TakeWaitRequest, Topic, TopicSettings, TransactRequest, TransactResponse, UpdateTopicRequest,
+    TakeWaitRequest, Topic, TransactRequest, TransactResponse, UpdateTopicRequest,
     UpdateTopicResponse,
 };
 use quorate_queue::check;
@@ -66,12 +66,9 @@ pub(crate) struct ShownTopic {
 pub(crate) async fn create_topic(
     call: &Call,
     session: Option<RequestHeader>,
-    mut request: CreateTopicRequest,
+    request: CreateTopicRequest,
 ) -> Result<CreateTopicResponse, Error> {
     check::settings(&request.topic, request.settings.as_ref())?;
-
-    // Empty settings have no effect, so they must not need a later cluster version.
-    request.settings = request.settings.filter(|settings| *settings != TopicSettings::default());
     call.propose(session, request).await
 }
 
@@ -373,7 +370,7 @@ pub(crate) async fn list_topics(
     list.topics.retain(|_| are_readable.next() == Some(true));
 
     list.now = now(call);
-    list.usage_max = call.member.topics_usage_max().unwrap_or(0);
+    list.usage_max = call.member.topics_usage_max();
     Ok(list)
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_node::Storage;
 use quorate_replica::{Deltas, Version};
 use quorate_state::ServerState;
-use quorate_state::snapshot::{self, Contents, Head, Keys};
+use quorate_state::snapshot::{Contents, Head, Keys};
 use quorate_store::Delta;
 
 /// A consistent snapshot of the store, the topics and the users.
@@ -27,7 +27,7 @@ pub struct Content {
 impl Content {
     /// Captures the state without copying it.
     pub fn of(state: &ServerState) -> Self {
-        let store = state.store_snapshot();
+        let store = state.store().snapshot();
         let topics = state.topics().snapshot();
 
         Self {
@@ -43,10 +43,8 @@ impl Content {
     /// possible, and encodes the remaining history from memory.
     ///
     /// # Errors
-    /// Fails if a write fails, or if the topics need a later cluster version.
+    /// Fails if a write fails.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        snapshot::check_version(&self.topics, self.version)?;
-
         let deltas = self.deltas.as_ref().filter(|deltas| self.can_copy(deltas));
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
@@ -95,8 +93,7 @@ impl Content {
     /// Returns the approximate encoded size.
     pub(crate) fn bytes_estimate(&self) -> u64 {
         let large = self.store.view().status().large;
-        let file_bytes = if self.store.omits_values() { large.bytes } else { 0 };
-        let store_bytes = self.store.bytes_estimate() + file_bytes;
+        let store_bytes = self.store.bytes_estimate() + large.bytes;
         store_bytes.saturating_add(self.topics.bytes_estimate() + self.auth.usage())
     }
 }

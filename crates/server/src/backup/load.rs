@@ -38,7 +38,7 @@ pub struct Backup {
     pub bytes: u64,
     /// The cluster that wrote the backup, unless that was etcd.
     pub source: Option<BackupInfo>,
-    /// The program that wrote the backup, such as `quorate 0.2.0`.
+    /// The program that wrote the backup, such as `quorate 0.4.0`.
     pub written_by: String,
     /// The cluster version. For a file of etcd, it is the highest one that this program supports.
     pub version: Version,
@@ -167,9 +167,6 @@ impl Backup {
         if 0 < store.reader().files_status().damaged_files {
             return Err(Problem::content("a section with values is invalid"));
         }
-
-        // The restored cluster has the backup's version, so members of that release may join it.
-        snapshot::check_version(&topics.snapshot(), version).map_err(Problem::content)?;
 
         let info = BackupInfo {
             cluster: source.cluster(),

@@ -21,7 +21,7 @@ use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::{
     Checkpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
 };
-use quorate_state::{Attributes, RELEASE_WITH_BUMP, REVISION_BUMP, ServerState};
+use quorate_state::{Attributes, ServerState};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
@@ -44,7 +44,7 @@ pub struct RestoreOptions {
     /// The amount to add to the revision. With 0, the revision and all history are kept.
     ///
     /// With `None`, the cluster chooses a revision and delivery numbers when it starts, above those
-    /// of all earlier restores. A backup of cluster version 0.2 receives a fixed amount instead.
+    /// of all earlier restores.
     pub revision_bump: Option<i64>,
 }
 
@@ -93,21 +93,10 @@ pub enum RestoreError {
 }
 
 impl RestoreOptions {
-    /// Returns true if the cluster that is restored from `backup` chooses its revision itself.
+    /// Returns true if the restored cluster chooses its revision itself.
     #[must_use]
-    pub fn defers_bump(&self, backup: &Backup) -> bool {
-        self.revision_bump.is_none() && RELEASE_WITH_BUMP <= backup.version.release
-    }
-
-    /// Returns the amount that the restore itself adds to the revision of `backup`.
-    fn immediate_bump(&self, backup: &Backup) -> i64 {
-        match self.revision_bump {
-            Some(bump) => bump,
-            // Any bump compacts the history, so even a read before the cluster's own bump reuses
-            // nothing.
-            None if self.defers_bump(backup) => 1,
-            None => REVISION_BUMP,
-        }
+    pub fn defers_bump(&self) -> bool {
+        self.revision_bump.is_none()
     }
 }
 
@@ -170,8 +159,9 @@ pub(super) fn write_member(
     let member = cluster.require(name)?;
     ensure_empty(data_dir)?;
 
-    // The revision is raised either here, or by the running cluster. A bump of 0 keeps the history.
-    let bump = options.immediate_bump(&backup);
+    // Any bump except 0 compacts the history. If the running cluster chooses the revision, even a
+    // read before that choice therefore reuses nothing.
+    let bump = options.revision_bump.unwrap_or(1);
     if bump != 0 {
         backup.store.advance(bump)?;
     }
@@ -179,7 +169,7 @@ pub(super) fn write_member(
     let bytes = status.bytes.unsigned_abs() + backup.topics.usage();
 
     // Only a cluster that chooses its own revision needs to know the revisions of other archives.
-    let awaits_bump = options.defers_bump(&backup);
+    let awaits_bump = options.defers_bump();
     let restored = Restored {
         name: member.name.clone(),
         id: member.id,
@@ -193,7 +183,7 @@ pub(super) fn write_member(
     let fingerprint = [machine.digest(), status.revision.cast_unsigned()];
     let members = founders(cluster, version).restored(fingerprint);
 
-    let state = first_checkpoint(&mut machine);
+    let state = machine.checkpoint(&[]);
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
 
@@ -243,14 +233,6 @@ fn state_machine(backup: Backup, cluster: &Cluster, awaits_bump: bool) -> Server
         machine.await_bump();
     }
     machine
-}
-
-/// Captures the restored state in the format of its cluster version.
-fn first_checkpoint(machine: &mut ServerState) -> Checkpoint {
-    if machine.has_value_files() {
-        return machine.checkpoint(&[]);
-    }
-    Checkpoint { head: machine.snapshot(), chains: Vec::new(), values: None }
 }
 
 /// Returns the attributes of members that have not published any yet. They hold only the names.

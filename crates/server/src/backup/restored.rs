@@ -15,7 +15,7 @@ pub(crate) struct Restored {
     pub(crate) id: u64,
     /// The new cluster. The file keeps only its list of members.
     pub(crate) cluster: Cluster,
-    /// The revision that the cluster must exceed. The line exists only from cluster version 0.3 on.
+    /// The revision that the cluster must exceed, if the backup is an archive.
     pub(crate) revision_max: Option<i64>,
 }
 

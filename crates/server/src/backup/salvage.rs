@@ -91,7 +91,7 @@ impl Salvage {
         let compaction = CompactionRequest { revision: store.status().revision, physical: false };
         store.compact(compaction).ok();
 
-        let content = Content { store: store.snapshot().omitting_values(), ..whole };
+        let content = Content { store: store.snapshot(), ..whole };
         Self { content, salvaged, lost_keys: Some(lost_keys) }
     }
 

@@ -9,7 +9,7 @@ use quorate_log::SnapshotSource;
 use quorate_proto::entry::RaiseAlarm;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
-use quorate_queue::{Proposal, Rules, Topics};
+use quorate_queue::{Proposal, Topics};
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::{Checkpoint, Command, RawStateMachine, Release, Version, WriteSnapshot};
 use quorate_state::{Entry, ServerState, snapshot};
@@ -72,16 +72,6 @@ pub(super) fn topics() -> Topics {
 
     let messages = vec!["one".into(), "two".into()];
     let append = AppendRequest { topic: "b".into(), messages, ..Default::default() };
-    topics.append(&append, Proposal::default()).unwrap();
-    topics
-}
-
-/// Returns topics that cluster version 0.2 cannot represent.
-fn topics_with_revision() -> Topics {
-    let mut topics = topics();
-    topics.set_rules(Rules::Version0_3);
-
-    let append = AppendRequest { topic: "a".into(), messages: vec!["three".into()], delay_ms: 5 };
     topics.append(&append, Proposal::default()).unwrap();
     topics
 }
@@ -269,22 +259,6 @@ fn a_backup_of_an_unsupported_version_names_the_release_that_it_needs() {
 }
 
 #[test]
-fn a_backup_has_the_contents_of_messages_that_a_checkpoint_keeps_in_deltas() {
-    let topics = topics_with_revision();
-    let backup = load(&bytes_with(&store(3), &topics)).unwrap();
-    assert_eq!(backup.topics.state_hash(), topics.state_hash());
-    assert_eq!(backup.topics.reader().peek("b", 9), topics.reader().peek("b", 9));
-}
-
-#[test]
-fn topics_with_a_revision_are_never_saved_for_the_first_cluster_version() {
-    let content =
-        Content { version: Version::FIRST, ..content(&store(3), &topics_with_revision()) };
-    let error = write(&content, info(), Vec::new()).unwrap_err().to_string();
-    assert!(error.contains("later format than cluster version 0.2"), "{error}");
-}
-
-#[test]
 fn a_restored_cluster_begins_with_the_version_of_its_backup() {
     let founders = [Release::FIRST, Release::CURRENT.next()].map(|release| {
         let (directory, path) = file(&bytes(&store(3)));
@@ -444,7 +418,7 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
 }
 
 #[test]
-fn a_backup_with_the_earlier_section_of_keys_is_refused() {
+fn a_section_with_an_unknown_version_is_refused() {
     let error = snapshot::read(
         &mut &b"quorsec\n\x04keys\x01\0\0\0"[..],
         Default::default(),
@@ -462,7 +436,7 @@ fn a_backup_has_no_alarms() {
         index: Index::new(1),
         term: Term::new(1),
         incarnation: 1,
-        body: Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: None }).encode(),
+        body: Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: false }).encode(),
         reply_mode: ReplyMode::NoReply,
     };
     state.apply(&[command], &mut Vec::new());

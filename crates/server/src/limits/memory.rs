@@ -123,12 +123,10 @@ impl Memory {
         quota + quota / 4
     }
 
-    /// Returns the quota of memory. Before the store has value files, `--quota-backend-bytes` is
-    /// that quota. Later, it can only raise the default as far as it fits.
-    pub fn quota(self, configured: Option<u64>, has_value_files: bool) -> u64 {
+    /// Returns the quota of memory. `--quota-backend-bytes` can only raise it, as far as it fits.
+    pub fn quota(self, configured: Option<u64>) -> u64 {
         let default = self.default_quota();
-        let quota = configured.unwrap_or(default);
-        if has_value_files { quota.clamp(default, self.quota_max()) } else { quota }
+        configured.unwrap_or(default).clamp(default, self.quota_max())
     }
 
     /// Returns the standard limits of large values, or lower ones for a small member.
@@ -213,7 +211,7 @@ mod tests {
 
         for limit in [512 << 20, 1 << 30, 2 << 30, 8 << 30, 64 << 30] {
             let memory = Memory { bytes: limit };
-            let quota = memory.quota(None, true);
+            let quota = memory.quota(None);
             assert!(limit < 2 << 30 || limit / 100 * 45 <= quota, "{limit}");
 
             // The allocator refills a page only once an eighth of it is free.

@@ -16,9 +16,7 @@ use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::entry::NewLease;
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_state::{
-    Entry, Operation, Reply, Response, can_copy, can_grant, cost_of_txn, is_too_slow,
-};
+use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, cost_of_txn};
 use quorate_store::{Cost, Grantee, ReplyMode, TXN_STEPS_MAX};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -48,10 +46,6 @@ const RESERVATION_GROWTH: u64 = 4;
 
 /// The divisor of the quota that yields the maximum growth of the pending proposals.
 const GROWTH_DIVISOR: u64 = 32;
-
-/// The error for a transaction that would stall a cluster whose version has no bound in apply.
-const TOO_SLOW: &str =
-    "quorate: the transaction examines too many keys; use fewer or smaller ranges";
 
 /// The error for a write whose reply has more pairs than a response may have.
 const TOO_MANY_PAIRS: &str = "quorate: the reply does not fit into the member's memory; read the \
@@ -147,19 +141,16 @@ struct Demand {
 }
 
 impl Demand {
-    /// Estimates the demand of an entry by the local state. Fails if it is too slow or too large.
+    /// Estimates the demand of an entry by the local state. Fails if its reply is too large.
     async fn of(call: &Call, entry: &mut Entry, stage: Stage) -> Result<Self, Error> {
         let cost = estimate(call, entry, stage).await?;
 
         let member = &call.member;
-        if is_too_slow(cost, &member.data.reader) && !member.has_work_limit() {
-            return Err(Error::Exhausted(TOO_SLOW.into()));
-        }
         if cost.pairs > member.resources.pairs_max as u64 {
             return Err(Error::Exhausted(TOO_MANY_PAIRS.into()));
         }
 
-        let steps = steps_to_reserve(member, entry, cost);
+        let steps = steps_to_reserve(entry, cost);
         let share = dominant_share(member, entry, cost).max(share(steps, TXN_STEPS_MAX));
         let steps_reserved = (1..=STEPS_RESERVED_MAX).contains(&steps).then_some(steps);
 
@@ -222,8 +213,8 @@ async fn estimate_large(call: &Call, txn: &mut TxnRequest, stage: Stage) -> Resu
 }
 
 /// Returns the counted steps to charge for an entry, or 0 if apply counts none.
-fn steps_to_reserve(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
-    if entry.txn().is_none() || cost.counted_steps == 0 || !member.has_work_limit() {
+fn steps_to_reserve(entry: &Entry, cost: Cost) -> u64 {
+    if entry.txn().is_none() || cost.counted_steps == 0 {
         return 0;
     }
 
@@ -308,7 +299,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
     let fits = !is_full && !is_over_quota;
     if !fits && entry.session.is_none() {
         // As in apply. The check of the quota has made the local state current.
-        let exists = member.has_jobs() && entry.creates_existing_topic(&member.data.topics);
+        let exists = entry.creates_existing_topic(&member.data.topics);
         return Err(if exists {
             quorate_queue::Error::Exists.into()
         } else {
@@ -318,7 +309,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
 
     // Apply must not depend on a local quota, so the entry carries this member's verdict.
     entry.is_over_quota = is_over_quota;
-    entry.topics_usage_max = if entry.has_appends() { member.topics_usage_max() } else { None };
+    entry.topics_usage_max = entry.has_appends().then(|| member.topics_usage_max());
     entry.steps_reserved = charges.steps_reserved;
     Ok(charges)
 }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_proto::entry::LeasedTxn;
-use quorate_replica::Version;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
 use tokio::sync::SetOnce;
@@ -60,11 +59,6 @@ impl Call {
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
-
-            if entry.needs_jobs() && !self.member.has_jobs() {
-                // The box keeps the future of every other write small.
-                Box::pin(self.member.require_jobs()).await?;
-            }
 
             let reply = self.propose_entry(&mut entry, cancellation).await?;
             self.await_vote().await?;
@@ -137,7 +131,6 @@ impl LocalMember {
             return Err(Error::TimedOut);
         }
 
-        // The time is unknown below cluster version 0.3, whose entries have none.
         entry.time = self.clock.now().map(|time| time.as_secs());
 
         // The node consumes the body, so each attempt encodes the entry again.
@@ -158,28 +151,6 @@ impl LocalMember {
         // Without the feature `next-release`, this call returns the body unchanged.
         let cluster_version = || self.node.status().cluster_version;
         quorate_state::next_release::with_proposer(body, self.identity.id, cluster_version)
-    }
-
-    /// Returns whether the entries of the cluster's version carry a time.
-    pub(super) fn has_times(&self) -> bool {
-        self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_TIMES
-    }
-
-    /// Returns whether the cluster's version has delays, limits and transactions for topics.
-    pub(super) fn has_jobs(&self) -> bool {
-        self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_JOBS
-    }
-
-    /// Fails unless [`Self::has_jobs`] holds once this member has caught up.
-    async fn require_jobs(&self) -> Result<(), Error> {
-        let needed = Version { release: quorate_state::RELEASE_WITH_JOBS, ..Version::FIRST };
-        let checked = Self::until_accepted(|| self.node.require_version(needed));
-        Ok(self.in_time(checked).await??)
-    }
-
-    /// Returns whether apply bounds the work of a transaction in the cluster's version.
-    pub(super) fn has_work_limit(&self) -> bool {
-        self.node.status().cluster_version.release >= quorate_state::RELEASE_WITH_WORK_LIMIT
     }
 }
 

@@ -31,8 +31,6 @@ pub(crate) struct Quota {
     configured: Option<u64>,
     /// The memory and the volume, which may change while the member runs.
     capacity: parking_lot::Mutex<Capacity>,
-    /// True once the cluster version has value files, and thus a quota of stored data.
-    has_value_files: AtomicBool,
     memory: Meter,
     disk: Meter,
     /// True from the discard of the state until a peer's snapshot is loaded.
@@ -101,7 +99,6 @@ impl Quota {
         let quota = Self {
             configured,
             capacity: parking_lot::Mutex::new(capacity),
-            has_value_files: AtomicBool::new(false),
             memory: Meter::unlimited(),
             disk: Meter::unlimited(),
             is_loading: watch::Sender::default(),
@@ -125,24 +122,12 @@ impl Quota {
 
     /// Derives both quotas from the resources of the host.
     pub(crate) fn set_capacity(&self, capacity: Capacity) {
-        let mut current = self.capacity.lock();
-        *current = capacity;
-        self.update_limits(&current);
-    }
+        *self.capacity.lock() = capacity;
 
-    /// Stores both quotas. The caller's lock orders this with a change of the cluster version.
-    fn update_limits(&self, Capacity { memory, volume }: &Capacity) {
-        let has_value_files = self.has_value_files();
-        self.memory.limit.store(memory.quota(self.configured, has_value_files), Ordering::Relaxed);
-
-        let disk_quota = self.configured.unwrap_or(volume.default_quota());
-        let disk_quota = if has_value_files { disk_quota } else { u64::MAX };
+        let memory_quota = capacity.memory.quota(self.configured);
+        let disk_quota = self.configured.unwrap_or(capacity.volume.default_quota());
+        self.memory.limit.store(memory_quota, Ordering::Relaxed);
         self.disk.limit.store(disk_quota, Ordering::Relaxed);
-    }
-
-    /// Returns whether the member has a quota of stored data.
-    pub(crate) fn has_value_files(&self) -> bool {
-        self.has_value_files.load(Ordering::Relaxed)
     }
 
     pub(crate) fn meter(&self, resource: Resource) -> &Meter {
@@ -183,8 +168,7 @@ impl Quota {
 
     /// Returns the usage and the quota that etcd's API reports as the size of its database.
     pub(crate) fn database(&self) -> Usage {
-        let resource = if self.has_value_files() { Resource::Disk } else { Resource::Memory };
-        Usage { limit: self.limit_of(resource), ..self.usage_of(resource) }
+        Usage { limit: self.limit_of(Resource::Disk), ..self.usage_of(Resource::Disk) }
     }
 
     /// Returns whether either quota is exceeded.
@@ -210,11 +194,6 @@ impl Quota {
 
     /// Records the size of the state, and signals [`Meter::exceeded`] if a check is due.
     pub(super) fn record(&self, state: &ServerState) {
-        if state.has_value_files() != self.has_value_files() {
-            self.has_value_files.store(state.has_value_files(), Ordering::Relaxed);
-            self.update_limits(&self.capacity.lock());
-        }
-
         // Only the sizes are recorded, so the limits do not matter.
         let memory = Usage::of(state, u64::MAX);
         self.memory.record(memory);
@@ -248,20 +227,16 @@ impl Quota {
 }
 
 impl LocalMember {
-    /// Returns the usage that all topics together may reach, unless the cluster version has no such
-    /// limit.
-    pub(crate) fn topics_usage_max(&self) -> Option<u64> {
-        if !self.has_jobs() {
-            return None;
-        }
-
+    /// Returns the usage that all topics together may reach.
+    pub(crate) fn topics_usage_max(&self) -> u64 {
         let quota = &self.data.quota;
         let topics_usage = quota.topics_bytes.load(Ordering::Acquire);
         let usage_max = |usage: Usage| {
             let voter_quotas = quota.meter(usage.resource).published.borrow().clone();
             usage.topics_usage_max(topics_usage, &voter_quotas)
         };
-        quota.usages().into_iter().map(usage_max).min()
+        let [of_memory, of_disk] = quota.usages().map(usage_max);
+        of_memory.min(of_disk)
     }
 }
 

@@ -16,7 +16,6 @@ use crate::member::{Call, LocalMember};
 use crate::status::cluster::{self, STATUS_CALL};
 use crate::status::events::{self, EVENTS_CALL};
 use crate::status::figures::{self, FIGURES_CALL};
-use crate::tasks::upgrade::{self, SMALL_VOLUME_CALL};
 
 /// Answers the calls of other members, each in its own task, until the node stops.
 pub(crate) async fn run(member: Arc<LocalMember>) {
@@ -55,9 +54,6 @@ async fn answer(member: &Arc<LocalMember>, request: Bytes) -> Option<Bytes> {
     }
     if request == CLOCK_CALL {
         return Some(member.clock.answer());
-    }
-    if request == SMALL_VOLUME_CALL {
-        return upgrade::answer(member);
     }
     if request == NO_USERS_CALL {
         return Call::of_member(member).confirm_no_users().await;

@@ -66,7 +66,7 @@ pub(super) async fn start_member(
     let applied = machine.applied.clone();
     let timers_changed = machine.timers_changed.clone();
 
-    let node_config = node_config(config, data.names.clone(), memory, host.release).await?;
+    let node_config = node_config(config, data.names.clone(), memory).await?;
     let id = node_config.member.value();
     let node = {
         let _watchdog = LoadWatchdog::start(host, files(&config.data_dir));

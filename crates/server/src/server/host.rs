@@ -9,7 +9,6 @@ use quorate_http::connections::ConnectionTables;
 #[cfg(feature = "testing")]
 use quorate_node::testing::Network;
 use quorate_node::{NodeConfig, RawNode, StartError};
-use quorate_replica::Release;
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
@@ -27,8 +26,6 @@ pub struct Host {
     /// The memory limit of each member at its start.
     pub(super) memory: Memory,
     pub(super) connections: ConnectionTables,
-    /// The newest release that its members support. Only tests lower it.
-    pub(super) release: Release,
     platform: Platform,
 }
 
@@ -56,7 +53,6 @@ impl Host {
             memory: memory.divided_by(members),
             // All members share these tables, so they are sized for the whole process.
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
-            release: quorate_state::RELEASE,
             platform: Platform::Process { members },
         })
     }
@@ -70,16 +66,8 @@ impl Host {
         Self {
             memory,
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
-            release: quorate_state::RELEASE,
             platform: Platform::InMemory { network, capacity },
         }
-    }
-
-    /// Limits the members to the first release, so that they found a cluster of that version.
-    #[cfg(feature = "testing")]
-    #[must_use]
-    pub fn at_first_release(self) -> Self {
-        Self { release: Release::FIRST, ..self }
     }
 
     /// Changes the memory limit and the volume that the member of an in-memory host measures.

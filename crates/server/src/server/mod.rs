@@ -353,7 +353,6 @@ impl Server {
         let limited = host.clone();
         let reserve = move |value_files| limited.reserve_descriptors(value_files);
         self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure, reserve));
-        self.tasks.spawn(tasks::upgrade::run(self.member.clone()));
 
         let resident_bytes = move || host.resident_bytes();
         self.tasks.spawn(tasks::memory::run(self.member.clone(), resident_bytes));

@@ -4,10 +4,10 @@ use std::{fs, io, mem};
 
 use quorate_net::is_tls_url;
 use quorate_node::{
-    JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradeHold,
-    UpgradePolicy, abandon_rejoin,
+    JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
+    abandon_rejoin,
 };
-use quorate_replica::{Release, SUPERSEDED};
+use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
 
 use super::sole_founder::wait_until_uncalled;
@@ -54,16 +54,12 @@ pub(super) async fn node_config(
     config: &mut ServerConfig,
     names: Names,
     memory: Memory,
-    release: Release,
 ) -> Result<NodeConfig, ServerError> {
     let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
     let peers = initial_peers(config, id);
     let data_dir = files(&config.data_dir);
     let listens_without_peers = listens_without_peers(config);
-
-    // `tasks::upgrade` decides once it has checked the volumes.
-    let hold = UpgradeHold::Pending;
-    let upgrades = UpgradePolicy { delay: config.upgrade_delay, hold, release };
+    let upgrades = UpgradePolicy { delay: config.upgrade_delay, release: quorate_state::RELEASE };
 
     Ok(NodeConfig {
         cluster,

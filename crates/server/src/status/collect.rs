@@ -96,7 +96,7 @@ pub(super) fn health(member: &LocalMember) -> Status {
         role: role(node.role),
         leader_priority: member.node.leader_priority(),
         priorities_suspended_ms: member.node.priorities_suspended_for().map(millis),
-        uptime_ms: Some(millis(member.telemetry.started_at.elapsed())),
+        uptime_ms: millis(member.telemetry.started_at.elapsed()),
         election_timeout_ms: millis(member.settings.election_timeout),
         revision: is_current.then(|| member.data.reader.revision()),
         auth_revision: member.access.auth_revision(),
@@ -166,8 +166,7 @@ fn quotas(member: &LocalMember) -> Quotas {
         Quota { used: usage.used(), limit: Some(usage.limit).filter(|limit| *limit != u64::MAX) }
     };
 
-    let has_disk_quota = member.data.quota.has_value_files();
-    Quotas { memory: quota(Resource::Memory), disk: has_disk_quota.then(|| quota(Resource::Disk)) }
+    Quotas { memory: quota(Resource::Memory), disk: quota(Resource::Disk) }
 }
 
 fn disconnected(member: &LocalMember) -> Vec<String> {

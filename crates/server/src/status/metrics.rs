@@ -377,8 +377,8 @@ fn add_topic_totals(page: &mut Page, survey: &Survey) {
     let help = "The part of the quota that the topics use.";
     page.gauge("quorate_queue_usage_bytes", help, survey.usage);
 
-    let help = "The usage that all topics may reach; 0 before cluster version 0.3.";
-    page.gauge("quorate_queue_usage_max_bytes", help, survey.usage_max.unwrap_or(0));
+    let help = "The usage that all topics may reach.";
+    page.gauge("quorate_queue_usage_max_bytes", help, survey.usage_max);
 }
 
 /// Adds the figures of the worst topics, so that the alert rules work without names.

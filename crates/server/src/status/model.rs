@@ -71,8 +71,8 @@ pub struct Status {
     pub leader_priority: u32,
     /// The remaining time for which `move-leader` has suspended the priorities.
     pub priorities_suspended_ms: Option<u64>,
-    /// The time since the member's start. Release 0.2.0 lacks it.
-    pub uptime_ms: Option<u64>,
+    /// The time since the member's start.
+    pub uptime_ms: u64,
 
     /// The highest index known to be committed.
     pub commit_index: u64,
@@ -250,8 +250,8 @@ pub struct Alarm {
 pub struct Quotas {
     /// The quota of memory.
     pub memory: Quota,
-    /// The quota of stored data, which exists from cluster version 0.3.
-    pub disk: Option<Quota>,
+    /// The quota of stored data.
+    pub disk: Quota,
 }
 
 /// A quota and its usage.
@@ -378,7 +378,7 @@ impl Quotas {
     /// Returns the quota that is closer to its limit.
     #[must_use]
     pub fn fullest(self) -> Quota {
-        self.disk.filter(|disk| self.memory.percent() <= disk.percent()).unwrap_or(self.memory)
+        if self.memory.percent() <= self.disk.percent() { self.disk } else { self.memory }
     }
 }
 

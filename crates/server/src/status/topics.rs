@@ -39,8 +39,8 @@ pub(super) struct Survey {
     pub(super) topics: Vec<Topic>,
     /// The usage of all topics.
     pub(super) usage: u64,
-    /// The usage that all topics may reach, from cluster version 0.3.
-    pub(super) usage_max: Option<u64>,
+    /// The usage that all topics may reach.
+    pub(super) usage_max: u64,
     /// True if the quota is nearly or wholly used, and topics are most of its usage.
     pub(super) fills_quota: bool,
     /// The cluster's time in seconds since 1970, or 0 if it is unknown.
@@ -121,7 +121,7 @@ impl Survey {
         Self { fills_quota: is_short && is_largest, ..survey }
     }
 
-    fn new(topics: Vec<Topic>, usage_max: Option<u64>, now: u64) -> Self {
+    fn new(topics: Vec<Topic>, usage_max: u64, now: u64) -> Self {
         let usage = topics.iter().map(|topic| topic.usage).sum();
         let settings = topics.iter().filter_map(|topic| topic.settings.as_ref());
         let dead_letter_topics =
@@ -170,9 +170,8 @@ impl Survey {
             fills.push(Fill { used: topic.total_bytes, limit, messages, remedy: OWN_REMEDY });
 
             // Only a topic with its own limit may use all the space that the others leave.
-            if let Some(limit) = self.space_for(topic.usage) {
-                fills.push(Fill { used: topic.usage, limit, messages, remedy: SHARED_REMEDY });
-            }
+            let limit = self.space_for(topic.usage);
+            fills.push(Fill { used: topic.usage, limit, messages, remedy: SHARED_REMEDY });
         }
 
         fills.extend(self.unlimited_fill(topic));
@@ -189,7 +188,7 @@ impl Survey {
         }
 
         let used = usage + topic.dead_usage;
-        let space = self.space_for(used)?;
+        let space = self.space_for(used);
         let limit = space - space / (FREE_SPACE_FACTOR + 1);
 
         // Dead letters that are running, or have moved on, are missing from `dead`.
@@ -199,9 +198,9 @@ impl Survey {
     }
 
     /// Returns the shared space that all other messages leave to those with `usage`.
-    fn space_for(&self, usage: u64) -> Option<u64> {
+    fn space_for(&self, usage: u64) -> u64 {
         let others = self.usage.saturating_sub(usage);
-        Some(self.usage_max?.saturating_sub(others))
+        self.usage_max.saturating_sub(others)
     }
 
     /// Returns the most urgent warnings. Within one kind, the largest topic comes first.
@@ -287,17 +286,17 @@ mod tests {
         Topic { settings: Some(settings), ..topic("jobs", length) }
     }
 
-    fn kinds(topics: Vec<Topic>, usage_max: Option<u64>) -> Vec<Kind> {
+    fn kinds(topics: Vec<Topic>, usage_max: u64) -> Vec<Kind> {
         let warnings = Survey::new(topics, usage_max, NOW).warnings();
         warnings.iter().map(|warning| warning.kind).collect()
     }
 
     #[test]
     fn a_topic_is_full_once_an_average_message_does_not_fit() {
-        assert_eq!(kinds(vec![limited(8, 105)], None), []);
-        assert_eq!(kinds(vec![limited(9, 105)], None), [Kind::NearlyFull]);
-        assert_eq!(kinds(vec![limited(10, 105)], None), [Kind::Full]);
-        assert_eq!(kinds(vec![limited(50, 105)], None), [Kind::Full]);
+        assert_eq!(kinds(vec![limited(8, 105)], u64::MAX), []);
+        assert_eq!(kinds(vec![limited(9, 105)], u64::MAX), [Kind::NearlyFull]);
+        assert_eq!(kinds(vec![limited(10, 105)], u64::MAX), [Kind::Full]);
+        assert_eq!(kinds(vec![limited(50, 105)], u64::MAX), [Kind::Full]);
     }
 
     #[test]
@@ -305,18 +304,16 @@ mod tests {
         let others = || [topic("small", 1), topic("empty", 0)];
         let with = |first| [first].into_iter().chain(others()).collect();
 
-        assert_eq!(kinds(with(topic("jobs", 700)), Some(8010)), [Kind::Full]);
-        assert_eq!(kinds(with(topic("jobs", 699)), Some(8010)), [Kind::NearlyFull]);
-        assert_eq!(kinds(with(limited(700, 1 << 30)), Some(8010)), [Kind::NearlyFull]);
-        assert_eq!(kinds(with(topic("jobs", 700)), None), []);
+        assert_eq!(kinds(with(topic("jobs", 700)), 8010), [Kind::Full]);
+        assert_eq!(kinds(with(topic("jobs", 699)), 8010), [Kind::NearlyFull]);
+        assert_eq!(kinds(with(limited(700, 1 << 30)), 8010), [Kind::NearlyFull]);
     }
 
     #[test]
     fn an_empty_topic_can_be_full_of_dead_letters() {
         for source in [topic("jobs", 0), limited(0, 100)] {
             let source = Topic { dead: 700, dead_usage: 7000, ..source };
-            let warnings =
-                Survey::new(vec![source, topic("dead", 700)], Some(8000), NOW).warnings();
+            let warnings = Survey::new(vec![source, topic("dead", 700)], 8000, NOW).warnings();
 
             let full = warnings.iter().find(|warning| warning.topic == "jobs").unwrap();
             assert_eq!(full.kind, Kind::Full);
@@ -327,21 +324,21 @@ mod tests {
     #[test]
     fn only_a_waiting_message_of_known_age_is_a_backlog() {
         let old = |name| Topic { next_sent_at: 1, oldest_sent_at: 1, ..topic(name, 1) };
-        assert_eq!(kinds(vec![old("jobs")], None), [Kind::OldBacklog]);
-        assert_eq!(kinds(vec![topic("undated", 1)], None), []);
+        assert_eq!(kinds(vec![old("jobs")], u64::MAX), [Kind::OldBacklog]);
+        assert_eq!(kinds(vec![topic("undated", 1)], u64::MAX), []);
 
         let delayed = Topic { delayed: 1, oldest_sent_at: 1, ..topic("jobs", 0) };
-        assert_eq!(kinds(vec![delayed], None), []);
+        assert_eq!(kinds(vec![delayed], u64::MAX), []);
 
         let dead_letter_topic = Some("dead".to_owned());
         let settings = Some(TopicSettings { dead_letter_topic, ..TopicSettings::default() });
         let source = Topic { dead: 1, settings, ..topic("jobs", 0) };
-        assert_eq!(kinds(vec![source, old("dead")], None), [Kind::DeadLetters]);
+        assert_eq!(kinds(vec![source, old("dead")], u64::MAX), [Kind::DeadLetters]);
     }
 
     #[test]
     fn only_large_topics_are_blamed_for_a_full_quota() {
-        let survey = Survey::new(vec![topic("small", 1), topic("a\nb", 500)], None, NOW);
+        let survey = Survey::new(vec![topic("small", 1), topic("a\nb", 500)], u64::MAX, NOW);
         let warnings = Survey { fills_quota: true, ..survey }.warnings();
 
         let [Warning { text, .. }] = &warnings[..] else { panic!("{warnings:?}") };
@@ -353,7 +350,7 @@ mod tests {
         let mut topics = vec![Topic { dead: 1, ..topic("failing", 100) }; 2 * WARNINGS_MAX];
         topics.push(limited(10, 100));
 
-        let kinds = kinds(topics, None);
+        let kinds = kinds(topics, u64::MAX);
         assert_eq!((kinds.len(), kinds[0]), (WARNINGS_MAX, Kind::Full));
     }
 }

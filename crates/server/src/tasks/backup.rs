@@ -15,13 +15,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_backup::{Error, Gap, Limits, Notice, Progress, Settings, Target, Task, Values, View};
+use quorate_backup::{Error, Gap, Limits, Notice, Progress, Settings, Target, Values, View};
 use quorate_log::{Block, ReadError};
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::{ArchiveRecord, BackupProgress, BackupSettings};
 use quorate_raft::Index;
 use quorate_replica::WriteSnapshot;
-use quorate_state::RELEASE_WITH_LINEAGE;
 use quorate_store::Snapshot;
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
@@ -92,9 +91,6 @@ pub(crate) async fn announce_settings(member: Arc<LocalMember>) {
     let Some(own) = own_settings(&member) else { return };
 
     member.lifecycle.caught_up.wait().await;
-    while !has_archives(&member) {
-        sleep(RETRY_PAUSE).await;
-    }
 
     let mut replicated = member.backup.replicated.clone();
     while let Ok(members) = member_ids(&member).await {
@@ -139,11 +135,6 @@ fn is_announced(own: &BackupSettings, known: &[BackupSettings], members: &[u64])
 
     // A member that turns its backup off removes its own settings, and those of former members.
     known.iter().all(|other| other.member != own.member && members.contains(&other.member))
-}
-
-/// Returns whether the cluster version supports the continuous backup.
-fn has_archives(member: &LocalMember) -> bool {
-    RELEASE_WITH_LINEAGE <= member.node.status().cluster_version.release
 }
 
 async fn member_ids(member: &LocalMember) -> Result<Vec<u64>, NodeError> {
@@ -277,19 +268,10 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    /// Uploads the backup, once the cluster version allows that.
+    /// Uploads the backup.
     async fn lead(&self) -> Infallible {
-        use quorate_backup::Member;
-
         let Runner { member, config, .. } = self.runner;
         member.backup.probe_error.send_replace(None);
-
-        while !has_archives(member) {
-            let error = Error::new("it needs cluster version 0.3; run 'quorate upgrade finalize'");
-            let errors = [(Task::Check, error)].into();
-            self.report(&Progress { started_at: self.now(), errors, ..Progress::default() });
-            sleep(RETRY_PAUSE).await;
-        }
 
         let settings = Settings {
             term: self.term,
@@ -324,7 +306,7 @@ impl Leader<'_> {
     /// Captures the keys of the local state.
     async fn store_snapshot(&self) -> Result<(View, Snapshot), Error> {
         let capture =
-            |machine: &MeasuredState| (View::of(&machine.state), machine.state.store_snapshot());
+            |machine: &MeasuredState| (View::of(&machine.state), machine.state.store().snapshot());
         self.outcome(self.runner.member.node.stale_read(capture).await).await
     }
 

@@ -116,18 +116,13 @@ pub(crate) fn update_own_quotas(member: &LocalMember, free_quota: Option<u64>) {
     let quota = &member.data.quota;
     let memory_quota = Some(quota.limit_of(Resource::Memory));
     let disk_quota = quota.limit_of(Resource::Disk).min(free_quota.unwrap_or(u64::MAX));
-    let disk_quota = quota.has_value_files().then_some(disk_quota);
 
     member.data.own_attributes.send_if_modified(|own| {
-        let has_moved = match (own.disk_quota, disk_quota) {
-            (Some(published), Some(current)) => differs(published, current),
-            (published, current) => published != current,
-        };
-
+        let has_moved = own.disk_quota.is_none_or(|published| differs(published, disk_quota));
         let has_changed = has_moved || own.quota != memory_quota;
         if has_changed {
             own.quota = memory_quota;
-            own.disk_quota = disk_quota;
+            own.disk_quota = Some(disk_quota);
         }
         has_changed
     });
@@ -136,9 +131,6 @@ pub(crate) fn update_own_quotas(member: &LocalMember, free_quota: Option<u64>) {
 /// Limits the stored data to the size of this volume, and to the free space of a majority.
 fn update_ceiling(member: &LocalMember, voters: usize) {
     let quota = &member.data.quota;
-    if !quota.has_value_files() {
-        return;
-    }
 
     // A voter that has published nothing yet is assumed to have enough space.
     let meter = quota.meter(Resource::Disk);

@@ -94,13 +94,12 @@ fn take_sample(member: &LocalMember, resident: u64) -> Option<MemorySample> {
     // One client's large response must not stop the writes, so it gives way instead.
     let response_bytes = member.resources.budgets.responses.exempt() as u64;
     let store = reader.status();
-    let unflushed_bytes = if quota.has_value_files() { store.large.memory } else { 0 };
 
     Some(MemorySample {
         resident: resident.saturating_sub(response_bytes),
         used: quota.usage_of(Resource::Memory).used(),
         tombstones: store.usage.tombstones,
-        large_values: unflushed_bytes + reader.cached_bytes(),
+        large_values: store.large.memory + reader.cached_bytes(),
         keys: store.keys.unsigned_abs(),
     })
 }

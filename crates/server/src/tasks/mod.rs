@@ -6,4 +6,3 @@ pub(crate) mod memory;
 pub(crate) mod quota;
 pub(crate) mod root_reset;
 pub(crate) mod runner;
-pub(crate) mod upgrade;

@@ -48,12 +48,12 @@ pub struct Entry {
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
     /// The usage that all topics together may reach by the entry's appends. Apply must not depend
-    /// on a local quota, so the proposer derives this from its own. It needs version 0.3.
+    /// on a local quota, so the proposer derives this from its own.
     pub topics_usage_max: Option<u64>,
     /// The steps that the proposer's admission has reserved for a transaction. Apply rejects it if
-    /// it needs more, so that no client can cheat the estimate. It needs version 0.3.
+    /// it needs more, so that no client can cheat the estimate.
     pub steps_reserved: Option<u64>,
-    /// The cluster's time in seconds since 1970, if the proposer knows it. It needs version 0.3.
+    /// The cluster's time in seconds since 1970, if the proposer knows it.
     pub time: Option<u64>,
     /// The change itself.
     pub operation: Operation,

@@ -13,11 +13,7 @@ use std::time::Duration;
 
 use quorate_proto::entry::BumpRevision;
 use quorate_queue::Topics;
-use quorate_replica::Release;
 use quorate_store::Store;
-
-/// The first release whose restored clusters choose their revision when they start.
-pub const RELEASE_WITH_BUMP: Release = Release { major: 0, minor: 3 };
 
 /// The amount that is added if the clock gives no higher number. It is meant to exceed the number
 /// of writes that the old cluster accepted after the backup.

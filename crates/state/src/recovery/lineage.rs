@@ -9,10 +9,7 @@
 
 use bytes::{Buf, BufMut};
 use quorate_raft::{Index, Term};
-use quorate_replica::{Command, Release};
-
-/// The first release whose state has a lineage.
-pub const RELEASE_WITH_LINEAGE: Release = Release { major: 0, minor: 3 };
+use quorate_replica::Command;
 
 /// The maximum number of terms. Above it, the oldest one is dropped.
 const TERMS_MAX: usize = 1 << 12;

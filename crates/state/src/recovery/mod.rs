@@ -1,4 +1,4 @@
-//! The parts of the state that only backups and restores use. Each needs cluster version 0.3.
+//! The parts of the state that only backups and restores use.
 
 mod backups;
 mod bump;
@@ -6,5 +6,5 @@ mod lineage;
 
 pub use self::backups::Backups;
 pub(crate) use self::bump::apply_bump;
-pub use self::bump::{RELEASE_WITH_BUMP, REVISION_BUMP, REVISION_FLOOR_MAX, bump_at};
-pub use self::lineage::{Lineage, RELEASE_WITH_LINEAGE, Span};
+pub use self::bump::{REVISION_BUMP, REVISION_FLOOR_MAX, bump_at};
+pub use self::lineage::{Lineage, Span};

@@ -30,15 +30,14 @@ impl Chains {
     }
 }
 
-/// Returns the history of the messages, whose durable deltas end at the revision `stored`. Topics
-/// in the format of cluster version 0.2 have none.
+/// Returns the history of the messages, whose durable deltas end at the revision `stored`.
 pub(crate) fn messages(topics: &Arc<quorate_queue::Snapshot>, stored: u64) -> Option<History> {
-    let revision = topics.revision()?;
     // A section that is omitted cannot have deltas.
     if topics.is_untouched() {
         return None;
     }
 
+    let revision = topics.revision();
     let topics = Arc::clone(topics);
     Some(History {
         revision,

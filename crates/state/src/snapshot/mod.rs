@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 
 use prost::Message;
 use quorate_proto::entry::Publish;
-use quorate_replica::{DeltaReader, NewValueFile, NewValueFiles, Release, ValueFile, Version};
+use quorate_replica::{DeltaReader, NewValueFile, NewValueFiles, ValueFile};
 use quorate_store::{Delta, Snapshot, Store, ValueFiles, Values};
 
 use self::chains::Chains;
@@ -23,16 +23,16 @@ const MEMBERS: Label<'_> = Label { name: "members", version: 2 };
 /// The active alarms.
 const ALARMS: Label<'_> = Label { name: "alarms", version: 2 };
 
-/// The times of the revisions. Only cluster versions from 0.3 on have any.
+/// The times of the revisions.
 const TIMES: Label<'_> = Label { name: "times", version: 1 };
 
-/// The summary of the log. Only cluster versions from 0.3 on have one.
+/// The summary of the log.
 const LINEAGE: Label<'_> = Label { name: "lineage", version: 1 };
 
-/// The knowledge of the continuous backup. Only cluster versions from 0.3 on have any.
+/// The knowledge of the continuous backup.
 const BACKUPS: Label<'_> = Label { name: "backups", version: 1 };
 
-/// An empty section, which a restored state has until its revision is raised. It needs 0.3.
+/// An empty section, which a restored state has until its revision is raised.
 const AWAITS_BUMP: Label<'_> = Label { name: "awaits-bump", version: 1 };
 
 /// The users and roles.
@@ -49,12 +49,6 @@ const VALUES: Label<'_> = Label { name: "values", version: 1 };
 
 /// The part of the store that follows all deltas.
 const KEYS: Label<'_> = Label { name: "keys", version: 2 };
-
-/// The first release whose topics can have a revision, and thus format 4.
-const RELEASE_WITH_TOPIC_REVISIONS: Release = Release { major: 0, minor: 3 };
-
-/// The first release in which large values are stored in value files.
-pub const RELEASE_WITH_VALUE_FILES: Release = Release { major: 0, minor: 3 };
 
 /// The maximum number of deltas in a backup. Loading needs a thread for each.
 const DELTAS_MAX: usize = 1024;
@@ -96,7 +90,7 @@ pub struct Head<'a> {
 pub enum Contents {
     /// The section of the topics has them. A backup and a whole snapshot need no other file.
     InSection,
-    /// A checkpoint's chain has them, unless the topics still have the format of version 0.2.
+    /// A checkpoint's chain has them.
     InChain,
 }
 
@@ -114,14 +108,14 @@ type WriteKeys<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send + '
 impl<'a> Keys<'a> {
     /// Returns the sections with all keys, and with the large values after the revision `covered`.
     pub fn with_values_after(store: Snapshot, covered: i64) -> Self {
-        let values = store.omits_values().then(|| store.value_files(covered));
+        let values = Some(store.value_files(covered));
         Self { values, deltas: Vec::new(), last: Box::new(move |out| store.write_to(out)) }
     }
 
     /// Returns the sections with the whole store, whose keys up to the revision `stored` are copies
     /// of `deltas`.
     pub fn after_deltas(store: &'a Snapshot, deltas: Vec<DeltaReader>, stored: i64) -> Self {
-        let values = store.omits_values().then(|| store.value_files(0));
+        let values = Some(store.value_files(0));
         Self { values, deltas, last: Box::new(move |out| store.write_after(stored, out)) }
     }
 
@@ -203,19 +197,6 @@ impl Head<'_> {
         }
         Ok(())
     }
-}
-
-/// Checks that the members of a cluster with this `version` can all read the format of `topics`.
-///
-/// # Errors
-/// Fails if the topics need a later cluster version.
-pub fn check_version(topics: &quorate_queue::Snapshot, version: Version) -> io::Result<()> {
-    if topics.revision().is_some() && version.release < RELEASE_WITH_TOPIC_REVISIONS {
-        return Err(invalid(format!(
-            "the topics have a later format than cluster version {version}"
-        )));
-    }
-    Ok(())
 }
 
 /// An error from reading the state.

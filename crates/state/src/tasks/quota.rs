@@ -1,7 +1,7 @@
 //! A member's quota, and the task that raises and clears alarms (`docs/reference/quota.md`).
 //!
-//! A member has a quota of memory, and from cluster version 0.3 one of stored data. It runs a task
-//! for each [`Resource`]. It has at most one alarm, which only the task that raised it clears.
+//! A member has a quota of memory, and one of stored data. It runs a task for each [`Resource`].
+//! It has at most one alarm, which only the task that raised it clears.
 //!
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and asks all members to delay new data.
@@ -112,13 +112,10 @@ impl Usage {
         }
     }
 
-    /// Measures the stored data of a state. It is empty before the state has value files.
+    /// Measures the stored data of a state.
     #[must_use]
     pub fn of_disk(state: &ServerState, limit: u64) -> Self {
         let memory = Self { resource: Resource::Disk, ..Self::of(state, limit) };
-        if !state.has_value_files() {
-            return Self { data: 0, sessions: 0, history: 0, ..memory };
-        }
 
         let Status { large, large_live, .. } = state.store().status();
         let history = memory.history + (large.bytes - large_live.bytes);
@@ -512,8 +509,7 @@ fn quota_alarms(context: &Context<'_>) -> impl Iterator<Item = QuotaAlarm> {
 }
 
 fn raise_alarm(member: u64, usage: Usage) -> Step {
-    // Cluster version 0.2 does not know the field, so an alarm for memory omits it.
-    let is_disk = (usage.resource == Resource::Disk).then_some(true);
+    let is_disk = usage.resource == Resource::Disk;
     Step::Propose(Operation::RaiseAlarm(RaiseAlarm { member, quota: usage.limit, is_disk }))
 }
 
@@ -543,7 +539,7 @@ mod tests {
     }
 
     fn raise(member: u64) -> Operation {
-        Operation::RaiseAlarm(RaiseAlarm { member, quota: QUOTA, is_disk: None })
+        Operation::RaiseAlarm(RaiseAlarm { member, quota: QUOTA, is_disk: false })
     }
 
     /// Returns the step that follows the read of a check.
@@ -729,7 +725,7 @@ mod tests {
         follower.apply(Operation::RaiseAlarm(RaiseAlarm {
             member: 2,
             quota: QUOTA / 4,
-            is_disk: None,
+            is_disk: false,
         }));
         follower.check();
         assert!(follower.member.usage.can_clear(QUOTA / 4));
@@ -802,7 +798,7 @@ mod tests {
         member.apply(Operation::RaiseAlarm(RaiseAlarm {
             member: 1,
             quota: QUOTA / 2,
-            is_disk: None,
+            is_disk: false,
         }));
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)), "the quota has changed");
 
@@ -868,7 +864,7 @@ mod tests {
         member.apply(Operation::RaiseAlarm(RaiseAlarm {
             member: task.member,
             quota: 1,
-            is_disk: None,
+            is_disk: false,
         }));
         assert_eq!(member.step(&mut task, Event::Applied), clear_alarm(task.member));
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));

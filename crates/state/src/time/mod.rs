@@ -12,11 +12,6 @@ mod clock;
 mod revisions;
 mod search;
 
-use quorate_replica::Release;
-
 pub use self::clock::{BootTime, CLOCK_TOLERANCE, Clock, Reading};
 pub use self::revisions::{Selection, Times};
 pub use self::search::{Candidates, ClockSteps, Scale, Search, Timeline};
-
-/// The first release whose entries may have a time.
-pub const RELEASE_WITH_TIMES: Release = Release { major: 0, minor: 3 };

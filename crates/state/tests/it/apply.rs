@@ -25,7 +25,7 @@ use crate::fixture::{
 };
 use crate::format::entries;
 
-const RAISE: RaiseAlarm = RaiseAlarm { member: 1, quota: 1, is_disk: None };
+const RAISE: RaiseAlarm = RaiseAlarm { member: 1, quota: 1, is_disk: false };
 
 fn txn(request: quorate_proto::etcdserverpb::request_op::Request) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }
@@ -330,24 +330,18 @@ fn times_follow_the_cluster_version_and_are_no_part_of_a_request() {
     };
     let mut state = ServerState::default();
     let first = apply(&mut state, &[at(Some(100), 1)]);
-    let release = quorate_state::RELEASE_WITH_TIMES;
-    state.set_version(quorate_replica::Version { release, machine: 0 });
     let replies = apply(&mut state, &[at(Some(200), 1), at(None, 1), at(Some(300), 2)]);
     assert_eq!(replies[..2], [first[0].clone(), first[0].clone()]);
     assert!(state.is_short(&at(Some(1), 1)) && Entry::time_of(&at(Some(300), 1)) == Some(300));
     let copy = restored(&state);
-    assert_eq!([2, 3].map(|revision| copy.times().time_of(revision)), [None, Some(300)]);
+    assert_eq!([2, 3].map(|revision| copy.times().time_of(revision)), [Some(100), Some(300)]);
     assert_eq!(copy.digest(), state.digest());
 }
 
 #[test]
-fn the_lineage_follows_the_cluster_version_and_outlives_a_snapshot() {
+fn the_lineage_outlives_a_snapshot() {
     let mut state = ServerState::default();
     let bodies = [plain(put("k", 0)), Bytes::new()];
-    apply(&mut state, &bodies);
-    assert_eq!(state.lineage(), &quorate_state::Lineage::default());
-    let release = quorate_state::RELEASE_WITH_LINEAGE;
-    state.set_version(quorate_replica::Version { release, machine: 0 });
     apply(&mut state, &bodies);
     assert_eq!(state.lineage().last_command().value(), 2);
     assert_eq!(restored(&state).lineage(), state.lineage());

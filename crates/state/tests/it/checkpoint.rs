@@ -5,7 +5,7 @@ use std::io::{self, Cursor, Read};
 use bytes::Bytes;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_raft::Index;
-use quorate_replica::{Checkpoint, DeltaReader, RawStateMachine, Release, ReplyMode, Version};
+use quorate_replica::{Checkpoint, DeltaReader, RawStateMachine, ReplyMode};
 use quorate_state::{Request, ServerState};
 
 use crate::fixture::{commands, plain, put, written};
@@ -27,10 +27,8 @@ struct Chain {
 }
 
 impl Member {
-    fn new(release: Release) -> Self {
-        let mut state = ServerState::default();
-        state.set_version(Version { release, machine: 0 });
-
+    fn new() -> Self {
+        let state = ServerState::default();
         let mut member = Self { state, index: 0, head: Vec::new(), chains: Default::default() };
         for topic in ["a", "b"] {
             member.apply(CreateTopicRequest { topic: topic.into(), ..Default::default() });
@@ -89,7 +87,6 @@ impl Member {
     fn restore(&self, chains: Vec<Vec<DeltaReader>>) -> io::Result<ServerState> {
         let mut copy = ServerState::default();
         copy.restore_checkpoint(chains, Vec::new(), &mut &self.head[..])?;
-        copy.set_version(self.state.cluster_version());
         Ok(copy)
     }
 
@@ -102,7 +99,7 @@ impl Member {
 
 #[test]
 fn a_backlog_is_written_once() {
-    let mut member = Member::new(Release::CURRENT);
+    let mut member = Member::new();
     member.append("a", 200);
     member.append("b", 200);
     let [_, backlog] = member.checkpoint();
@@ -126,7 +123,7 @@ fn a_backlog_is_written_once() {
 
 #[test]
 fn drained_topics_leave_no_bodies_in_the_checkpoint() {
-    let mut member = Member::new(Release::CURRENT);
+    let mut member = Member::new();
     member.append("a", 10);
     member.checkpoint();
 
@@ -137,23 +134,8 @@ fn drained_topics_leave_no_bodies_in_the_checkpoint() {
 }
 
 #[test]
-fn the_chain_of_the_messages_begins_with_the_first_message_after_an_upgrade() {
-    let mut member = Member::new(Release::FIRST);
-    member.append("a", 10);
-    assert_eq!(member.checkpoint()[1], 0);
-    assert!(10 * MESSAGE_BYTES < member.head.len());
-    member.assert_restorable();
-
-    member.state.set_version(Version { release: Release::CURRENT, machine: 0 });
-    member.append("a", 1);
-    assert_eq!(member.checkpoint()[1] / MESSAGE_BYTES, 11);
-    assert!(member.head.len() < MESSAGE_BYTES);
-    member.assert_restorable();
-}
-
-#[test]
 fn a_missing_or_unknown_chain_is_rejected() {
-    let mut member = Member::new(Release::CURRENT);
+    let mut member = Member::new();
     member.append("a", 1);
     member.checkpoint();
 

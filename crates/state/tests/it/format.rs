@@ -30,11 +30,11 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Returns an entry of each kind, with its encoding.
 pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
-    [first_entries(), job_entries()].concat()
+    [basic_entries(), job_entries()].concat()
 }
 
 /// Returns the entries that are not a part of jobs.
-pub(crate) fn first_entries() -> Vec<(Entry, &'static str)> {
+fn basic_entries() -> Vec<(Entry, &'static str)> {
     let topic = || "t".to_owned();
     let write = || Entry::new(put("k", 0));
     let take = || v1::TakeRequest { topic: topic(), max: 7, ack_within_ms: 0 };
@@ -91,7 +91,7 @@ pub(crate) fn first_entries() -> Vec<(Entry, &'static str)> {
             "f20112 080a 1200 1a0172 2a05080112016b 3000 3800",
         ),
         (Entry::new(Publish { id: 7, ..Default::default() }), "c20204 0807 1200"),
-        (Entry::new(RaiseAlarm { member: 7, quota: 9, is_disk: None }), "ca0204 0807 1009"),
+        (Entry::new(RaiseAlarm { member: 7, quota: 9, is_disk: false }), "ca0206 0807 1009 1800"),
         (Entry::new(ClearAlarm { member: 7 }), "d20202 0807"),
         (Entry::new(ActivateAlarm { member: 7 }), "da0202 0807"),
         (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),
@@ -107,8 +107,8 @@ pub(crate) fn first_entries() -> Vec<(Entry, &'static str)> {
     ]
 }
 
-/// Returns the entries for jobs, which need cluster version 0.3.
-pub(crate) fn job_entries() -> Vec<(Entry, &'static str)> {
+/// Returns the entries for jobs.
+fn job_entries() -> Vec<(Entry, &'static str)> {
     let topic = || "t".to_owned();
     let settings = Some(v1::TopicSettings {
         max_deliveries: Some(3),

@@ -1,4 +1,4 @@
-//! Tests of the entries for jobs: their cluster version, transactions, space and short batches.
+//! Tests of the entries for jobs: their transactions, space and short batches.
 
 use bytes::Bytes;
 use quorate_proto::entry::RaiseAlarm;
@@ -6,25 +6,21 @@ use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut};
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, request_op};
 use quorate_proto::v1::{
-    AckRequest, AckResponse, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest,
-    Redelivery, RedriveRequest, TakeRequest, Tick, TransactRequest, UpdateTopicRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, RedriveRequest,
+    TakeRequest, Tick, TransactRequest, UpdateTopicRequest,
 };
 use quorate_queue::Error::{DeliveryLost, Exists, TopicsFull};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{RawStateMachine, ReplyMode, Version};
+use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_state::tasks::Usage;
-use quorate_state::{Entry, Error, RELEASE_WITH_JOBS, Request, Response, ServerState};
+use quorate_state::{Entry, Error, Request, ServerState};
 use quorate_store::Error::{LeaseNotFound, Underestimated};
 
 use crate::fixture::{apply, commands, keyed, plain, put, with_messages};
-use crate::format::{first_entries, job_entries};
-
-const WITH_JOBS: Version = Version { release: RELEASE_WITH_JOBS, machine: 0 };
 
 /// Returns a state whose topic `t` has one message, which is in flight as delivery 1.
-fn running(version: Version) -> ServerState {
+fn running() -> ServerState {
     let mut state = with_messages(vec!["job".into()]);
-    state.set_version(version);
     apply(&mut state, &[plain(take(1))]);
     state
 }
@@ -59,21 +55,6 @@ fn delete_all() -> request_op::Request {
 }
 
 #[test]
-fn exactly_the_new_entries_need_the_new_release() {
-    assert!(first_entries().iter().all(|(entry, _)| !entry.needs_jobs()));
-    assert!(job_entries().iter().all(|(entry, _)| entry.needs_jobs()));
-}
-
-#[test]
-fn a_late_acknowledgement_counts_only_from_the_new_release() {
-    for (version, unknown) in [(Version::FIRST, vec![1]), (WITH_JOBS, vec![])] {
-        let bodies = [plain(Redelivery { deliveries: vec![1] }), plain(ack(vec![1]))];
-        let replies = apply(&mut running(version), &bodies);
-        assert_eq!(replies[1], Ok(Response::Ack(AckResponse { unknown })));
-    }
-}
-
-#[test]
 fn a_transaction_that_fails_in_any_part_changes_nothing() {
     let write = |lease| txn(RequestPut(put("k", lease)));
     let target_union = Some(TargetUnion::Version(7));
@@ -84,7 +65,7 @@ fn a_transaction_that_fails_in_any_part_changes_nothing() {
     deletions.success.push(RequestOp { request: Some(delete_all()) });
     let without_steps = Entry { steps_reserved: Some(1), ..Entry::new(finish(deletions, 1)) };
 
-    let mut state = running(WITH_JOBS);
+    let mut state = running();
     let hashes = |state: &ServerState| [state.store().state_hash(), state.topics().state_hash()];
     let before = hashes(&state);
     for (body, expected) in [
@@ -107,7 +88,7 @@ fn a_transaction_is_applied_once_and_alike_on_all_members() {
     let body = keyed(1, finish(txn(RequestPut(put("k", 0))), 1));
     let bodies = [body.clone(), body, plain(TransactRequest::default())];
 
-    let mut proposer = running(WITH_JOBS);
+    let mut proposer = running();
     let replies = apply(&mut proposer, &bodies);
     assert!(replies.iter().all(Result::is_ok) && replies[0] == replies[1]);
 
@@ -115,7 +96,7 @@ fn a_transaction_is_applied_once_and_alike_on_all_members() {
     assert_eq!((topic.length, topic.in_flight), (2, 0));
     assert_eq!(proposer.store().status().revision, 2);
 
-    let mut follower = running(WITH_JOBS);
+    let mut follower = running();
     follower.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
     assert_eq!(follower.digest(), proposer.digest());
 }
@@ -127,7 +108,7 @@ fn the_space_for_topics_is_no_part_of_a_request() {
         Entry { session, topics_usage_max, time: Some(7), ..Entry::new(append(1)) }.encode()
     });
 
-    let replies = apply(&mut running(WITH_JOBS), &attempts);
+    let replies = apply(&mut running(), &attempts);
     assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]));
     assert!(attempts.iter().all(|attempt| Entry::time_of(attempt) == Some(7)));
 }
@@ -145,8 +126,8 @@ fn topics_get_half_of_the_space_that_live_data_leaves_in_the_smallest_quota() {
 #[test]
 fn an_alarm_stops_only_producers() {
     let topic = || "t".to_owned();
-    let mut state = running(WITH_JOBS);
-    apply(&mut state, &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: None })]);
+    let mut state = running();
+    apply(&mut state, &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: false })]);
 
     let storing = TransactRequest { appends: vec![], ..finish(txn(RequestPut(put("k", 0))), 1) };
     let rejected = [plain(append(1)), plain(finish(TxnRequest::default(), 1)), plain(storing)];
@@ -164,14 +145,13 @@ fn an_alarm_stops_only_producers() {
 }
 
 #[test]
-fn an_alarm_hides_an_existing_topic_only_before_the_new_release() {
+fn an_alarm_does_not_hide_an_existing_topic() {
     let create = |topic: &str| plain(CreateTopicRequest { topic: topic.into(), settings: None });
     let bodies =
-        [plain(RaiseAlarm { member: 1, quota: 1, is_disk: None }), create("t"), create("new")];
+        [plain(RaiseAlarm { member: 1, quota: 1, is_disk: false }), create("t"), create("new")];
 
-    for (version, error) in [(Version::FIRST, Error::NoSpace), (WITH_JOBS, Error::Queue(Exists))] {
-        assert_eq!(apply(&mut running(version), &bodies)[1..], [Err(error), Err(Error::NoSpace)]);
-    }
+    let replies = apply(&mut running(), &bodies);
+    assert_eq!(replies[1..], [Err(Error::Queue(Exists)), Err(Error::NoSpace)]);
 }
 
 #[test]

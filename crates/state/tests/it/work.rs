@@ -1,4 +1,4 @@
-//! Tests of the bound on an entry's work: its cluster version, its sessions and its access check.
+//! Tests of the bound on an entry's work: its sessions and its access check.
 
 use std::cell::Cell;
 
@@ -8,13 +8,11 @@ use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{RawStateMachine, ReplyMode, Version};
-use quorate_state::{Entry, Error, RELEASE_WITH_WORK_LIMIT, ServerState};
+use quorate_replica::{RawStateMachine, ReplyMode};
+use quorate_state::{Entry, Error, ServerState};
 use quorate_store::Error::{TooCostly, Underestimated};
 
 use crate::fixture::{apply, commands, keyed, plain, put, restored};
-
-const BOUNDED: Version = Version { release: RELEASE_WITH_WORK_LIMIT, machine: 0 };
 
 fn txn(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
     let success = requests.into_iter().map(|request| RequestOp { request: Some(request) });
@@ -28,22 +26,15 @@ fn deletions(count: usize) -> TxnRequest {
     txn(deletions.into_iter().chain([Request::RequestPut(put("k", 0))]))
 }
 
-fn bounded() -> ServerState {
-    let mut state = ServerState::default();
-    state.set_version(BOUNDED);
-    state
-}
-
 #[test]
-fn the_bound_follows_the_cluster_version() {
+fn the_work_of_an_entry_is_measured_and_bounded() {
     let costly = [plain(deletions(20_000))];
     let mut state = ServerState::default();
-    assert!(apply(&mut state, &costly)[0].is_ok());
+    assert!(apply(&mut state, &[plain(deletions(100))])[0].is_ok());
 
     let steps_max = state.store().reader().activity().entry_steps_max.value();
     assert_eq!(steps_max, state.store().steps());
 
-    state.set_version(BOUNDED);
     assert_eq!(apply(&mut state, &costly), [Err(Error::Store(TooCostly))]);
     assert_eq!(state.store().status().revision, 2);
 }
@@ -51,11 +42,12 @@ fn the_bound_follows_the_cluster_version() {
 #[test]
 fn a_session_saves_the_refusal() {
     let costly = [keyed(1, deletions(20_000))];
-    let mut state = bounded();
+    let mut state = ServerState::default();
     apply(&mut state, &costly);
 
-    // This copy has no bound, so only its session can refuse the retry.
-    assert_eq!(apply(&mut restored(&state), &costly), [Err(Error::Store(TooCostly))]);
+    // Without the saved reply, this retry would fail because of its reservation.
+    let retry = Entry { steps_reserved: Some(1), ..Entry::decode(&costly[0]).unwrap() };
+    assert_eq!(apply(&mut restored(&state), &[retry.encode()]), [Err(Error::Store(TooCostly))]);
 }
 
 #[test]
@@ -67,14 +59,14 @@ fn an_underestimated_request_is_applied_once_with_a_larger_reservation() {
             Entry { session: Some(header), steps_reserved, ..Entry::new(deletions(2)) }.encode()
         });
 
-        let mut state = bounded();
+        let mut state = ServerState::default();
         let replies = apply(&mut state, &attempts);
         assert_eq!(replies[0], Err(Error::Store(Underestimated)));
         assert!(replies[1].is_ok());
         assert_eq!(replies[2..], [replies[1].clone(), replies[1].clone()]);
         assert_eq!(state.store().status().revision, 2);
 
-        let mut follower = bounded();
+        let mut follower = ServerState::default();
         follower.apply(&commands(&attempts, ReplyMode::NoReply), &mut Vec::new());
         assert_eq!(follower.digest(), state.digest());
     }

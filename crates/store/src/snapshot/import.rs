@@ -214,7 +214,7 @@ impl Import {
         let revisions = Revisions { after: 0, through, compacted };
         let mut counts = counts.into_iter();
         let mut versions = versions.into_iter();
-        let preamble = Preamble { revisions, hash, checksum: None, omits_values: true };
+        let preamble = Preamble { revisions, hash, checksum: None };
         let leases: Vec<_> = leases.into_iter().collect();
         let first_page = Page::new(&preamble, &leases, limits.inline_bytes_max);
         let mut pages = Pages::boxed(first_page, move |page: &mut Page| {

@@ -6,8 +6,7 @@
 //! A *delta* is the part of a snapshot after some revision. A whole snapshot is the delta after
 //! revision 0. Deltas that cover all revisions merge into the same state as one snapshot.
 //!
-//! A snapshot either includes all values, or omits the large ones, which are then in
-//! [value files](crate::values). Deltas of both kinds can be merged.
+//! A snapshot omits the large values, which are in [value files](crate::values).
 //!
 //! # Invariants
 //!
@@ -46,8 +45,6 @@ struct Preamble {
     hash: StateHash,
     /// The checksum of all live keys of the store, or `None` in a whole snapshot.
     checksum: Option<u32>,
-    /// True if the format can omit values.
-    omits_values: bool,
 }
 
 /// The reason for rejecting a snapshot. The store is left unchanged.
@@ -101,11 +98,8 @@ impl From<RestoreError> for io::Error {
 /// The first bytes of a snapshot, in every format version.
 const MAGIC: [u8; 8] = *b"quorst\r\n";
 
-/// The format that includes all values.
-const VERSION_WITH_VALUES: u32 = 4;
-
-/// The format that omits large values. It needs cluster version 0.3.
-const VERSION_WITH_STUBS: u32 = 5;
+/// The format version.
+const VERSION: u32 = 5;
 
 /// The largest revision or counter that a snapshot may contain. No real store reaches this value,
 /// and even twice this value overflows no counter.

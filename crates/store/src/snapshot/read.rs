@@ -4,7 +4,7 @@ use std::io::Read;
 use std::ops::{Range, RangeInclusive};
 
 use super::input::Input;
-use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION_WITH_STUBS, VERSION_WITH_VALUES};
+use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION};
 use crate::hash::StateHash;
 use crate::lease::{LEASE_TTL_MAX, Lease};
 use crate::mvcc::history::Position;
@@ -27,7 +27,7 @@ impl<R: Read> Delta<Decoder<R>> {
     /// Fails if `source` fails or does not begin with a delta of a known format.
     pub fn open(source: R) -> Result<Self, RestoreError> {
         let mut input = Input::new(source);
-        let omits_values = read_format(&mut input)?;
+        check_format(&mut input)?;
 
         let through = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
         let compacted = fixed(&mut input, -1..=through, "the compacted revision is out of range")?;
@@ -40,7 +40,6 @@ impl<R: Read> Delta<Decoder<R>> {
         let batches = Decoder {
             input,
             revisions,
-            omits_values,
             key: None,
             unread: 0,
             last: None,
@@ -49,7 +48,7 @@ impl<R: Read> Delta<Decoder<R>> {
             live: 0,
             is_ended: false,
         };
-        Ok(Self { preamble: Preamble { revisions, hash, checksum, omits_values }, batches, leases })
+        Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches, leases })
     }
 }
 
@@ -93,7 +92,6 @@ pub(super) struct Decoded {
 pub struct Decoder<R> {
     input: Input<R>,
     revisions: Revisions,
-    omits_values: bool,
     /// The current key.
     key: Option<Vec<u8>>,
     /// The number of its unread versions. A long history is split between batches.
@@ -304,10 +302,10 @@ impl<R: Read> Decoder<R> {
         let lease = self.input.number()?.cast_signed();
         let fields = Fields { create_revision, version, lease, value: &[] };
 
-        // The lowest bit of the length marks an omitted value, if the format has any.
-        let mut length = self.length()?;
-        let is_omitted = self.omits_values && length % 2 == 1;
-        length >>= u8::from(self.omits_values);
+        // The lowest bit of the length marks an omitted value.
+        let marked_length = self.length()?;
+        let is_omitted = marked_length % 2 == 1;
+        let length = marked_length >> 1;
 
         if is_omitted {
             if VALUE_BYTES_MAX < length {
@@ -351,14 +349,13 @@ impl<R: Read> Decoder<R> {
     }
 }
 
-/// Checks the magic bytes and the format version. Returns whether the format can omit values.
-fn read_format(input: &mut Input<impl Read>) -> Result<bool, RestoreError> {
+/// Checks the magic bytes and the format version.
+fn check_format(input: &mut Input<impl Read>) -> Result<(), RestoreError> {
     if input.array()? != MAGIC {
         return Err(RestoreError::NoSnapshot);
     }
     match u32::from_le_bytes(input.array()?) {
-        VERSION_WITH_VALUES => Ok(false),
-        VERSION_WITH_STUBS => Ok(true),
+        VERSION => Ok(()),
         found => Err(RestoreError::Incompatible { found }),
     }
 }

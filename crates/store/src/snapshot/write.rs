@@ -4,18 +4,16 @@ use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_codec::NewValueFile;
 use quorate_codec::NewValueFiles;
 
 use super::merge::Merge;
-use super::{Delta, MAGIC, Preamble, VERSION_WITH_STUBS, VERSION_WITH_VALUES};
+use super::{Delta, MAGIC, Preamble, VERSION};
 use crate::hash::StateHash;
 use crate::lease::Lease;
+use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::{Metadata, Omitted, Version};
-use crate::mvcc::{ReadContext, Walk};
-use crate::values::load::Loader;
 use crate::{View, values};
 
 /// A [`View`] with its state hash and leases, ready to be serialized.
@@ -25,23 +23,11 @@ pub struct Snapshot {
     view: Arc<View>,
     hash: StateHash,
     leases: Vec<(i64, Lease)>,
-    omits_values: bool,
 }
 
 impl Snapshot {
     pub(crate) fn new(view: View, hash: StateHash, leases: Vec<(i64, Lease)>) -> Self {
-        Self { view: Arc::new(view), hash, leases, omits_values: false }
-    }
-
-    /// Selects the format that omits the large values. Loading it needs value files.
-    #[must_use]
-    pub fn omitting_values(self) -> Self {
-        Self { omits_values: true, ..self }
-    }
-
-    /// Returns whether the snapshot is [`omitting_values`](Self::omitting_values).
-    pub fn omits_values(&self) -> bool {
-        self.omits_values
+        Self { view: Arc::new(view), hash, leases }
     }
 
     /// Returns files with all readable large values after the revision `after`. Stores with the
@@ -84,14 +70,13 @@ impl Snapshot {
         // `docs/internals/snapshots.md`.
         let overhead = i64::try_from(Version::OVERHEAD_BYTES).expect("a size is small");
         let bytes = status.bytes.saturating_sub(status.versions.saturating_mul(overhead));
-        bytes.cast_unsigned() - if self.omits_values { status.large.bytes } else { 0 }
+        bytes.cast_unsigned() - status.large.bytes
     }
 
     /// Estimates the size of the [`base`](Self::base).
     pub fn base_bytes_estimate(&self) -> u64 {
         let status = self.view.status();
-        let omitted_bytes = if self.omits_values { status.large_live.bytes } else { 0 };
-        status.bytes_live.cast_unsigned() - omitted_bytes
+        status.bytes_live.cast_unsigned() - status.large_live.bytes
     }
 
     /// Returns the state hash of the snapshot.
@@ -102,13 +87,12 @@ impl Snapshot {
     /// Writes the readable history of the view. Members that applied the same commands write
     /// identical bytes, on every call.
     ///
-    /// Each write to `out` contains a few tens of kilobytes, or one large value. The store's lock
-    /// is held only while the data for the next write is collected. Memory use does not depend on
-    /// the size of the store. `out` is not flushed.
+    /// Each write to `out` contains a few tens of kilobytes. The store's lock is held only while
+    /// the data for the next write is collected. Memory use does not depend on the size of the
+    /// store. `out` is not flushed.
     ///
     /// # Errors
-    /// Fails if `out` fails, or if an included value is unreadable. The partial output is not a
-    /// valid snapshot.
+    /// Fails if `out` fails. The partial output is not a valid snapshot.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         self.write_after(0, out)
     }
@@ -131,7 +115,6 @@ impl Snapshot {
         let mut page = self.first_page(&preamble, &self.leases);
         let mut walk = Walk::new(preamble.revisions);
         while context.walk(&mut walk, &mut page) {
-            page.load_value(&context)?;
             page.write_to(out)?;
         }
 
@@ -187,8 +170,6 @@ impl Snapshot {
                 }
             }
 
-            page.load_value(&view.context())?;
-            page.copy_value();
             Ok(true)
         }))
     }
@@ -207,10 +188,7 @@ impl Snapshot {
         let mut walk = Walk::new(preamble.revisions);
         let view = Arc::clone(&self.view);
         Pages::boxed(self.first_page(preamble, &[]), move |page: &mut Page| {
-            let has_more = view.context().walk(&mut walk, page);
-            page.load_value(&view.context())?;
-            page.copy_value();
-            Ok(has_more)
+            Ok(view.context().walk(&mut walk, page))
         })
     }
 
@@ -222,8 +200,7 @@ impl Snapshot {
         assert!(after == 0 || self.can_continue(after), "the tombstones were retained");
         let status = self.view.status();
         let revisions = Revisions { after, through: status.revision, compacted: status.compacted };
-        let Self { hash, omits_values, .. } = *self;
-        Preamble { revisions, hash, checksum: Some(status.checksum), omits_values }
+        Preamble { revisions, hash: self.hash, checksum: Some(status.checksum) }
     }
 }
 
@@ -265,13 +242,8 @@ impl<F: FnMut(&mut Page) -> io::Result<bool>> Read for Pages<F> {
 #[derive(Debug, Default)]
 pub(super) struct Page {
     bytes: Vec<u8>,
-    /// A large value that follows `bytes`. It is shared with the store until it has been written.
-    value: Bytes,
-    /// The version whose value follows `bytes`, until that value is loaded without the lock.
-    stub: Option<Version>,
-    loader: Loader,
-    /// The length above which values are omitted, if the format omits any.
-    inline_bytes_max: Option<usize>,
+    /// The length above which values are omitted.
+    inline_bytes_max: usize,
     /// The previous version of the current key.
     last: Option<Last>,
     /// The totals for the end marker.
@@ -295,10 +267,9 @@ impl Page {
         inline_bytes_max: usize,
     ) -> Self {
         let Revisions { after, through, compacted } = preamble.revisions;
-        let version = if preamble.omits_values { VERSION_WITH_STUBS } else { VERSION_WITH_VALUES };
 
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(version.to_le_bytes());
+        bytes.extend(VERSION.to_le_bytes());
         bytes.extend(through.to_le_bytes());
         bytes.extend(compacted.to_le_bytes());
         bytes.extend(preamble.hash.value().to_le_bytes());
@@ -321,7 +292,6 @@ impl Page {
             }
         }
 
-        let inline_bytes_max = preamble.omits_values.then_some(inline_bytes_max);
         Self { bytes, inline_bytes_max, ..Self::default() }
     }
 
@@ -329,9 +299,7 @@ impl Page {
     pub(super) fn history(&mut self, key: &[u8], history: &[Version]) {
         self.key(key, history.len());
         for version in history {
-            if self.version(version).is_break() {
-                self.copy_value();
-            }
+            self.push(version);
         }
     }
 
@@ -347,52 +315,36 @@ impl Page {
         }
     }
 
-    /// Loads the value of the stub at which the encoder has paused, if there is one.
-    fn load_value(&mut self, context: &ReadContext<'_>) -> io::Result<()> {
-        if let Some(stub) = self.stub.take() {
-            let version = self.loader.load_in(context, &stub)?;
-            self.value = version.value_shared(&version.metadata());
+    /// Encodes a version of the current key.
+    fn push(&mut self, version: &Version) {
+        self.versions += 1;
+        let metadata = version.metadata();
+        self.header(version, &metadata);
+
+        if !version.is_tombstone() {
+            self.value(version, &metadata);
         }
-        Ok(())
     }
 
-    /// Encodes the length of a put's value, and the value or its checksum. `Break` means that the
-    /// value must follow the buffer.
-    fn value(&mut self, version: &Version, metadata: &Metadata) -> ControlFlow<()> {
-        if self.inline_bytes_max.is_some_and(|bytes_max| version.is_large(bytes_max)) {
+    /// Encodes the length of a put's value, and the value or its checksum.
+    fn value(&mut self, version: &Version, metadata: &Metadata) {
+        if version.is_large(self.inline_bytes_max) {
             let Omitted { value_len, checksum } = version.omitted();
             put_number(&mut self.bytes, u64::from(value_len) << 1 | 1);
             self.bytes.extend(checksum.to_le_bytes());
-            return ControlFlow::Continue(());
+            return;
         }
 
-        let length = version.value_len_in(metadata);
-        let flag_bits = u8::from(self.inline_bytes_max.is_some());
-        put_number(&mut self.bytes, count(length) << flag_bits);
-
-        if version.is_stub() {
-            self.stub = Some(version.clone());
-            return ControlFlow::Break(());
-        }
-        if SHARED_BYTES_MIN <= length {
-            self.value = version.value_shared(metadata);
-            return ControlFlow::Break(());
-        }
-
-        self.bytes.extend_from_slice(version.value(metadata));
-        ControlFlow::Continue(())
-    }
-
-    /// Moves the large value into the buffer.
-    fn copy_value(&mut self) {
-        self.bytes.extend_from_slice(&std::mem::take(&mut self.value));
+        let value = version.value(metadata);
+        put_number(&mut self.bytes, count(value.len()) << 1);
+        self.bytes.extend_from_slice(value);
     }
 
     /// Writes and clears the buffer.
     fn write_to(&mut self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.bytes)?;
         self.bytes.clear();
-        out.write_all(&std::mem::take(&mut self.value))
+        Ok(())
     }
 
     /// Encodes a version without its value.
@@ -437,13 +389,7 @@ impl HistoryVisitor for Page {
     }
 
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
-        self.versions += 1;
-        let metadata = version.metadata();
-        self.header(version, &metadata);
-
-        if !version.is_tombstone() {
-            self.value(version, &metadata)?;
-        }
+        self.push(version);
 
         if self.bytes.len() < PAGE_BYTES {
             ControlFlow::Continue(())
@@ -464,7 +410,3 @@ fn count(items: usize) -> u64 {
 
 /// The buffer size at which the encoder pauses, releases the store's lock and writes the buffer.
 const PAGE_BYTES: usize = 1 << 16;
-
-/// The minimum size of a value that is referenced rather than copied while the store's lock is
-/// held. Smaller values are copied, because a reference to a value allocates a counter.
-const SHARED_BYTES_MIN: usize = 1 << 14;

@@ -76,7 +76,7 @@ impl Store {
 
     /// Returns whether new large values arrive faster than the running checkpoint writes them.
     pub fn has_flush_backlog(&self) -> bool {
-        // The first flush after an upgrade has the whole store, and must not stop the writes.
+        // A huge flush takes long, and would stop the writes for most of that time.
         self.wants_flush()
             && self.flushes.last_flush_bytes / BACKLOG_DIVISOR <= self.unflushed_bytes()
     }

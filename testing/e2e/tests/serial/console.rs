@@ -64,7 +64,6 @@ fn the_history_has_times() {
     let _guard = exclusive();
     let mut console = Console::start(&[]);
     console.log_in("root");
-    console.browser.wait_for(&format!("!{}.includes('version 0.2')", text_of("#cluster")));
     console.put("key", "value", 0);
     console.go("keys?key=key");
     console.see("#history time", ":");
@@ -141,7 +140,6 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
     let _guard = exclusive();
     let mut console = Console::start(&[]);
     console.log_in("root");
-    console.browser.wait_for(&format!("!{}.includes('version 0.2')", text_of("#cluster")));
 
     // The name has the characters that end or shorten a path.
     let topic = format!("{HOSTILE}/../?#%");

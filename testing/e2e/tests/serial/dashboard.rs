@@ -221,24 +221,8 @@ fn the_page_shows_an_alarm_instead_of_healthy() {
     assert_eq!(browser.text(&text_of("health-word")), "Writes fail");
     assert_eq!(browser.text("document.getElementById('health').dataset.health"), "writes_fail");
     assert!(browser.text(&text_of("health-cause")).contains("NOSPACE"));
-
-    // After a failover to a member of 0.2.0, the page must not invent a verdict.
-    browser.value(AS_OLD_MEMBER);
-    browser.wait_for(&format!("{} === 'No verdict'", text_of("health-word")));
-    browser.wait_for(&format!("{}.includes('may be out of date')", text_of("events")));
     assert_eq!(browser.errors(), [""; 0]);
 }
-
-/// A script that reduces the responses to those of release 0.2.0.
-const AS_OLD_MEMBER: &str = "{
-    const send = fetch;
-    fetch = async (url, options) => {
-        if (/^(events|figures)/.test(url)) return new Response('', { status: 404 });
-        const body = await (await send(url, options)).json();
-        const isNew = (name) => ['verdict', 'uptime_ms', 'quotas'].includes(name);
-        return new Response(JSON.stringify(body, (name, value) => isNew(name) ? undefined : value));
-    };
-}";
 
 /// Asserts that a new page shows the loss of the leader `lost`, although it has not seen it.
 fn is_explained_after_a_reload(browser: &mut Browser, address: &str, lost: &str) {

@@ -74,7 +74,7 @@ impl Run<'_> {
         observer: usize,
         holds: impl Fn(&Self, &[Finding]) -> bool,
     ) -> Result<()> {
-        // During an upgrade, the members need a login, and those of release 0.2.0 have no verdict.
+        // During an upgrade, the members need a login.
         if self.plan.options.upgrade {
             return Ok(());
         }

@@ -21,14 +21,17 @@ pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
     let root = root();
     let cache = root.join("target/upgrade");
     let profile = &options.profile;
-    let mut binaries = vec![match &options.binary {
-        Some(binary) => binary.clone(),
-        None if options.upgrade => {
-            let sources = check_out_last_release(&root, &cache)?;
-            build(cargo(&sources, profile).args(["--locked", "--target-dir=target"]))?
-        }
-        None => build(&mut cargo(&root, profile))?,
-    }];
+    let first = if let Some(binary) = &options.binary {
+        binary.clone()
+    } else if options.upgrade
+        && let Some(sources) = check_out_last_release(&root, &cache)?
+    {
+        build(cargo(&sources, profile).args(["--locked", "--target-dir=target"]))?
+    } else {
+        build(&mut cargo(&root, profile))?
+    };
+
+    let mut binaries = vec![first];
     if options.upgrade {
         let mut next = cargo(&root, profile);
         next.args(["--features=quorate/next-release", "--target-dir"]).arg(cache.join("next"));
@@ -57,13 +60,15 @@ fn check(binary: &Path) -> Result<()> {
         .with_context(|| format!("cannot run {}; pass a quorate binary", binary.display()))
 }
 
-/// Returns a directory in `cache` with the sources of the newest release in the changelog.
-fn check_out_last_release(root: &Path, cache: &Path) -> Result<PathBuf> {
+/// Returns a directory in `cache` with the sources of the newest release in the changelog, or
+/// `None` if no release has a line with its commit.
+fn check_out_last_release(root: &Path, cache: &Path) -> Result<Option<PathBuf>> {
     let changelog = fs::read_to_string(root.join("CHANGELOG.md"));
     let changelog = changelog.context("cannot read CHANGELOG.md")?;
-    let line = changelog.lines().find_map(|line| line.strip_prefix("Commit: `")).context(
-        "CHANGELOG.md names no commit of a release; pass the binary to upgrade from with --binary",
-    )?;
+    let Some(line) = changelog.lines().find_map(|line| line.strip_prefix("Commit: `")) else {
+        progress(format_args!("nothing is released yet, so the upgrade starts from this tree"));
+        return Ok(None);
+    };
     let commit = line.split('`').next().unwrap_or_default();
     ensure!(
         commit.len() == COMMIT_LEN && commit.bytes().all(|byte| byte.is_ascii_hexdigit()),
@@ -85,7 +90,7 @@ fn check_out_last_release(root: &Path, cache: &Path) -> Result<PathBuf> {
     git(&sources, &["init", "--quiet"])?;
     git(&sources, &["fetch", "--quiet", "--depth=1", &root.to_string_lossy(), commit])?;
     git(&sources, &["checkout", "--quiet", "--force", "--detach", commit])?;
-    Ok(sources)
+    Ok(Some(sources))
 }
 
 /// Returns the command that builds the binary of the workspace in `sources`.
@@ -137,18 +142,19 @@ mod tests {
             git("rev-parse HEAD")
         });
         let check_out = |commits: &[&str]| {
-            let release = |commit| format!("## 0.2.0 (2026-12-27)\n\nCommit: `{commit}`\n");
+            let release = |commit| format!("## 1.0.0\n\nCommit: `{commit}`\n");
             let releases: String = commits.iter().map(release).collect();
             fs::write(root.join("CHANGELOG.md"), format!("## Unreleased\n{releases}")).unwrap();
             match check_out_last_release(root, &root.join("cache")) {
-                Ok(sources) => fs::read_to_string(sources.join("file")).unwrap(),
+                Ok(None) => "this tree".to_owned(),
+                Ok(Some(sources)) => fs::read_to_string(sources.join("file")).unwrap(),
                 Err(error) => error.to_string(),
             }
         };
         for _ in 0..2 {
             assert_eq!(check_out(&[&second, &first]), "second");
         }
-        assert!(check_out(&[]).contains("names no commit"));
+        assert_eq!(check_out(&[]), "this tree");
         assert!(check_out(&[&first[..8]]).contains("is not a commit"));
         assert!(check_out(&[&"1".repeat(COMMIT_LEN)]).contains("git fetch --unshallow"));
     }

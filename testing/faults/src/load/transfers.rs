@@ -35,12 +35,6 @@ const TOPIC: &str = "transfers";
 const ACCOUNTS: &str = "accounts";
 const RECEIPTS: &str = "receipts";
 
-/// The first cluster version with `Transact`.
-const VERSION_MIN: [u32; 2] = [0, 3];
-
-/// The time between two requests for the cluster version.
-const VERSION_INTERVAL: Duration = Duration::from_millis(200);
-
 const WORKERS: usize = 4;
 
 /// The number of waiting jobs at which the producer pauses, so that the last ones end soon.
@@ -65,9 +59,7 @@ pub(crate) struct Transfers {
 /// The state of the producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The cluster version has no transactions with topics yet.
     #[default]
-    Unsupported,
     Sending,
     /// The producer must stop after its current job.
     Stopping,
@@ -91,21 +83,10 @@ enum Attempt {
 }
 
 impl Load {
-    /// Waits for the cluster version. Then runs the producer and the workers until one fails.
+    /// Runs the producer and the workers until one fails.
     pub(super) async fn use_transfers(self: Rc<Self>) {
-        while self.has_transact().await != Some(true) {
-            sleep(VERSION_INTERVAL).await;
-        }
-        self.transfers.phase.set(Phase::Sending);
-
         let result = self.run_transfers().await;
         self.services.record(result.context("the transfers failed"));
-    }
-
-    /// Returns whether the cluster version has `Transact`, if the first member answers.
-    pub(crate) async fn has_transact(&self) -> Option<bool> {
-        let status = self.status(0).await?;
-        Some(is_supported(&status.quorate_cluster_version))
     }
 
     /// Returns true if the producer has stopped, and all its jobs are acknowledged.
@@ -291,25 +272,4 @@ fn parse<T: FromStr>(bytes: &[u8]) -> Result<T> {
 
 fn is_delivery_lost(text: &str) -> bool {
     ErrorKind::of(text) == Some(ErrorKind::DeliveryLost)
-}
-
-/// Returns true if a cluster version, such as `0.3 with state machine 1`, has `Transact`.
-fn is_supported(version: &str) -> bool {
-    let numbers = version.split(['.', ' ']).map_while(|part| part.parse::<u32>().ok());
-    numbers.ge(VERSION_MIN)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn transfers_begin_with_version_0_3() {
-        for version in ["0.3", "0.3 with state machine 1", "0.10", "1.0"] {
-            assert!(is_supported(version), "{version}");
-        }
-        for version in ["", "0.2", "0.2 with state machine 4"] {
-            assert!(!is_supported(version), "{version}");
-        }
-    }
 }

@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use quorate_server::fuzzing;
 use quorate_store::check::{self, Limits};
-use quorate_store::{Store, is_read_only};
+use quorate_store::{Store, ValueFiles, is_read_only};
 
 use super::{join, split};
 use crate::state;
@@ -17,26 +17,32 @@ pub(super) fn run(input: &[u8]) -> bool {
     if txns.is_empty() {
         return false;
     }
-    let mut snapshot = Vec::new();
     let start = state::after(&state::key_commands());
-    start.store().snapshot().write_to(&mut snapshot).expect("a state can be written");
-    let [mut proposer, mut other] = [(); 2].map(|()| {
-        let mut store = Store::new();
-        store.restore(&mut &snapshot[..]).expect("a member can restore its own snapshot");
-        store
-    });
+    let [mut proposer, mut other] = [(); 2].map(|()| copy_of(start.store()));
     for txn in txns {
         apply(&mut proposer, &txn);
         other.txn(&txn).ok();
         assert_eq!(proposer.state_hash(), other.state_hash(), "all members have the same state");
     }
-    snapshot.clear();
-    proposer.snapshot().write_to(&mut snapshot).expect("a state can be written");
-    other.restore(&mut &snapshot[..]).expect("a member can restore its own snapshot");
-    let [first, second] = [&proposer, &other].map(|store| store.reader().range(&state::all_keys()));
+    let copy = copy_of(&proposer);
+    let [first, second] = [&proposer, &copy].map(|store| store.reader().range(&state::all_keys()));
     assert_eq!(first, second, "a snapshot preserves the keys");
     state::check_keys(&proposer.reader());
     true
+}
+
+/// Restores the snapshot and the value files of a store.
+fn copy_of(store: &Store) -> Store {
+    let snapshot = store.snapshot();
+    let mut keys = Vec::new();
+    snapshot.write_to(&mut keys).expect("a state can be written");
+
+    let mut copy = Store::new();
+    let write = |file| copy.spool().write(file).expect("the values are readable");
+    let files = ValueFiles::open(snapshot.value_files(0).map(write).collect());
+    let restored = files.and_then(|files| copy.restore_spooled(files, &mut &keys[..]));
+    restored.expect("a member can restore its own snapshot");
+    copy
 }
 
 fn decode(message: &[u8]) -> Option<TxnRequest> {

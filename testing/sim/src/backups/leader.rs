@@ -140,7 +140,7 @@ impl Member for Runner {
     }
 
     async fn capture_values(&self, gap: Gap) -> Result<Option<(View, Values<impl Read>)>, Error> {
-        let (view, store) = self.read(|state| (View::of(state), state.store_snapshot()));
+        let (view, store) = self.read(|state| (View::of(state), state.store().snapshot()));
         let values = gap.first_values(&store);
 
         self.world.sleep(TICK * u64::from(self.world.one_in(8))).await;

@@ -601,7 +601,7 @@ impl<W: Workload> World<W> {
         // Omit retries and rejected commands, which are in the log but had no effect.
         let effective = steps.iter().filter(|(_, applied)| applied.verdict == Verdict::Applied);
         let applied = effective.map(|(_, applied)| number(applied.operation)).collect();
-        if let Err(message) = workload.check(History { operations, applied, versions }) {
+        if let Err(message) = workload.check(History { operations, applied }) {
             violated(Checker::Workload, message);
         }
     }

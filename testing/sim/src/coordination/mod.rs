@@ -31,7 +31,6 @@ use self::watcher::WatchClient;
 use crate::checkers::Applied;
 use crate::runner::{Mark, Marks, Trace};
 use crate::schedule::{Random, Settings, wide};
-use crate::workloads::topics::rules_of;
 use crate::world::{SECOND, Time};
 
 /// The mean time between two ticks.
@@ -164,7 +163,6 @@ impl Coordination {
         model.term = applied.term.value();
         model.now = now.at;
         model.jobs.now = now.fastest;
-        model.jobs.model.rules = rules_of(applied.version);
         model.apply(&calls[call], reply, marks);
     }
 

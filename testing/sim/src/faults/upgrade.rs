@@ -105,7 +105,7 @@ impl<W: Workload> World<W> {
         let delay = self.schedule.settings.upgrade_delay;
         let release = self.upgrades.supported(program).release;
         let delay = (delay > 0).then(|| Duration::from_micros(delay));
-        UpgradePolicy { delay, release, ..UpgradePolicy::default() }
+        UpgradePolicy { delay, release }
     }
 
     /// Wraps the workload's state machine for a member that runs `program`.

@@ -159,15 +159,11 @@ fn check_parser() -> impl TypedValueParser<Value = Check> {
 fn result_of(check: Check, cluster: &ClusterStatus, verdict: &Verdict) -> CheckResult {
     let passed = |text: &str| CheckResult::Passed(text.to_owned());
     let is_current = cluster.statuses().any(|status| status.revision.is_some());
-    let is_first_release = cluster.statuses().all(|status| status.uptime_ms.is_none());
 
     match check {
         Check::Quorum => {
             let tolerated = verdict.tolerated_failures.unwrap_or(0);
             CheckResult::Passed(format!("The cluster tolerates the failure of {tolerated}."))
-        }
-        Check::Network | Check::Disk | Check::Quota | Check::Clocks if is_first_release => {
-            CheckResult::Unknown("The release of the members does not report this.")
         }
         Check::Lag if cluster.leader().is_none() => CheckResult::Unknown("There is no leader."),
         Check::Quota | Check::Topics if !is_current => {
@@ -206,7 +202,9 @@ fn describe_space(cluster: &ClusterStatus) -> String {
         Some(limit) => format!("{} % of {}", quota.percent(), size(limit)),
         None => size(quota.used),
     };
-    let stored = disk.map(|disk| format!("{} for stored data, and ", share(disk)));
-    let stored = stored.unwrap_or_default();
-    format!("There is space for new data. {name} uses {stored}{} of memory.", share(memory))
+    format!(
+        "There is space for new data. {name} uses {} for stored data, and {} of memory.",
+        share(disk),
+        share(memory)
+    )
 }

@@ -1,7 +1,7 @@
 //! `move-leader`: transfers leadership to another member.
 //!
-//! Any of the endpoints forwards the request to the leader. etcd and quorate 0.2 do not, so the
-//! command then searches the advertised URLs for the leader.
+//! Any of the endpoints forwards the request to the leader. etcd does not, so the command then
+//! searches the advertised URLs for the leader.
 
 use std::time::Duration;
 

@@ -369,7 +369,7 @@ impl State {
             revision: status.revision.unwrap_or(0),
             raft_term: status.term,
         };
-        let database = status.quotas.map(|quotas| quotas.disk.unwrap_or(quotas.memory));
+        let database = status.quotas.map(|quotas| quotas.disk);
         let used = database.map_or(0, |quota| signed(quota.used));
 
         let status = StatusResponse {

@@ -78,7 +78,7 @@ pub(super) async fn fetch_from_endpoints<T: DeserializeOwned>(
     let causes: Vec<_> = errors.iter().map(FetchError::cause).collect();
     Err(Failure::new(format!(
         "no endpoint reports on its cluster: {}; --endpoints must name a running member of \
-         quorate, with a release that has this report",
+         quorate",
         causes.join(", ")
     )))
 }

@@ -244,11 +244,8 @@ async fn fetch_top(client: &Client, member: &Member) -> Result<TopResponse, Stri
     let mut first_cause = None;
 
     for endpoint in client.endpoints().cloned().chain(valid_endpoints(member)) {
-        // A member of release 0.2.0 names no member, and reports its own load.
-        let is_own_url = valid_endpoints(member).any(|own| own == endpoint);
         match client.top(&endpoint, member.id).await {
-            Ok(load) if load.member_id == member.id || is_own_url => return Ok(load),
-            Ok(_) => {}
+            Ok(load) => return Ok(load),
             Err(error) => first_cause = first_cause.or_else(|| Some(cause(&error))),
         }
     }

@@ -67,7 +67,7 @@ async fn read_times(client: &Client, events: &[Event]) -> Result<Vec<u64>, Failu
         let revisions = chunk.iter().map(revision_of).collect();
         match client.times(revisions, 0).await {
             Ok(found) => unix_ms.extend(found.unix_ms),
-            // etcd and earlier releases have no times.
+            // etcd has no times.
             Err(error) if error.code() == Some(Code::Unimplemented) => break,
             Err(error) => return Err(error.into()),
         }

@@ -74,8 +74,8 @@ impl Moment {
 
         match found.revision {
             0 => Err(Failure::new(format!(
-                "the history does not reach back to {}: it is compacted, or older than cluster \
-                 version 0.3; use a later time, a revision, or a backup ('revert --from')",
+                "the history does not reach back to {}: it is compacted, or older than a \
+                 restore; use a later time, a revision, or a backup ('revert --from')",
                 format_time(time)
             ))),
             1 => Err(Failure::new(format!(

@@ -270,7 +270,7 @@ fn describe_usage(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
 fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) {
     let Estimate { usage, usage_live, large_bytes, large_live_bytes, .. } = *estimate;
     let Capacity { memory, configured_quota } = capacity;
-    let memory_quota = memory.quota(configured_quota, true);
+    let memory_quota = memory.quota(configured_quota);
     let quota = configured_quota.unwrap_or(u64::MAX);
 
     let fits_if_compacted = usage_live <= memory_quota && usage_live + large_live_bytes <= quota;

@@ -55,15 +55,13 @@ impl Topics {
     fn row(&self, topic: &Topic, style: Style) -> [String; 7] {
         let age = self.oldest_age(topic).map(Duration::from_secs);
 
-        // A member of release 0.2 reports only the bytes of the waiting messages.
-        let bytes = topic.total_bytes.max(topic.bytes);
         [
             cell(topic.name.as_bytes(), style),
             topic.length.to_string(),
             topic.delayed.to_string(),
             topic.in_flight.to_string(),
             topic.dead.to_string(),
-            bytes.to_string(),
+            topic.total_bytes.to_string(),
             age.map_or_else(|| "-".to_owned(), |age| format_duration(age).to_string()),
         ]
     }

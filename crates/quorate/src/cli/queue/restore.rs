@@ -204,12 +204,6 @@ impl Restore {
 
     /// Sends all of `appends`, or none.
     async fn send(&self, client: &Client, appends: &[Append<'_>]) -> Result<(), Error> {
-        // A single append needs no transaction, and so also works in cluster version 0.2.
-        if let [append] = appends {
-            client.append_delayed(self.target(), append.bodies(), append.delay).await?;
-            return Ok(());
-        }
-
         let mut txn = QueueTxn::new(Txn::new());
         for append in appends {
             txn = txn.append_delayed(self.target(), append.bodies(), append.delay);

@@ -130,7 +130,7 @@ impl Restore {
         let Loaded { backup, point } = self.load(Scratch::near(&options.data_dir)).await?;
         let warnings = self.warnings(&backup);
 
-        let defers_bump = options.defers_bump(&backup);
+        let defers_bump = options.defers_bump();
         let status =
             with_spinner("writing the data directory", || backup::restore_member(backup, &options));
         let status = status.map_err(Failure::new)?;

@@ -102,7 +102,7 @@ impl Request<'_> {
 
         let snapshot = self.send().await?;
         let write_failure = |error| Failure::new(format!("cannot write the output: {error}"));
-        download(snapshot, self.format, &mut io::stdout(), write_failure, "stdout").await
+        download(snapshot, &mut io::stdout(), write_failure, "stdout").await
     }
 
     /// Downloads the backup to a file, which may exist only with `overwrites`.
@@ -113,7 +113,7 @@ impl Request<'_> {
 
         let name = file.display().to_string();
         let write_failure = |error| part.failure(&error);
-        let saved = download(snapshot, self.format, &mut part.file(), write_failure, &name).await?;
+        let saved = download(snapshot, &mut part.file(), write_failure, &name).await?;
 
         part.finish()?;
         Ok(saved)
@@ -185,7 +185,6 @@ async fn newest_endpoint(session: &Session, endpoints: Vec<Endpoint>) -> Result<
 /// Writes the snapshot to `out`, and verifies it. `file` is the name of `out` in the result.
 async fn download(
     mut snapshot: SnapshotStream,
-    format: SnapshotFormat,
     out: &mut dyn Write,
     write_failure: impl Fn(io::Error) -> Failure + Copy,
     file: &str,
@@ -195,14 +194,6 @@ async fn download(
     let mut revision = 0;
 
     while let Some(piece) = snapshot.next().await? {
-        // An older member ignores the requested format.
-        if format == SnapshotFormat::Etcd && piece.version.starts_with("quorate") {
-            let endpoint = snapshot.endpoint();
-            return Err(Failure::new(format!(
-                "{endpoint}: this member cannot write etcd's format; upgrade it"
-            )));
-        }
-
         if let Some(header) = &piece.header {
             revision = header.revision;
         }

@@ -33,8 +33,6 @@ pub(crate) struct Member {
     pub(crate) volume: Volume,
     /// The limit on file descriptors, from which the limit on connections follows.
     pub(crate) descriptors: usize,
-    /// True if the member supports only the first cluster version.
-    pub(crate) is_first_release: bool,
     /// The path of the socket for clients.
     pub(crate) socket: PathBuf,
     network: Network,
@@ -68,7 +66,6 @@ impl Member {
             memory_limit: 8 << 30,
             volume: Volume::UNLIMITED,
             descriptors: 20_000,
-            is_first_release: false,
             socket,
             network: network.clone(),
             host: None,
@@ -88,7 +85,6 @@ impl Member {
     pub(crate) async fn start(&mut self) {
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
         let host = Host::in_memory(self.network.clone(), memory, self.descriptors);
-        let host = if self.is_first_release { host.at_first_release() } else { host };
 
         self.host = Some(host.clone());
         self.resize();

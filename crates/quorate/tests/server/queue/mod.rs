@@ -6,7 +6,6 @@ mod jobs;
 mod retries;
 mod space;
 mod transactions;
-mod upgrades;
 mod waits;
 mod workers;
 

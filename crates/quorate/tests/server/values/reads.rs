@@ -2,20 +2,17 @@
 
 use std::io::Cursor;
 use std::path::Path;
-use std::time::Duration;
 
 use quorate_client::{
     CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, SnapshotFormat,
     SortBy, SortOrder, Txn, WatchOptions,
 };
-use quorate_cluster::clients::caller::Caller;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_server::backup::{Backup, HashCheck, Scratch, hash_kv};
-use serde_json::json;
 
 use super::{KEYS, VALUE_BYTES, file_reads, key, start_filled, value};
 use crate::cluster::Cluster;
@@ -185,91 +182,4 @@ async fn an_idle_member_removes_the_files_of_compacted_values() {
     let deleted = client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
     client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
     wait_for("empty files", async || (file_bytes() < 10_000).then_some(())).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn values_leave_the_memory_once_an_upgrade_is_finalized() {
-    let mut cluster = Cluster::new(1).with_flags(&["--snapshot-log-bytes=1000000"]);
-    cluster.members[0].volume.bytes = 120 << 20;
-    cluster.members[0].is_first_release = true;
-    cluster.start_all().await;
-
-    let client = cluster.members[0].client(WAIT_MAX);
-    for number in 0..KEYS {
-        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
-    }
-
-    cluster.members[0].stop().await;
-    cluster.members[0].is_first_release = false;
-    cluster.start_all().await;
-    let member = &cluster.members[0];
-    assert_eq!(member.value_files(), [], "a rollback must remain possible");
-
-    Caller::new(member.channel()).ok("Finalize", json!({})).await;
-    member.metrics_where("files", |page| 0.0 < page.value("quorate_value_files")).await;
-
-    let found = member.client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
-    assert!(found.kvs[0].value == value(0));
-    assert_eq!(file_reads(member).await, 1.0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_upgrade_waits_until_each_volume_fits_the_new_quota() {
-    let mut cluster = Cluster::new(2).with_flags(&["--upgrade-delay=10s"]);
-    for member in &mut cluster.members {
-        member.is_first_release = true;
-    }
-    cluster.start_all().await;
-
-    let client = cluster.members[0].client(WAIT_MAX);
-    for number in 0..KEYS {
-        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
-    }
-
-    for member in &mut cluster.members {
-        member.stop().await;
-        member.is_first_release = false;
-    }
-    cluster.start_all().await;
-
-    // The leader must learn of the follower's volume.
-    let status = cluster.members[0].status().await.unwrap();
-    let is_first_leader = status.leader == status.header.unwrap().member_id;
-    let follower = &mut cluster.members[usize::from(is_first_leader)];
-    follower.volume.bytes = 32 << 20;
-    follower.resize();
-
-    tokio::time::sleep(Duration::from_secs(20)).await;
-    let upgrade = follower.status().await.unwrap().quorate_upgrade;
-    assert!(upgrade.contains("waits for") && upgrade.contains("needs a volume of"), "{upgrade}");
-
-    follower.volume.bytes = 256 << 20;
-    follower.resize();
-    let is_finalized = async || follower.status().await.unwrap().quorate_upgrade.is_empty();
-    wait_for("the finalization", async || is_finalized().await.then_some(())).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_upgrade_without_a_delay_still_checks_the_volumes_first() {
-    let mut cluster = Cluster::new(2).with_flags(&["--upgrade-delay=0"]);
-    for member in &mut cluster.members {
-        member.is_first_release = true;
-    }
-    cluster.start_all().await;
-
-    let client = cluster.members[0].client(WAIT_MAX);
-    for number in 0..KEYS {
-        client.put(key(number), value(number), PutOptions::new()).await.unwrap();
-    }
-
-    for member in &mut cluster.members {
-        member.stop().await;
-        member.is_first_release = false;
-    }
-    cluster.members[1].volume.bytes = 32 << 20;
-    cluster.start_all().await;
-
-    tokio::time::sleep(Duration::from_secs(10)).await;
-    let upgrade = cluster.members[1].status().await.unwrap().quorate_upgrade;
-    assert!(upgrade.contains("needs a volume of"), "{upgrade}");
 }

@@ -126,27 +126,21 @@ fn a_base_replaces_only_the_deltas_before_the_compacted_revision() {
 }
 
 #[test]
-fn after_the_upgrade_a_base_never_has_the_name_of_a_peers_whole_history() {
-    for is_upgraded in [false, true] {
-        let mut member = Member::follower(with(|policy| policy.deltas_max = 4));
-        let mut peer = Member::follower(three());
-        if is_upgraded {
-            member.raise();
-            peer.raise();
-        }
+fn a_base_never_has_the_name_of_a_peers_whole_history() {
+    let mut member = Member::follower(with(|policy| policy.deltas_max = 4));
+    let mut peer = Member::follower(three());
 
-        for body in [&large(), &large(), "compact", "kept", "new"] {
-            member.checkpoint(body);
-            peer.commit(body);
-        }
-        assert_eq!(peer.snapshot(), member.replica.last_included());
-        assert_eq!(member.delta_count(), 3, "the base, the later delta, and the changes");
-        member.assert_restorable();
-
-        // A download would put both into one directory. The names of 0.2.0 are frozen.
-        let whole = peer.files("delta-").pop().unwrap();
-        assert_eq!(member.files("delta-").contains(&whole), !is_upgraded, "{whole}");
+    for body in [&large(), &large(), "compact", "kept", "new"] {
+        member.checkpoint(body);
+        peer.commit(body);
     }
+    assert_eq!(peer.snapshot(), member.replica.last_included());
+    assert_eq!(member.delta_count(), 3, "the base, the later delta, and the changes");
+    member.assert_restorable();
+
+    // A download would put both into one directory.
+    let whole = peer.files("delta-").pop().unwrap();
+    assert!(!member.files("delta-").contains(&whole), "{whole}");
 }
 
 #[test]

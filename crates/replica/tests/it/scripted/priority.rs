@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_log::EntryKind;
 use quorate_raft::{Membership, Term, TransferError};
-use quorate_replica::{Body, Members, PriorityReport, Release, Setup, Suspension, Version};
+use quorate_replica::{Body, PriorityReport, Setup, Suspension};
 
-use super::{Member, internal, millis, node, three};
+use super::{Member, millis, node, three};
 
-const CURRENT: Version = Version { release: Release::CURRENT, machine: 0 };
 const LONG: Duration = Duration::from_hours(1);
 
 fn with(leader_priority: u32) -> Setup {
@@ -24,26 +22,9 @@ fn suspension(number: u64, remaining: Duration) -> Body {
     Body::Priority(PriorityReport { priority: 0, healthy_for: Duration::ZERO, suspension })
 }
 
-/// Returns a leader at the current cluster version.
 fn leader(priority: u32) -> Member {
     let mut member = Member::leader(with(priority));
-    for peer in [2, 3] {
-        let greeting = member.replica.greeting(member.now);
-        member.replica.greeted(member.now, node(peer), greeting);
-    }
-
-    member.replica.finalize_upgrade(member.now).expect("all members support the version");
-    member.settle();
     member.acknowledge(&[2, 3]);
-    assert_eq!(member.replica.cluster_version(), CURRENT);
-    member
-}
-
-/// Returns a follower of member 2 at the current cluster version.
-fn follower(setup: Setup) -> Member {
-    let mut member = Member::follower(setup);
-    let members = Members { version: CURRENT, ..member.replica.members().clone() };
-    member.append(&internal(EntryKind::Membership, &members.encode()));
     member
 }
 
@@ -119,7 +100,7 @@ fn each_failed_transfer_doubles_the_wait() {
 
 #[test]
 fn a_member_that_keeps_losing_the_leadership_must_stay_healthy_for_longer() {
-    let mut member = follower(with(0));
+    let mut member = Member::follower(with(0));
     for (leader, term) in [(3, 2), (2, 3), (3, 4), (2, 5)] {
         member.follow(leader, term);
     }
@@ -151,7 +132,7 @@ fn a_leader_that_must_leave_prefers_a_high_priority_that_delays_nothing() {
 #[test]
 fn a_follower_reports_only_while_it_outranks_its_leader() {
     for (own, leader_priority, is_reporting) in [(0, 0, false), (2, 2, false), (2, 1, true)] {
-        let mut member = follower(with(own));
+        let mut member = Member::follower(with(own));
         member.wait(50);
         assert_eq!(member.reports().is_empty(), own == 0);
 
@@ -162,21 +143,9 @@ fn a_follower_reports_only_while_it_outranks_its_leader() {
 }
 
 #[test]
-fn nothing_is_sent_at_the_first_cluster_version() {
-    let mut member = Member::follower(with(1));
-    member.wait(200);
-    assert_eq!(member.reports(), []);
-
-    let mut member = Member::leader(with(1));
-    member.replica.move_leadership(member.now, Some(node(2)), LONG).unwrap();
-    member.wait(200);
-    assert_eq!(member.reports(), []);
-}
-
-#[test]
 fn a_follower_is_healthy_only_while_it_serves_and_reaches_a_quorum() {
     let five = Membership::of_voters((1..=5).map(node));
-    let mut member = follower(Setup { bootstrap: five.into(), ..with(1) });
+    let mut member = Member::follower(Setup { bootstrap: five.into(), ..with(1) });
     assert_eq!(member.health_after(500, &[2]), Duration::ZERO);
     assert_eq!(member.health_after(500, &[2, 3]), millis(1000));
 
@@ -205,7 +174,7 @@ fn a_move_suspends_the_priorities_unless_it_is_rejected() {
 
 #[test]
 fn only_a_newer_suspension_replaces_the_known_one() {
-    let mut member = follower(with(0));
+    let mut member = Member::follower(with(0));
     member.receive(2, suspension(2, millis(500)));
     let end = member.now.after(millis(500));
 

@@ -191,7 +191,7 @@ fn a_receiver_fetches_only_the_deltas_that_it_lacks() {
 #[test]
 fn a_receiver_stops_before_it_restores_a_snapshot_of_a_later_version() {
     let version = Version { release: Release::CURRENT.next(), machine: 0 };
-    let upgrades = UpgradePolicy { delay: None, release: version.release, ..Default::default() };
+    let upgrades = UpgradePolicy { delay: None, release: version.release };
     let mut sender = Member::follower(Setup { upgrades, ..small_parts() });
     let members = Members { version, ..sender.replica.members().clone() };
     sender.append(&internal(EntryKind::Membership, &members.encode()));

@@ -471,7 +471,6 @@ pub(crate) fn own_load(member: &LocalMember) -> TopResponse {
         clients,
         users,
         watchers: slowest_watchers(member),
-        member_id: member.identity.id,
     }
 }
 

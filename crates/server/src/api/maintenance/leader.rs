@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use quorate_auth::Access;
 use quorate_node::LeadershipTransferError::{self, NotElected, Rejected, Stopped};
-use quorate_node::{NodeId, Release, Upgrade};
+use quorate_node::NodeId;
 use quorate_proto::ErrorKind;
 use quorate_raft::TransferError;
 
@@ -17,9 +17,6 @@ use crate::member::{Call, LocalMember};
 
 /// The prefix of a forwarded call. The target and the suspension in milliseconds follow.
 pub(crate) const MOVE_LEADER_CALL: &[u8] = b"\0move leader";
-
-/// The first release with [`MOVE_LEADER_CALL`].
-const RELEASE_WITH_FORWARDING: Release = Release { major: 0, minor: 3 };
 
 /// The suspension of the priorities if the client states none.
 const SUSPENSION: Duration = Duration::from_mins(10);
@@ -98,13 +95,6 @@ async fn forward(
     to: u64,
     suspension: Duration,
 ) -> Result<Answer, Error> {
-    // A leader that runs 0.2.0 does not know the call, so the client must contact that leader.
-    let is_known = RELEASE_WITH_FORWARDING <= member.node.status().cluster_version.release
-        || matches!(member.node.upgrade(), Upgrade::Ready { .. });
-    if !is_known {
-        return Err(Error::Kind(ErrorKind::NotLeader));
-    }
-
     let mut request = MOVE_LEADER_CALL.to_vec();
     request.put_u64(to);
     request.put_u64(u64::try_from(suspension.as_millis()).unwrap_or(u64::MAX));

@@ -160,9 +160,6 @@ impl LocalMember {
 
     /// Asks all peers for their clocks, and adopts the time that a majority shares.
     pub(crate) async fn compare_clocks(&self) {
-        if !self.has_times() {
-            return;
-        }
         let Ok(members) = self.node.members().await else { return };
 
         let is_first = !self.clock.clock.borrow().has_time();

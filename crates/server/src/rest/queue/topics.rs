@@ -69,9 +69,6 @@ fn parse_topic(body: &[u8], style: Style) -> Result<CreateTopicRequest, ApiError
     style.check_fields(body, &["topic", "settings"], TOPIC_EXAMPLE)?;
     let NewTopic { topic, settings } = request::json(body, TOPIC_EXAMPLE)?;
     let settings = settings.map(|raw| parse_settings(raw.get().as_bytes())).transpose()?;
-
-    // Even empty settings would need cluster version 0.3.
-    let settings = settings.filter(|settings| *settings != TopicSettings::default());
     Ok(CreateTopicRequest { topic, settings })
 }
 
@@ -173,12 +170,6 @@ fn write_topic(json: &mut Json, topic: Topic, now: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn empty_settings_need_no_new_cluster_version() {
-        let request = parse_topic(br#"{"topic":"t","settings":{}}"#, Style::Exact).unwrap();
-        assert_eq!(request.settings, None);
-    }
 
     #[test]
     fn an_age_needs_both_times_and_is_never_negative() {

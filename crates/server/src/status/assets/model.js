@@ -48,7 +48,7 @@ export class Model {
     this.#prune(at);
   }
 
-  /** Returns the current verdict. A member of 0.2.0 sends none. */
+  /** Returns the current verdict, unless the last poll has failed. */
   verdict() {
     return this.answered ? this.view.verdict : undefined;
   }

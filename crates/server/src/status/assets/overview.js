@@ -11,7 +11,6 @@ const WORDS = {
   writes_fail: "Writes fail",
   no_leader: "No leader",
   no_answer: "No member answers",
-  unknown: "No verdict",
 };
 
 const SEVERITIES = { failure: "✕ Failure", warning: "▲ Warning", advice: "Advice" };
@@ -36,11 +35,7 @@ export function drawBanner(clientUrls) {
 
 /** Explains why the page has no verdict. */
 function lackOfVerdict(clientUrls) {
-  const { answered, view } = page.model;
-  if (answered) {
-    const summary = "This member runs an older release. Run 'quorate doctor' instead.";
-    return { health: "unknown", summary };
-  }
+  const { view } = page.model;
 
   // The other members may be running, although this page may not call them.
   const pages = (view?.members ?? []).map(({ id, name }) => {

@@ -110,7 +110,7 @@ function selectedSpan() {
   return SPANS.find((span) => String(span) === route().one("span")) ?? SPAN_DEFAULT;
 }
 
-/** Returns a response of the polled member, or `null`. A member of 0.2.0 lacks these paths. */
+/** Returns a response of the polled member, or `null`. */
 async function get(path) {
   try {
     const response = await page.login.send(path, TIMEOUT);

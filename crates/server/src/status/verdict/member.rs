@@ -29,12 +29,6 @@ const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all'; 'quorate
 /// Returns the findings that follow from one status.
 pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
     let mut own = Vec::new();
-    if status.uptime_ms.is_none() {
-        // Release 0.2.0 reports texts instead of the facts that the other checks need.
-        let problems = status.problems.iter();
-        own.extend(problems.map(|text| Finding::of_text(Check::Members, Severity::Warning, text)));
-    }
-
     own.extend(check_impairment(status));
     own.extend(check_lost_values(status));
     own.extend(check_syncs(status));
@@ -126,7 +120,7 @@ fn check_quotas(status: &Status) -> Option<Finding> {
     };
 
     let memory = check(quotas.memory, "memory", MEMORY_REMEDY);
-    memory.or_else(|| check(quotas.disk?, "disk space", DISK_REMEDY))
+    memory.or_else(|| check(quotas.disk, "disk space", DISK_REMEDY))
 }
 
 fn check_alarm(status: &Status, alarm: &Alarm) -> Finding {
@@ -162,8 +156,7 @@ fn check_security(status: &Status) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     for warning in &status.warnings {
-        // Release 0.2.0 lacks that list, so its frozen text is the only sign during an upgrade.
-        if status.exposures.contains(warning) || warning.starts_with("the listener") {
+        if status.exposures.contains(warning) {
             findings.push(finding(Check::Ports, Severity::Advice, warning));
         } else {
             findings.push(finding(Check::Certificates, Severity::Warning, warning));

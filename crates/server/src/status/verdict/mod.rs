@@ -404,7 +404,7 @@ fn check_follows(member: &Member, status: &Status, leader: Leader<'_>) -> Option
 fn check_connections(cluster: &ClusterStatus, member: &Member, status: &Status) -> Option<Finding> {
     let has_had_time = |status: &Status| {
         let connect_ms = status.election_timeout_ms.saturating_mul(CONNECT_TIMEOUTS);
-        status.uptime_ms.is_some_and(|uptime_ms| uptime_ms > connect_ms)
+        status.uptime_ms > connect_ms
     };
 
     let peers = status.disconnected.iter().filter_map(|id| cluster.member(id));

@@ -13,7 +13,7 @@ fn healthy() -> ClusterStatus {
             term: 4,
             leader: Some("3".to_owned()),
             history: Some("a".to_owned()),
-            uptime_ms: Some(60_000),
+            uptime_ms: 60_000,
             election_timeout_ms: 1000,
             commit_index: 9000,
             applied_index: 9000,
@@ -107,7 +107,7 @@ fn a_few_slow_syncs_and_a_member_that_still_connects_are_no_findings() {
     let mut cluster = healthy();
     status(&mut cluster, 1).syncs = Syncs { all: 10, slow: 10 };
     status(&mut cluster, 1).disconnected.push("2".into());
-    status(&mut cluster, 2).uptime_ms = Some(100);
+    status(&mut cluster, 2).uptime_ms = 100;
     assert_eq!(causes(&cluster), [""; 0]);
 }
 
@@ -204,7 +204,7 @@ fn a_missing_backup_url_is_a_failure_only_on_the_leader() {
 #[test]
 fn a_quota_warns_until_its_alarm_replaces_the_warning() {
     let memory = Quota { used: 970, limit: Some(1000) };
-    let quotas = Some(Quotas { memory, disk: Some(Quota { used: 970, limit: None }) });
+    let quotas = Some(Quotas { memory, disk: Quota { used: 970, limit: None } });
     assert_eq!(finding_at_n2(|status| status.quotas = quotas), (Check::Quota, Severity::Warning));
 
     let mut cluster = healthy();
@@ -232,15 +232,6 @@ fn a_full_topic_is_named_only_if_the_status_names_it() {
     let warning = TopicWarning { topic: "a. b".into(), kind: "full".into(), text };
     status(&mut cluster, 3).topic_warnings.push(warning);
     assert_eq!(causes(&cluster), [r#"Topic "a. b" is full."#]);
-}
-
-#[test]
-fn the_problems_of_the_first_release_are_passed_on() {
-    let change = |status: &mut Status| {
-        status.uptime_ms = None;
-        status.problems.push("n2 cannot serve, because its disk is full.".into());
-    };
-    assert_eq!(finding_at_n2(change), (Check::Members, Severity::Warning));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use quorate_store::{ReplyMode, Store, ValueFiles, ValueLimits, View, Write, is_read_only};
+use quorate_store::{ReplyMode, Store, ValueLimits, View, Write, is_read_only};
 
 use super::check_all_history;
 use super::naive::Model;
@@ -10,6 +10,7 @@ use super::watchers::Image;
 use crate::command::Command;
 use crate::fixture::read_events;
 use crate::requests::{Step, steps};
+use crate::snapshot::{bytes, through_backup};
 use crate::values::checkpoints::{Captured, Checkpoints};
 
 /// The background work between two steps.
@@ -119,26 +120,6 @@ fn write_of(command: &Command) -> Option<Write<'_>> {
     }
 }
 
-/// Returns the snapshot of a store, with all values.
-fn bytes_of(store: &Store) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    store.snapshot().write_to(&mut bytes).unwrap();
-    bytes
-}
-
-/// Returns the store that a backup with separate value files restores.
-fn through_backup(store: &Store) -> Store {
-    let snapshot = store.snapshot().omitting_values();
-    let mut keys = Vec::new();
-    snapshot.write_to(&mut keys).unwrap();
-
-    let mut restored = Store::with_value_limits(store.reader().value_limits());
-    let files = snapshot.value_files(0).map(|file| restored.spool().write(file).unwrap());
-    let files = ValueFiles::open(files.collect()).unwrap();
-    restored.restore_spooled(files, &mut &keys[..]).unwrap();
-    restored
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 300,
@@ -156,7 +137,7 @@ proptest! {
             checkpoints: Checkpoints::default(),
             captured: None,
         };
-        let mut in_memory = Store::new();
+        let mut in_memory = Store::with_value_limits(limits);
         let reader = run.store.reader();
 
         let mut image = Image::new("\0".into(), "\0".into());
@@ -179,8 +160,10 @@ proptest! {
         }
         prop_assert_eq!(run.store.state_hash(), in_memory.state_hash());
         prop_assert!(reader.view().records().eq(in_memory.reader().view().records()));
-        prop_assert_eq!(bytes_of(&run.store), bytes_of(&in_memory));
-        prop_assert_eq!(bytes_of(&through_backup(&run.store)), bytes_of(&in_memory));
+        prop_assert_eq!(bytes(&run.store), bytes(&in_memory));
+        let copy = through_backup(&run.store);
+        prop_assert!(copy.reader().view().records().eq(in_memory.reader().view().records()));
+        prop_assert_eq!(bytes(&copy), bytes(&in_memory));
 
         // The running sizes must equal those after a restore.
         for work in [Work::Fail, Work::Checkpoint, Work::Checkpoint] {

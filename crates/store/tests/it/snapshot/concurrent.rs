@@ -11,7 +11,7 @@ use super::{bytes, everything, restored, written};
 use crate::command::{Command, Reply};
 use crate::fixture::{Fixture, delete};
 
-/// Returns a store with many keys, one long history and some large values.
+/// Returns a store with many keys, one long history and some longer values.
 fn large() -> Fixture {
     let mut fixture = Fixture::new();
     for number in 0..2_000 {
@@ -23,7 +23,7 @@ fn large() -> Fixture {
             fixture.put("01000", &format!("at {number}"));
         }
         if number % 100 == 0 {
-            fixture.put(&format!("large {number}"), &"v".repeat(number * 20));
+            fixture.put(&format!("large {number}"), &"v".repeat(number / 4));
         }
     }
     fixture.delete("00500", "00600");
@@ -152,8 +152,7 @@ fn it_is_written_in_small_pieces() {
         }
     }
 
-    for (length, longest_max) in [(1, 2_000), (10_000, 80_000), (16_000, 82_000), (90_000, 90_000)]
-    {
+    for (length, longest_max) in [(1, 2_000), (500, 67_000), (90_000, 4_000)] {
         let mut fixture = Fixture::new();
         for number in 0..300 {
             fixture.put(&format!("{:05}", number % 150), &"v".repeat(length));
@@ -161,7 +160,7 @@ fn it_is_written_in_small_pieces() {
         let mut pieces = Pieces { longest: 0, count: 0 };
         fixture.store.snapshot().write_to(&mut pieces).unwrap();
         assert!(pieces.longest <= longest_max, "{} of {length}", pieces.longest);
-        assert!(pieces.count <= 10 + length / 100, "{} writes of {length}", pieces.count);
+        assert!(pieces.count <= 15, "{} writes of {length}", pieces.count);
     }
 }
 

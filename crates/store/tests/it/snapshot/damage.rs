@@ -100,7 +100,7 @@ fn wrong_magic_is_rejected() {
 /// Builds a snapshot from the revisions in its header and a raw body.
 fn snapshot(revision: i64, compacted: i64, body: &[&[u8]]) -> Vec<u8> {
     let numbers = [revision.to_le_bytes(), compacted.to_le_bytes(), [0; 8], [0; 8]].concat();
-    [b"quorst\r\n\x04\0\0\0", &numbers[..], &[0], &body.concat()].concat()
+    [b"quorst\r\n\x05\0\0\0", &numbers[..], &[0], &body.concat()].concat()
 }
 
 #[test]

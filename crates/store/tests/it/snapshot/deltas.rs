@@ -3,9 +3,9 @@
 use std::io::{Cursor, Read};
 
 use proptest::prelude::*;
-use quorate_store::{Delta, RestoreError, Snapshot, Store};
+use quorate_store::{Delta, RestoreError, Snapshot};
 
-use super::{bytes, written};
+use super::{bytes, inline_store, written};
 use crate::fixture::Fixture;
 use crate::requests::{Step, steps};
 
@@ -37,7 +37,7 @@ fn checkpoint(fixture: &mut Fixture, deltas: &mut Deltas) {
 
 /// Returns the whole snapshot of the state that the deltas restore.
 fn load(deltas: Deltas, head: &[u8]) -> Result<Vec<u8>, RestoreError> {
-    let mut store = Store::new();
+    let mut store = inline_store();
     store.restore_deltas(readers(deltas), &mut &*head).map(|()| bytes(&store))
 }
 
@@ -111,7 +111,7 @@ fn a_compacted_tombstone_is_retained_until_a_delta_has_it() {
 
 #[test]
 fn a_delta_has_only_the_changes_and_none_may_be_missing() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture::of(inline_store());
     let mut deltas = Deltas::new();
     for key in ["a", "b", "a"] {
         fixture.put(key, &"v".repeat(100_000));
@@ -170,7 +170,7 @@ fn a_delta_has_no_version_from_before_its_first_revision() {
 
 #[test]
 fn a_delta_can_be_decoded_ahead_in_bounded_batches() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture::of(inline_store());
     let mut deltas = Deltas::new();
     for key in 0..10 {
         fixture.put(&key.to_string(), &"v".repeat(100_000));
@@ -182,8 +182,9 @@ fn a_delta_can_be_decoded_ahead_in_bounded_batches() {
     assert_eq!((delta.compacted(), batches.len()), (5, 4));
     let (delta, ()) = delta.replace(batches.into_iter());
     let head = fixture.store.snapshot().head();
-    let mut store = Store::new();
-    store.replace(quorate_store::load(vec![delta], &mut &head[..], Default::default()).unwrap());
+    let mut store = inline_store();
+    let values = store.values_in(Default::default(), false);
+    store.replace(quorate_store::load(vec![delta], &mut &head[..], values).unwrap());
     assert!(bytes(&store) == bytes(&fixture.store));
 }
 
@@ -239,7 +240,8 @@ fn a_version_must_continue_its_key_in_the_earlier_delta() {
 
 #[test]
 fn a_long_history_of_one_key_is_decoded_and_merged_in_parts() {
-    let mut fixture = Fixture::with(&[("a", "")]);
+    let mut fixture = Fixture::of(inline_store());
+    fixture.put("a", "");
     let mut deltas = Deltas::new();
     checkpoint(&mut fixture, &mut deltas);
     for merged in [0, 1] {

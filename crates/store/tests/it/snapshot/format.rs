@@ -14,7 +14,7 @@ fn every_byte_is_as_described() {
     let hash = fixture.store.state_hash().to_le_bytes();
     let head: &[&[u8]] = &[
         b"quorst\r\n",
-        &[4, 0, 0, 0],
+        &[5, 0, 0, 0],
         &[7, 0, 0, 0, 0, 0, 0, 0],
         &[3, 0, 0, 0, 0, 0, 0, 0],
         &hash,
@@ -25,11 +25,11 @@ fn every_byte_is_as_described() {
     let body: &[&[u8]] = &[
         // Key a was created at revision 2, and has versions at revisions 3 and 5.
         &[2, 1, b'a'],
-        &[3 << 1, 0, 1, 1, 0, 1, b'2'],
-        &[2 << 1, 0, 0, 1, b'3'],
+        &[3 << 1, 0, 1, 1, 0, 1 << 1, b'2'],
+        &[2 << 1, 0, 0, 1 << 1, b'3'],
         // Key bb was created at revision 4, deleted at 6 and recreated at 7.
         &[3, 2, b'b', b'b'],
-        &[4 << 1, 0, 0, 0, 1, b'x'],
+        &[4 << 1, 0, 0, 0, 1 << 1, b'x'],
         &[2 << 1 | 1, 0],
         &[1 << 1, 0, 0, 0],
         // Two keys, five versions, two live keys.
@@ -41,7 +41,7 @@ fn every_byte_is_as_described() {
 #[test]
 fn another_format_is_reported_regardless_of_content() {
     let mut other = bytes(&Fixture::with(&[("a", "1")]).store);
-    for version in [1, 2, 3, 6_u32] {
+    for version in [1, 2, 3, 4, 6_u32] {
         other[8..12].copy_from_slice(&version.to_le_bytes());
         for length in [12, 20, other.len()] {
             let error = restored(&other[..length]).unwrap_err();

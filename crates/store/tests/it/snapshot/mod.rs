@@ -13,7 +13,7 @@ mod restore;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use quorate_store::{Error, RestoreError, Snapshot, Status, Store};
+use quorate_store::{Error, RestoreError, Snapshot, Status, Store, ValueFiles, ValueLimits};
 
 pub(crate) fn written(snapshot: &Snapshot) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -34,6 +34,22 @@ pub(crate) fn restore(store: &mut Store, mut bytes: &[u8]) -> Result<(), Restore
 pub(crate) fn restored(bytes: &[u8]) -> Result<Store, RestoreError> {
     let mut store = Store::new();
     restore(&mut store, bytes).map(|()| store)
+}
+
+/// Returns the store that a snapshot with its value files restores.
+pub(crate) fn through_backup(store: &Store) -> Store {
+    let snapshot = store.snapshot();
+    let mut restored = Store::with_value_limits(store.reader().value_limits());
+
+    let files = snapshot.value_files(0).map(|file| restored.spool().write(file).unwrap());
+    let files = ValueFiles::open(files.collect()).unwrap();
+    restored.restore_spooled(files, &mut &written(&snapshot)[..]).unwrap();
+    restored
+}
+
+/// Returns a store in which no value is large, so that a few puts make a long snapshot.
+fn inline_store() -> Store {
+    Store::with_value_limits(ValueLimits { inline_bytes_max: usize::MAX, ..ValueLimits::STANDARD })
 }
 
 /// Reads all keys at every readable revision, and just before and after the readable range.

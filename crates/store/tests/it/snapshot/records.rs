@@ -2,7 +2,7 @@
 
 use quorate_store::{Error, Import, Record, Store};
 
-use super::{bytes, restored, state};
+use super::{state, through_backup};
 use crate::fixture::{Fixture, delete, op, put, txn};
 
 /// Formats records as `+a3.0 -b3.1`, with each key, revision and sub-revision.
@@ -91,9 +91,7 @@ fn an_import_of_the_records_has_the_same_history_at_any_compacted_revision() {
             let (store, _) = import.finish().unwrap();
             assert!(state(&store).2 == state(&fixture.store).2, "{compacted}");
 
-            // The import leaves the large value in a file, so only the memory differs.
-            let whole = restored(&bytes(&store)).unwrap();
-            assert_eq!(whole.status(), restored(&bytes(&fixture.store)).unwrap().status());
+            assert_eq!(store.status(), through_backup(&fixture.store).status());
             assert_eq!(store.status().large.memory, 0);
 
             let mut dry_run = Import::dry_run(compacted);

@@ -175,7 +175,7 @@ fn the_source_may_be_slow_and_may_fail() {
     }
 
     let large = "v".repeat(200_000);
-    let fixture = Fixture::with(&[("a", "1"), ("b", &large), ("c", "1"), ("a", "2")]);
+    let fixture = Fixture::with(&[("a", "1"), (&large, "b"), ("c", "1"), ("a", "2")]);
     let snapshot = bytes(&fixture.store);
     let mut store = Store::new();
     store.restore(&mut Slow { rest: &snapshot, turn: 0, fails: false }).unwrap();

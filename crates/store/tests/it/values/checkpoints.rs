@@ -45,7 +45,7 @@ impl Checkpoints {
     }
 
     pub(crate) fn capture(&self, store: &mut Store) -> Captured {
-        let snapshot = store.checkpoint(self.stored).omitting_values();
+        let snapshot = store.checkpoint(self.stored);
         Captured { files: store.flush(&snapshot), snapshot }
     }
 

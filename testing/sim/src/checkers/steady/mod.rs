@@ -137,7 +137,7 @@ impl<W: Workload> World<W> {
             Stage::Prefer => self.check_prefer(),
             // The remaining stages end only once the cluster is quiet.
             _ if !self.is_quiet() => self.check_again(self.schedule.settings.heartbeat / 4 + 1),
-            Stage::Settle if self.are_priorities_in_effect() => self.begin_prefer(),
+            Stage::Settle if !self.schedule.settings.priorities.is_empty() => self.begin_prefer(),
             Stage::Settle => self.begin_load(),
             Stage::Stay => {
                 self.check_traffic();

@@ -20,15 +20,6 @@ const PREFER_TIMEOUTS: Time = 700 + SUSPENSION_TIMEOUTS_MAX;
 const STAY_TIMEOUTS: Time = 40;
 
 impl<W: Workload> World<W> {
-    /// Returns whether the members have priorities, and the cluster version lets them act.
-    pub(super) fn are_priorities_in_effect(&mut self) -> bool {
-        let leader = self.steady().leader;
-        let replica = self.members[leader].replica.as_ref();
-        let minor = replica.map_or(0, |replica| replica.cluster_version().release.minor);
-
-        !self.schedule.settings.priorities.is_empty() && 3 <= minor
-    }
-
     pub(super) fn begin_prefer(&mut self) {
         let leader = self.steady().leader;
         self.steady().term = self.safety.seen[leader].term;

@@ -182,7 +182,7 @@ impl Jobs {
     }
 }
 
-/// Returns the coverage mark for the reply to an operation of cluster version 0.3.
+/// Returns the coverage mark for the reply to an operation on jobs.
 fn mark_of(reply: &Result<Response, Error>) -> Option<Mark> {
     match reply {
         Ok(Response::Extend(extended)) => extended.unknown.is_empty().then_some(Mark::Extended),
@@ -202,7 +202,7 @@ mod tests {
         AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, Redelivery, TakeRequest,
         Tick, TopicSettings, TransactResponse,
     };
-    use quorate_queue::{Rules, Topics};
+    use quorate_queue::Topics;
 
     use super::super::Proposal;
     use super::*;
@@ -218,7 +218,6 @@ mod tests {
     /// Applies operations, each at its time in milliseconds, to the new topic `t`.
     fn after(max_age_ms: Option<u64>, operations: Vec<(Time, Operation)>) -> Jobs {
         let mut jobs = Jobs::default();
-        jobs.model.rules = Rules::Version0_3;
 
         let settings = Some(TopicSettings { max_age_ms, ..TopicSettings::default() });
         let create = Operation::CreateTopic(CreateTopicRequest { topic: "t".into(), settings });

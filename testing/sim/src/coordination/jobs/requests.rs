@@ -11,12 +11,12 @@ use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, NackRequest,
     RedriveRequest, TakeRequest, TopicSettings, TransactRequest, UpdateTopicRequest,
 };
+use quorate_queue::Proposal;
 use quorate_queue::check::AGE_MS_MIN;
-use quorate_queue::{Proposal, Rules};
 use quorate_state::Operation;
 
 use crate::coordination::Cluster;
-use crate::coordination::requests::{random_key, random_message, random_put};
+use crate::coordination::requests::{random_key, random_put};
 use crate::schedule::{Random, wide};
 use crate::world::SECOND;
 
@@ -35,14 +35,8 @@ const RECENT_DELIVERIES: usize = 6;
 /// The wall time at the start of a run, in seconds since 1970.
 const START: u64 = 1_800_000_000;
 
-/// Sends an operation on topics that the cluster version allows.
+/// Sends a random operation on topics.
 pub(in crate::coordination) fn call_random(cluster: &mut Cluster) {
-    if cluster.model.jobs.model.rules == Rules::Version0_2 {
-        let operation = random_message(cluster);
-        cluster.call(operation);
-        return;
-    }
-
     let operation = random_operation(cluster);
     let can_append = matches!(operation, Operation::Append(_) | Operation::Transact(_));
     let call = cluster.call(operation);

@@ -14,7 +14,7 @@ use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
 };
 use quorate_state::{Attributes, Error, Reply, Saved, ServerState};
-use quorate_store::{Status, Store};
+use quorate_store::{Status, Store, ValueFiles};
 
 use crate::checkers::ensure;
 
@@ -41,16 +41,19 @@ impl CheckedState {
         let store = self.state.store();
         let views = store.reader().open_views();
 
-        let mut bytes = Vec::new();
-        let mut copy = Store::with_value_limits(store.reader().value_limits());
-        store.snapshot().write_to(&mut bytes).map_err(|error| error.to_string())?;
-        copy.restore(&mut &bytes[..]).map_err(|error| error.to_string())?;
+        let copy = copy_of(store).map_err(|error| error.to_string())?;
 
         // Tombstones may remain for the next checkpoint.
-        // The copy has all values in memory.
+        // The usage depends on where the large values are, and the copy has them in files.
+        let has_large_values = 0 < store.status().large.bytes;
         let sizes = |own: &Store| {
             let Status { keys, bytes_live, large, .. } = own.status();
-            (keys, bytes_live, large.bytes, if store.has_files() { 0 } else { own.usage() })
+            (
+                keys,
+                bytes_live,
+                large.bytes,
+                if has_large_values || store.has_files() { 0 } else { own.usage() },
+            )
         };
         let own = sizes(store);
         let needed = sizes(&copy);
@@ -66,16 +69,13 @@ impl CheckedState {
     }
 
     fn content_hash(&self) -> [u8; 4] {
-        // This format has the checksums of large values, so it needs no file, which may be damaged.
+        // A snapshot has the checksums of large values, so it needs no file, which may be damaged.
         let mut bytes = Vec::new();
-        let store = self.state.store().snapshot().omitting_values();
+        let store = self.state.store().snapshot();
         store.write_to(&mut bytes).expect("a vector accepts all bytes");
 
-        // Only topics with a revision have deltas.
         let topics = self.state.topics().snapshot();
-        if topics.revision().is_some() {
-            topics.write_to(&mut bytes).expect("a vector accepts all bytes");
-        }
+        topics.write_to(&mut bytes).expect("a vector accepts all bytes");
         crc32c::crc32c(&bytes).to_le_bytes()
     }
 
@@ -100,6 +100,17 @@ impl CheckedState {
             self.failure = Some(Failure { index: command.index, cause });
         }
     }
+}
+
+/// Returns the readable versions of a store. Fails if a value is lost.
+fn copy_of(store: &Store) -> io::Result<Store> {
+    let mut copy = Store::with_value_limits(store.reader().value_limits());
+    let snapshot = store.snapshot();
+    let files = snapshot.value_files(0).map(|file| copy.spool().write(file));
+    let files = ValueFiles::open(files.collect::<io::Result<_>>()?)?;
+
+    copy.restore_spooled(files, &mut snapshot.into_delta(Vec::new(), 0)?)?;
+    Ok(copy)
 }
 
 impl RawStateMachine for CheckedState {

@@ -232,7 +232,7 @@ impl Workload for ServerWorkload {
         }
     }
 
-    fn check(&self, History { operations, versions, .. }: History<Self>) -> Result<(), String> {
+    fn check(&self, History { operations, .. }: History<Self>) -> Result<(), String> {
         if self.has_jobs {
             return Ok(());
         }
@@ -247,10 +247,6 @@ impl Workload for ServerWorkload {
         let mut model = Model::new(self.requests.as_ref().map(|(_, it)| requests::Model::new(*it)));
 
         for operation in order {
-            let reached = versions.iter().rfind(|(first, _)| Some(*first) <= operation.index);
-            if let Some((_, version)) = reached {
-                model.set_version(*version);
-            }
             self.compare(&mut model, operation)?;
         }
         Ok(())

@@ -10,8 +10,6 @@ use quorate_auth::TOPIC_PREFIX;
 use quorate_proto::entry::Empty;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
-use quorate_queue::Rules;
-use quorate_replica::Version;
 use quorate_state::{Cause, Entry, Error, Operation, Principal, Reply, Response};
 
 use super::{Answer, Query};
@@ -40,11 +38,6 @@ type Ranges = Vec<(Mode, Bytes, Bytes)>;
 impl Model {
     pub(super) fn new(store: Option<requests::Model>) -> Self {
         Self { store, ..Self::default() }
-    }
-
-    /// Sets the cluster version of the following entries.
-    pub(super) fn set_version(&mut self, version: Version) {
-        self.topics.rules = topics::rules_of(version);
     }
 
     /// Applies an entry, and returns the reply if the model knows it.
@@ -127,11 +120,10 @@ impl Model {
         }
     }
 
-    /// Returns the error of an operation that an alarm rejects. From cluster version 0.3, a
-    /// consumer still learns that its topic exists.
+    /// Returns the error of an operation that an alarm rejects. A consumer still learns that its
+    /// topic exists.
     fn error_during_alarm(&self, operation: &Operation) -> Error {
         if let Operation::CreateTopic(create) = operation
-            && self.topics.rules == Rules::Version0_3
             && self.topics.has_topic(&create.topic)
         {
             return Error::Queue(quorate_queue::Error::Exists);

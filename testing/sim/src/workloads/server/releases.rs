@@ -3,7 +3,7 @@
 //! `tests/releases/RELEASE` has these files. Never change them after the release:
 //! - `log-N`: one command on each line, with the hashes of its results.
 //! - `data`: a data directory with checkpoints and a log, and `data-digest`, its state.
-//! - `values` and `values-digest`: the same with value files, from release 0.3.
+//! - `values` and `values-digest`: the same with value files.
 //! - `written`: the hashes of the files that the release writes for a fixed content.
 //!
 //! To save a new release, run these tests with `QUORATE_SAVE_RELEASE=1`.
@@ -22,7 +22,7 @@ use quorate_replica::{
     CheckPolicy, Members, RawStateMachine, Release, Replica, ReplyMode, Setup, SnapshotPolicy,
     UpgradePolicy, Version, WriteSnapshot, bootstrap,
 };
-use quorate_state::{RELEASE_WITH_VALUE_FILES, Response as Applied, Saved};
+use quorate_state::{Response as Applied, Saved};
 
 use super::*;
 use crate::{Profile, Schedule};
@@ -71,9 +71,7 @@ fn check(folder: &Path, release: Release) {
     assert_eq!(written(&commands(&read("log-0")), release), read("written"), "{ADVICE}");
 
     check_directory(&folder.join("data"), release, &read("data-digest"));
-    if RELEASE_WITH_VALUE_FILES <= release {
-        check_directory(&folder.join("values"), release, &read("values-digest"));
-    }
+    check_directory(&folder.join("values"), release, &read("values-digest"));
 }
 
 /// Starts a member on a saved data directory, and compares its state.
@@ -214,8 +212,7 @@ fn generate(number: u64, release: Release) -> String {
             Request::Command(command) => {
                 let mut entry = Entry::decode(&command.clone().into()).unwrap();
                 // The clocks of the proposers differ by a few seconds.
-                let time = 1_800_000_000 + operation / 4 + operation % 3;
-                entry.time = (quorate_state::RELEASE_WITH_TIMES <= release).then_some(time);
+                entry.time = Some(1_800_000_000 + operation / 4 + operation % 3);
                 let key = RequestHeader::of_key(ClientId::new(operation.into()));
                 let next = RequestHeader { client: ClientId::new(0), sequence: operation, ..key };
                 entry.session = [Some(key), Some(next), None, None][random.index(4)];
@@ -289,7 +286,7 @@ fn serve(disk: &MemDisk, release: Release, bodies: &[Bytes]) -> String {
         log: LOG,
         snapshots: SnapshotPolicy { trailing_bytes: 0, ..SnapshotPolicy::default() },
         checks: CheckPolicy::default(),
-        upgrades: UpgradePolicy { delay: None, release, ..UpgradePolicy::default() },
+        upgrades: UpgradePolicy { delay: None, release },
         leader_priority: 0,
         founders: Membership::of_voters([NodeId::new(1)]).into(),
         bootstrap: Members::default(),

@@ -41,11 +41,8 @@ fn check(entries: &[Entry], forge: impl Fn(&mut Reply)) -> Result<(), String> {
         outcome: Outcome::Returned { at, response: Response::Reply(reply) },
         index: Some(at),
     });
-    ServerWorkload::default().check(History {
-        operations: operations.collect(),
-        applied: Vec::new(),
-        versions: Vec::new(),
-    })
+    ServerWorkload::default()
+        .check(History { operations: operations.collect(), applied: Vec::new() })
 }
 
 /// Asserts that the real history passes, and that it fails with a forged last reply.

@@ -13,9 +13,8 @@ use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, Message, Redelivery,
     TakeRequest, Topic, TransactResponse,
 };
-use quorate_queue::{Error, Rules, Topics};
-use quorate_replica::Version;
-use quorate_state::{Operation, RELEASE_WITH_JOBS, Response};
+use quorate_queue::{Error, Topics};
+use quorate_state::{Operation, Response};
 
 use crate::runner::Mark;
 use crate::schedule::Random;
@@ -190,11 +189,6 @@ pub(crate) fn apply(
         }
         _ => unreachable!("{operation:?} concerns no topic"),
     })
-}
-
-/// Returns the rules of the topics in a cluster version.
-pub(crate) fn rules_of(version: Version) -> Rules {
-    if version.release < RELEASE_WITH_JOBS { Rules::Version0_2 } else { Rules::Version0_3 }
 }
 
 /// Returns the coverage mark for a response.

@@ -191,9 +191,11 @@ fn range(random: &mut Random, keys: u64) -> (Bytes, Bytes) {
 fn alarm(random: &mut Random) -> Operation {
     let member = random.between(1, 2);
     match random.below(25) {
-        0..2 => {
-            Operation::RaiseAlarm(RaiseAlarm { member, quota: random.between(1, 9), is_disk: None })
-        }
+        0..2 => Operation::RaiseAlarm(RaiseAlarm {
+            member,
+            quota: random.between(1, 9),
+            is_disk: false,
+        }),
         2 => Operation::ActivateAlarm(ActivateAlarm { member }),
         3..14 => Operation::ClearAlarm(ClearAlarm { member }),
         _ => Operation::DeactivateAlarm(DeactivateAlarm { member }),

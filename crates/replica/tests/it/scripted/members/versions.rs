@@ -6,7 +6,7 @@ use quorate_log::{EntryKind, Log, MemDisk};
 use quorate_raft::{Instant, Membership, Message, Term, VoteResult};
 use quorate_replica::{
     Body, ChangeRejected, Fatal, Greeting, Members, Notice, OpenError, Release, Replica, Setup,
-    UnsupportedVersion, Upgrade, UpgradeHold, UpgradePolicy, Version,
+    UnsupportedVersion, Upgrade, UpgradePolicy, Version,
 };
 
 use super::super::journal::Journal;
@@ -17,7 +17,7 @@ const NEW: Version = Version { release: Release::FIRST.next(), machine: 0 };
 const UNSUPPORTED: UnsupportedVersion = UnsupportedVersion { needed: NEW, supported: OLD };
 
 fn with(version: Version, delay: Option<Duration>) -> Setup {
-    let upgrades = UpgradePolicy { delay, release: version.release, ..UpgradePolicy::default() };
+    let upgrades = UpgradePolicy { delay, release: version.release };
     Setup { upgrades, ..three() }
 }
 
@@ -32,7 +32,7 @@ impl Member {
     }
 
     /// Delivers the committed entry that raises the version.
-    pub(crate) fn raise(&mut self) {
+    fn raise(&mut self) {
         let members = Members { version: NEW, ..self.replica.members().clone() };
         self.append(&internal(EntryKind::Membership, &members.encode()));
     }
@@ -86,36 +86,6 @@ fn the_leader_waits_for_the_longest_delay() {
         member.wait(101);
         assert_eq!(member.replica.members().version == NEW, is_raised);
     }
-}
-
-#[test]
-fn a_held_upgrade_waits_after_its_delay() {
-    let mut member = Member::leader(with(NEW, Some(millis(1))));
-    member.replica.hold_upgrade(UpgradeHold::Held);
-    member.greet(2, NEW, Some(Duration::ZERO));
-    member.greet(3, NEW, Some(Duration::ZERO));
-    member.wait(200);
-    assert_eq!(member.upgrade(), Upgrade::Ready { target: NEW, delay: None });
-
-    member.replica.hold_upgrade(UpgradeHold::Released);
-    member.wait(200);
-    assert_eq!(member.replica.members().version, NEW);
-}
-
-#[test]
-fn an_ended_delay_waits_for_the_first_verdict_of_the_application() {
-    let mut setup = with(NEW, Some(Duration::ZERO));
-    setup.upgrades.hold = UpgradeHold::Pending;
-    let mut member = Member::leader(setup);
-    member.greet(2, NEW, Some(Duration::ZERO));
-    member.greet(3, NEW, Some(Duration::ZERO));
-    member.wait(200);
-    assert_eq!(member.upgrade(), Upgrade::Ready { target: NEW, delay: Some(Duration::ZERO) });
-    assert_eq!(member.replica.members().version, OLD);
-
-    member.replica.hold_upgrade(UpgradeHold::Released);
-    member.wait(200);
-    assert_eq!(member.replica.members().version, NEW);
 }
 
 #[test]

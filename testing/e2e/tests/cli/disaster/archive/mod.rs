@@ -203,18 +203,6 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
 }
 
 #[test]
-fn the_backup_of_an_idle_cluster_begins_once_its_upgrade_is_finalized() {
-    let mut site = Site::new(1, "");
-    site.restore(0, concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/server/tests/releases/0.2"));
-    site.cluster.start_all();
-    site.wait_for_log("run 'quorate upgrade finalize'");
-
-    site.restart(0, "--backup-url @/backups --upgrade-delay=0");
-    site.wait_for_log("uploaded a checkpoint");
-    site.expect("snapshot verify @/backups", 0, "Restorable");
-}
-
-#[test]
 fn the_retention_deletes_old_objects() {
     let site = Site::start("--backup-retention 1s");
     runtime().block_on(wait_for("the expiry", async || {

@@ -22,7 +22,6 @@ impl Model {
         }
 
         self.clock = tick.clock;
-        self.leave_first_revision();
         self.advance_delays(tick);
 
         for topic in Vec::from_iter(self.topics.keys().copied()) {

@@ -5,7 +5,7 @@ use quorate_proto::v1::{
     AckRequest, AckResponse, ExtendRequest, ExtendResponse, NackRequest, NackResponse, TakeRequest,
     TakeResponse,
 };
-use quorate_queue::{Error, Rules, check};
+use quorate_queue::{Error, check};
 
 use super::{Delivery, Item, Key, Model, Stage, Wait, WaitKind};
 
@@ -61,7 +61,6 @@ impl Model {
             self.named(&request.topic, &request.deliveries, has_stayed)?;
 
         for key in keys {
-            self.leave_first_revision();
             self.start_timer(key, request.ack_within_ms);
         }
         Ok(ExtendResponse { unknown })
@@ -100,10 +99,6 @@ impl Model {
 
             self.ended.push(wait);
             self.item_mut(key).stage = Stage::Waiting;
-            if self.rules == Rules::Version0_2 {
-                self.item_mut(key).delivery = None;
-                continue;
-            }
 
             if FRONT_DELIVERIES_MAX < self.items[&key].delivery_count {
                 let back = self.new_position();
@@ -154,7 +149,6 @@ impl Model {
 
     /// Removes a message that has come back, if it has reached a limit of its topic.
     fn enforce_limits(&mut self, key: Key) {
-        self.leave_first_revision();
         let topic = &self.topics[&key.topic];
         let delivery_count = self.items[&key].delivery_count;
 

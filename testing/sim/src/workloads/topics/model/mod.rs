@@ -17,7 +17,7 @@ use quorate_proto::v1::{
     DeleteTopicResponse, Message, RedriveRequest, RedriveResponse, TopicSettings, TransactRequest,
     UpdateTopicRequest, UpdateTopicResponse,
 };
-use quorate_queue::{Error, Proposal, Rules, check};
+use quorate_queue::{Error, Proposal, check};
 
 pub(crate) use self::views::all_messages;
 
@@ -25,8 +25,6 @@ pub(crate) use self::views::all_messages;
 /// of its methods.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
-    /// The rules of the next command.
-    pub(crate) rules: Rules,
     /// The facts that the proposer has added to the next command.
     pub(crate) proposal: Proposal,
     /// The caller's number for the next command.
@@ -246,7 +244,6 @@ impl Model {
         {
             self.add_topic(name);
         }
-        self.leave_first_revision();
 
         let topic = self.topic_mut(topic);
         if settings.max_age_ms.is_none() {
@@ -278,9 +275,7 @@ impl Model {
     fn append_unlimited(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
         let topic = self.find(&request.topic)?;
         let first_id = self.topics[&topic].last_id + 1;
-        if self.rules == Rules::Version0_3 {
-            self.later_revisions += 1;
-        }
+        self.later_revisions += 1;
 
         let sent_at = self.proposal.time.unwrap_or(0);
         let stage = self.stage_after(request.delay_ms);
@@ -351,10 +346,6 @@ impl Model {
 
     fn revision(&self) -> u64 {
         1 + self.later_revisions
-    }
-
-    fn leave_first_revision(&mut self) {
-        self.later_revisions = self.later_revisions.max(1);
     }
 }
 
