@@ -74,7 +74,7 @@ fn generate_peer(files: &FileDescriptorSet, out_dir: &Path) -> anyhow::Result<()
     peer.file.retain(|file| file.name() == PEER);
     let messages = tonic_prost_build::configure().build_client(false).build_server(false);
     let services = tonic_prost_build::configure().build_transport(false);
-    let services = services.extern_path(".quorate.peer.v1", "::quorate_wire::peer");
+    let services = services.extern_path(".quorate.peer.v2", "::quorate_wire::peer");
     for (name, generator) in [("wire", messages.bytes(".")), ("node", services)] {
         std::fs::create_dir_all(out_dir.join(name))?;
         generator.out_dir(out_dir.join(name)).compile_fds(peer.clone())?;

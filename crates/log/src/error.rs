@@ -8,6 +8,11 @@ use crate::disk::Disk;
 use crate::options::Identity;
 use crate::segments::sync::SyncJob;
 
+/// The end of each refusal of data or of a peer from a release that this one cannot follow.
+pub const EARLIER_RELEASE: &str = "quorate 0.3 or earlier, which this release does not support; \
+    run the old cluster with its own release, save it with 'quorate snapshot save --format etcd', \
+    and restore that file with this release";
+
 /// An error opening a log. The failed attempt does not change or lose any data.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -33,7 +38,13 @@ pub enum OpenError {
         /// The identity that the caller passed.
         expected: Identity,
     },
-    /// Another version wrote the file, in a format that this version does not read.
+    /// The data directory is intact, but too old for this release.
+    #[error("{file} is from {EARLIER_RELEASE}")]
+    EarlierRelease {
+        /// The path of the file.
+        file: String,
+    },
+    /// A later version wrote the file, in a format that this version does not read.
     #[error(
         "{file} at offset {offset} was written by another version ({what}); start that version"
     )]
@@ -77,6 +88,16 @@ pub enum OpenError {
         /// The underlying I/O error.
         error: io::Error,
     },
+}
+
+impl OpenError {
+    /// Returns the error for a file whose header has the version `found` instead of `known`.
+    pub(crate) fn of_version(file: String, found: u32, known: u32) -> Self {
+        if found < known {
+            return Self::EarlierRelease { file };
+        }
+        Self::Incompatible { file, offset: 0, what: FormatError::Version(found) }
+    }
 }
 
 /// The reason why bytes on disk are invalid.

@@ -10,11 +10,11 @@ use crate::error::FormatError;
 use crate::options::Identity;
 
 /// The format version of a segment.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 
 /// The format version of the whole data directory, which the identity file records. It increases
 /// whenever the format of any file changes. A directory of another version is rejected.
-const DIRECTORY_VERSION: u32 = 5;
+pub(crate) const DIRECTORY_VERSION: u32 = 6;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";

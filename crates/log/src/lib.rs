@@ -48,7 +48,9 @@ pub use disk::memory::{
 #[cfg(unix)]
 pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
-pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure, is_full, remedy};
+pub use error::{
+    CloseError, EARLIER_RELEASE, FormatError, OpenError, ReadError, SyncFailure, is_full, remedy,
+};
 pub use format::{IDENTITY_FILE, QUARANTINE_FILE, segment_number};
 pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};

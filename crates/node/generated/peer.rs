@@ -102,11 +102,11 @@ pub mod raft_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Raft/AppendEntries",
+                "/quorate.peer.v2.Raft/AppendEntries",
             );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Raft", "AppendEntries"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Raft", "AppendEntries"));
             self.inner.streaming(req, path, codec).await
         }
         /// Carries vote and pre-vote requests, and the voter's responses.
@@ -131,11 +131,11 @@ pub mod raft_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Raft/RequestVote",
+                "/quorate.peer.v2.Raft/RequestVote",
             );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Raft", "RequestVote"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Raft", "RequestVote"));
             self.inner.streaming(req, path, codec).await
         }
         /// Carries a follower's client requests to the leader, and the leader's responses.
@@ -160,11 +160,11 @@ pub mod raft_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Raft/Forward",
+                "/quorate.peer.v2.Raft/Forward",
             );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Raft", "Forward"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Raft", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -314,7 +314,7 @@ pub mod raft_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/quorate.peer.v1.Raft/AppendEntries" => {
+                "/quorate.peer.v2.Raft/AppendEntries" => {
                     #[allow(non_camel_case_types)]
                     struct AppendEntriesSvc<T: Raft>(pub Arc<T>);
                     impl<
@@ -363,7 +363,7 @@ pub mod raft_server {
                     };
                     Box::pin(fut)
                 }
-                "/quorate.peer.v1.Raft/RequestVote" => {
+                "/quorate.peer.v2.Raft/RequestVote" => {
                     #[allow(non_camel_case_types)]
                     struct RequestVoteSvc<T: Raft>(pub Arc<T>);
                     impl<
@@ -412,7 +412,7 @@ pub mod raft_server {
                     };
                     Box::pin(fut)
                 }
-                "/quorate.peer.v1.Raft/Forward" => {
+                "/quorate.peer.v2.Raft/Forward" => {
                     #[allow(non_camel_case_types)]
                     struct ForwardSvc<T: Raft>(pub Arc<T>);
                     impl<
@@ -496,7 +496,7 @@ pub mod raft_server {
         }
     }
     /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quorate.peer.v1.Raft";
+    pub const SERVICE_NAME: &str = "quorate.peer.v2.Raft";
     impl<T> tonic::server::NamedService for RaftServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
@@ -601,11 +601,11 @@ pub mod members_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Members/List",
+                "/quorate.peer.v2.Members/List",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Members", "List"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Members", "List"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the state of the log, without a quorum. A member asks before it forces a new cluster.
@@ -627,11 +627,11 @@ pub mod members_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Members/Survey",
+                "/quorate.peer.v2.Members/Survey",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Members", "Survey"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Members", "Survey"));
             self.inner.unary(req, path, codec).await
         }
         /// Starts a membership change on the leader, and returns when it has finished.
@@ -652,11 +652,11 @@ pub mod members_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Members/Change",
+                "/quorate.peer.v2.Members/Change",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Members", "Change"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Members", "Change"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -778,7 +778,7 @@ pub mod members_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/quorate.peer.v1.Members/List" => {
+                "/quorate.peer.v2.Members/List" => {
                     #[allow(non_camel_case_types)]
                     struct ListSvc<T: Members>(pub Arc<T>);
                     impl<
@@ -823,7 +823,7 @@ pub mod members_server {
                     };
                     Box::pin(fut)
                 }
-                "/quorate.peer.v1.Members/Survey" => {
+                "/quorate.peer.v2.Members/Survey" => {
                     #[allow(non_camel_case_types)]
                     struct SurveySvc<T: Members>(pub Arc<T>);
                     impl<
@@ -868,7 +868,7 @@ pub mod members_server {
                     };
                     Box::pin(fut)
                 }
-                "/quorate.peer.v1.Members/Change" => {
+                "/quorate.peer.v2.Members/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Members>(pub Arc<T>);
                     impl<
@@ -948,7 +948,7 @@ pub mod members_server {
         }
     }
     /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quorate.peer.v1.Members";
+    pub const SERVICE_NAME: &str = "quorate.peer.v2.Members";
     impl<T> tonic::server::NamedService for MembersServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
@@ -1052,11 +1052,11 @@ pub mod application_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Application/Call",
+                "/quorate.peer.v2.Application/Call",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Application", "Call"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Application", "Call"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1160,7 +1160,7 @@ pub mod application_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/quorate.peer.v1.Application/Call" => {
+                "/quorate.peer.v2.Application/Call" => {
                     #[allow(non_camel_case_types)]
                     struct CallSvc<T: Application>(pub Arc<T>);
                     impl<
@@ -1240,7 +1240,7 @@ pub mod application_server {
         }
     }
     /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quorate.peer.v1.Application";
+    pub const SERVICE_NAME: &str = "quorate.peer.v2.Application";
     impl<T> tonic::server::NamedService for ApplicationServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
@@ -1347,11 +1347,11 @@ pub mod tunnel_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/quorate.peer.v1.Tunnel/Offer",
+                "/quorate.peer.v2.Tunnel/Offer",
             );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.peer.v1.Tunnel", "Offer"));
+                .insert(GrpcMethod::new("quorate.peer.v2.Tunnel", "Offer"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -1459,7 +1459,7 @@ pub mod tunnel_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/quorate.peer.v1.Tunnel/Offer" => {
+                "/quorate.peer.v2.Tunnel/Offer" => {
                     #[allow(non_camel_case_types)]
                     struct OfferSvc<T: Tunnel>(pub Arc<T>);
                     impl<
@@ -1542,7 +1542,7 @@ pub mod tunnel_server {
         }
     }
     /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quorate.peer.v1.Tunnel";
+    pub const SERVICE_NAME: &str = "quorate.peer.v2.Tunnel";
     impl<T> tonic::server::NamedService for TunnelServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }

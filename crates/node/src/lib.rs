@@ -55,9 +55,9 @@ pub use node::backup::BackupError;
 pub use node::client::Client;
 pub use node::typed::Node;
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, RawNode};
-pub use quorate_log::EntryKind;
 #[cfg(not(feature = "testing"))]
 pub use quorate_log::RealDisk as Storage;
+pub use quorate_log::{EARLIER_RELEASE, EntryKind};
 pub use quorate_net::Listener;
 pub use quorate_raft::{
     Index, LeaseConfig, MemberKind, Membership, NodeId, ReplicationState, RoleName, Term,

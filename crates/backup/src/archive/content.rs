@@ -174,6 +174,13 @@ impl Manifest {
         out
     }
 
+    /// Returns the cluster version in a checkpoint's manifest. No release moves that field.
+    pub(super) fn version(mut bytes: &[u8]) -> Option<Version> {
+        take_slice(&mut bytes)?;
+        Size::decode(&mut bytes)?;
+        take_varint(&mut bytes).map(Version::from_number)
+    }
+
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let lineage = Lineage::decode(take_slice(&mut bytes)?)?;
         if bytes.is_empty() {

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_replica::Version;
 
 use self::content::{Checkpoint, Content, Log, Manifest};
 use self::names::{Folder, Kind, LogObject, MANIFEST};
@@ -147,6 +148,17 @@ impl<'a, T: Target> Archive<'a, T> {
 
     pub(crate) async fn get_checkpoint(&self, folder: Folder) -> Result<Option<Checkpoint>, Error> {
         Ok(self.get_manifest(folder).await?.and_then(|manifest| manifest.checkpoint))
+    }
+
+    /// Returns the cluster version of the oldest intact checkpoint, whichever release wrote it.
+    pub(crate) async fn first_version(&self, listing: &Listing) -> Result<Option<Version>, Error> {
+        for &folder in &listing.checkpoints {
+            let content = self.get(&self.manifest_path(folder), MANIFEST_BYTES_MAX).await?;
+            if let Some(version) = content.as_deref().and_then(Manifest::version) {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
     }
 
     pub(crate) async fn get_part(

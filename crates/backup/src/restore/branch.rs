@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use quorate_log::EARLIER_RELEASE;
+use quorate_replica::Version;
 use quorate_state::{Lineage, REVISION_FLOOR_MAX};
 
 use super::download::DOWNLOADS_MAX;
@@ -165,7 +167,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             }
 
             let archive = Archive::new(self.target, self.key, name);
-            let branches = self.branches(&archive, source.term)?;
+            let listing = self.executor.block_on(archive.list())?;
+
+            // The objects of an earlier release would otherwise be reported as damaged.
+            let version = self.executor.block_on(archive.first_version(&listing))?;
+            if version.is_some_and(|version| !version.covers(Version::FIRST)) {
+                found.notes.push(format!("{} is from {EARLIER_RELEASE}", archive.url()));
+                continue;
+            }
+
+            let branches = self.branches(&archive, listing, source.term)?;
             if branches.is_empty() {
                 found.notes.push(format!("{} has no checkpoint and no log", archive.url()));
             }
@@ -228,9 +239,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     fn branches(
         &self,
         archive: &Archive<'a, T>,
+        listing: Listing,
         term: Option<u64>,
     ) -> Result<Vec<Branch<'a, T>>, Error> {
-        let tree = self.read_tree(archive)?;
+        let tree = self.read_tree(archive, listing)?;
         let tips = term.map_or_else(|| tree.tips(), |term| vec![term]);
 
         let mut branches = Vec::new();
@@ -257,8 +269,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         Ok(branches)
     }
 
-    fn read_tree(&self, archive: &Archive<'a, T>) -> Result<Tree, Error> {
-        let listing = self.executor.block_on(archive.list())?;
+    fn read_tree(&self, archive: &Archive<'a, T>, listing: Listing) -> Result<Tree, Error> {
         let logs = self.list_logs(archive, &listing.segments)?;
 
         let mut checkpoints = Vec::new();

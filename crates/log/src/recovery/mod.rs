@@ -20,7 +20,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
     ALIGNMENT, Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEAL_FILE,
-    SEGMENT_HEADER_BYTES, SegmentHeader, field, narrow, segment_name, wide,
+    SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, field, narrow, segment_name, wide,
 };
 use crate::options::Identity;
 use crate::recovery::open::{Note, io_error};
@@ -212,8 +212,8 @@ impl Recovery {
         let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
         let header = match SegmentHeader::decode(bytes, number) {
             Ok(header) => header,
-            Err(what @ FormatError::Version(_)) => {
-                return Err(OpenError::Incompatible { file: disk.path_of(&name), offset: 0, what });
+            Err(FormatError::Version(found)) => {
+                return Err(OpenError::of_version(disk.path_of(&name), found, VERSION));
             }
             Err(what) => return Ok(Err(what)),
         };

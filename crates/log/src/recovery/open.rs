@@ -13,8 +13,8 @@ use quorate_raft::{EntryId, HardState, Index, Run};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
-    IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE, SEAL_FILE,
-    decode_identity, encode_identity, segment_name, segment_number,
+    DIRECTORY_VERSION, IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE,
+    SEAL_FILE, decode_identity, encode_identity, segment_name, segment_number,
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
@@ -288,7 +288,7 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
         let file = disk.path_of(name);
         let offset = 0;
         match what {
-            FormatError::Version(_) => OpenError::Incompatible { file, offset, what },
+            FormatError::Version(found) => OpenError::of_version(file, found, DIRECTORY_VERSION),
             FormatError::Blank
             | FormatError::Checksum
             | FormatError::Missing

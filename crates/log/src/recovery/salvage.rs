@@ -7,8 +7,8 @@ use super::open::{identity, io_error, lock};
 use super::{Recovery, open_segment};
 use crate::block::Block;
 use crate::disk::{Disk, DiskFile};
-use crate::error::{OpenError, ReadError};
-use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_number};
+use crate::error::{FormatError, OpenError, ReadError};
+use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, segment_number};
 use crate::options::Identity;
 use crate::segments::index::Records;
 use crate::segments::read::ReadJob;
@@ -39,7 +39,7 @@ impl<D: Disk> Salvage<D> {
     /// Without one, a snapshot provides the cluster's id, and the other ids are 0.
     ///
     /// # Errors
-    /// Fails if the disk fails, or if only damaged copies exist.
+    /// Fails if the disk fails, if another version wrote the files, or if all copies are damaged.
     pub fn identity(disk: &D) -> Result<Option<Identity>, OpenError> {
         let from_file = identity(disk);
         if !matches!(from_file, Ok(None) | Err(OpenError::Damaged { .. })) {
@@ -52,8 +52,13 @@ impl<D: Disk> Salvage<D> {
             let mut bytes = [0; SEGMENT_HEADER_BYTES];
             let read = open_segment(disk, number)?.read_at(&mut bytes, 0);
             let read = read.map_err(io_error(disk, name))?;
-            if let Ok(header) = SegmentHeader::decode(&bytes[..read], number) {
-                return Ok(Some(header.identity));
+            match SegmentHeader::decode(&bytes[..read], number) {
+                Ok(header) => return Ok(Some(header.identity)),
+                // The checkpoints of another version would otherwise be skipped as damaged.
+                Err(FormatError::Version(found)) => {
+                    return Err(OpenError::of_version(disk.path_of(name), found, VERSION));
+                }
+                Err(_) => {}
             }
         }
 

@@ -137,8 +137,12 @@ fn an_earlier_or_later_format_is_rejected_and_left_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), IDENTITY).unwrap());
     let segment = "log-0000000000000001.seg";
-    let identities = [1, 2, 3, 4, 6].map(|version| ("identity", 64, version));
-    for (name, length, version) in identities.into_iter().chain([(segment, 128, 2)]) {
+    for (name, length, version, reason) in [
+        ("identity", 64, 5, "0.3 or earlier"),
+        ("identity", 64, 7, "format version 7"),
+        (segment, 128, 1, "0.3 or earlier"),
+        (segment, 128, 3, "format version 3"),
+    ] {
         let path = directory.path().join(name);
         let intact = fs::read(&path).unwrap();
         let mut bytes = intact.clone();
@@ -147,8 +151,7 @@ fn an_earlier_or_later_format_is_rejected_and_left_unchanged() {
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &bytes).unwrap();
         let error = open(directory.path(), IDENTITY).unwrap_err();
-        assert!(matches!(error, OpenError::Incompatible { .. }), "{error}");
-        assert!(error.to_string().contains(&format!("format version {version}")), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
         assert_eq!(fs::read(&path).unwrap(), bytes);
         fs::write(&path, intact).unwrap();
     }

@@ -206,6 +206,11 @@ impl Backup {
         // The checksum covers the head as well.
         file.rewind()?;
         let checksum = verify_checksum(&file, HEAD_BYTES + state_bytes)?;
+        if !version.covers(Version::FIRST) {
+            let reason = "the backup is from quorate 0.3 or earlier; restore it with that release, \
+                          and copy the state through your own commands";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
 
         file.seek(io::SeekFrom::Start(HEAD_BYTES))?;
         let state = file.take(state_bytes);

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_log::EARLIER_RELEASE;
 use quorate_net::RemoteAddress;
 use quorate_raft::NodeId;
 use quorate_replica::{HistoryId, RawStateMachine};
@@ -40,7 +41,11 @@ use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::membership::{PeerUrls, peer_urls};
 
-pub(super) const PACKAGE: &str = "/quorate.peer.v1.";
+pub(super) const PACKAGE: &str = "/quorate.peer.v2.";
+
+/// The package of the releases that this one cannot follow. Neither side serves the other's, so no
+/// call can change or end a member.
+const EARLIER_PACKAGE: &str = "/quorate.peer.v1.";
 
 /// The start of the paths that the members of etcd request from each other.
 const ETCD_PREFIX: &str = "/raft";
@@ -456,6 +461,12 @@ impl<M: Machine> Gated<M> {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::NOT_FOUND;
             return Ok(response);
+        }
+
+        if head.uri.path().starts_with(EARLIER_PACKAGE) {
+            let reason = format!("the caller runs {EARLIER_RELEASE}");
+            gate.rejections.log(Some(caller.address), &reason);
+            return Ok(Status::failed_precondition(reason).into_http());
         }
 
         let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_log::EARLIER_RELEASE;
 use quorate_raft::NodeId;
 use quorate_replica::{ConnectionClass, Greeting, HistoryConflict, HistoryId, Version};
 use quorate_wire::Route;
@@ -169,6 +170,17 @@ pub(super) fn reason_to_log(status: &Status) -> String {
     } else {
         text.to_owned()
     }
+}
+
+/// Adds the possible causes to the empty answer of a server that does not know the peer services.
+pub(super) fn explain_unknown_service(status: Status) -> Status {
+    if status.code() != Code::Unimplemented || !status.message().is_empty() {
+        return status;
+    }
+
+    Status::unimplemented(format!(
+        "the address has no peer service, or its member runs {EARLIER_RELEASE}"
+    ))
 }
 
 /// Returns whether the caller was rejected by a member of another cluster.

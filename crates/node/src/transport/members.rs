@@ -290,8 +290,9 @@ impl Connection {
         }
     }
 
-    /// Replaces the error of a call with the TLS failure that caused it, if any.
+    /// Replaces the error of a call with its cause, such as a TLS failure, if that is known.
     fn explain(&self, status: Status) -> Status {
+        let status = identity::explain_unknown_service(status);
         match &self.dial {
             Some(dial) => dial.explain(status),
             None => status,

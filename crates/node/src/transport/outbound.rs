@@ -110,7 +110,7 @@ impl Failure {
     /// Classifies the error of an attempt on `dials`.
     fn of(status: Status, dials: &ByClass<Dial>) -> Self {
         if is_rejection(&status) {
-            return Self::Rejected(status);
+            return Self::Rejected(identity::explain_unknown_service(status));
         }
 
         // If TLS has refused a connection, HTTP/2 may only report that it was closed.

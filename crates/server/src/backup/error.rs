@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_log::SnapshotError;
+use quorate_log::{EARLIER_RELEASE, SnapshotError};
 use quorate_replica::Version;
 use quorate_state::snapshot::ReadError;
 
@@ -44,6 +44,8 @@ pub(crate) enum Problem {
     Incompatible { version: u32 },
     #[error("is from a cluster with the version {0}; use quorate {0} or later")]
     LaterRelease(Version),
+    #[error("is from {EARLIER_RELEASE}")]
+    EarlierRelease,
     /// The file is truncated, or is a snapshot file from a data directory.
     #[error("is truncated: its {bytes} bytes do not end with a backup trailer; use another copy")]
     Truncated { bytes: u64 },

@@ -148,7 +148,7 @@ impl Backup {
         let mut source = SnapshotSource::open(hashing, "the backup", snapshot_bytes)
             .map_err(Problem::of_snapshot)?;
 
-        // The version is checked before the body, which a later release may encode differently.
+        // The version is checked before the body, which another release may encode differently.
         let meta = Meta::decode(source.meta())
             .map_err(|error| Problem::content(format!("invalid metadata: {error}")))?;
         let version = supported_version(&meta)?;
@@ -193,10 +193,12 @@ impl Backup {
     }
 }
 
-/// Returns the cluster version of a backup. Fails if this program is too old for it.
+/// Returns the cluster version of a backup. Fails if this program does not support it.
 fn supported_version(meta: &Meta) -> Result<Version, Problem> {
-    // A backup that lacks the field decodes as 0, which means the first version.
-    let version = Version::from_number(meta.cluster_version.max(Version::FIRST.to_number()));
+    let version = Version::from_number(meta.cluster_version);
+    if !version.covers(Version::FIRST) {
+        return Err(Problem::EarlierRelease);
+    }
     if !SUPPORTED.covers(version) {
         return Err(Problem::LaterRelease(version));
     }

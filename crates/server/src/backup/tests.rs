@@ -199,6 +199,7 @@ fn every_damaged_byte_is_noticed() {
             | Problem::Unsupported(_)
             | Problem::Incompatible { .. }
             | Problem::LaterRelease(_)
+            | Problem::EarlierRelease
             | Problem::Content(_) => false,
         };
         assert!(is_right, "byte {at}: {error}");

@@ -38,7 +38,7 @@ fn the_schema_changes_only_with_the_release() {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).unwrap();
     let mut lines = BTreeSet::new();
     for message in pool.all_messages() {
-        if ["entry", "backup", "quorate.peer.v1"].contains(&message.package_name()) {
+        if ["entry", "backup", "quorate.peer.v2"].contains(&message.package_name()) {
             describe(&message, &mut lines);
         }
     }

@@ -96,7 +96,7 @@ async fn endless_headers() {
 
 #[tokio::test]
 async fn a_message_of_four_gigabytes() {
-    for path in ["/etcdserverpb.KV/Put", "/quorate.peer.v1.Raft/AppendEntries"] {
+    for path in ["/etcdserverpb.KV/Put", "/quorate.peer.v2.Raft/AppendEntries"] {
         ends_the_call(path, &[0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]).await;
     }
 }

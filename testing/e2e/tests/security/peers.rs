@@ -24,8 +24,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const PROTOCOL: u64 = 10;
-const LIST: &str = "/quorate.peer.v1.Members/List";
-const CALL: &str = "/quorate.peer.v1.Application/Call";
+const LIST: &str = "/quorate.peer.v2.Members/List";
+const CALL: &str = "/quorate.peer.v2.Application/Call";
 const REJECTED: &str = "rejected a connection to the peer URL";
 
 /// The start of an HTTP/2 connection, with empty settings.

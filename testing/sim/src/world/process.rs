@@ -227,6 +227,7 @@ impl<W: Workload> World<W> {
             OpenError::Io { .. }
             | OpenError::Damaged { .. }
             | OpenError::Foreign { .. }
+            | OpenError::EarlierRelease { .. }
             | OpenError::Incompatible { .. }
             | OpenError::Locked { .. } => self.on_unusable(member, &error.to_string()),
         }

@@ -59,7 +59,7 @@ impl SharedPort {
         Self { secret: secret.as_ref().into(), member: Arc::default() }
     }
 
-    /// Returns the routes, which all begin with `/quorate.peer.v1.`. Use `Router::merge` with axum,
+    /// Returns the routes, which all begin with `/quorate.peer.v2.`. Use `Router::merge` with axum,
     /// or `Server::add_routes(port.routes().into())` with tonic.
     pub fn routes<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
         let port = self.clone();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_client::message::Member;
 use quorate_client::{Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options};
 use quorate_net::Url;
+use quorate_node::EARLIER_RELEASE;
 use quorate_server::ServerConfig;
 use tokio::time::sleep;
 
@@ -168,6 +169,11 @@ impl Newcomer<'_> {
                 "{url} runs etcd, which cannot form a cluster with quorate; see \
                  docs/deploying/migration.md"
             )));
+        }
+
+        // Such a cluster would keep a member with which it cannot communicate.
+        if ["0.2.", "0.3."].iter().any(|release| status.quorate_version.starts_with(release)) {
+            return Err(Obstacle::Conflict(format!("{url} runs {EARLIER_RELEASE}")));
         }
 
         let list = client.member_list(MemberListOptions::new()).await?;

@@ -8,7 +8,7 @@ use prost::Message;
 use quorate_auth::{Records, View};
 use quorate_proto::authpb::{Role, User};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_queue::Topics;
+use quorate_queue::{RestoreError, Topics};
 use quorate_raft::{EntryId, Index, Term};
 use quorate_store::{Estimate, Import, Record, Store};
 
@@ -23,6 +23,9 @@ use crate::backup::{
 
 /// The supported storage versions. Before 3.6, etcd stores none.
 const STORAGE_VERSIONS: [&str; 4] = ["", "3.5.0", "3.6.0", "3.7.0"];
+
+/// The last format of the topics in quorate 0.3.
+const EARLIER_TOPICS_FORMAT: u32 = 4;
 
 /// The number of characters of an untrusted name that a message shows.
 const PRINTABLE_CHARS_MAX: usize = 200;
@@ -250,8 +253,18 @@ impl<R: Read + Seek> Database<R> {
 
         let malformed = || Problem::content("the topics are invalid");
         let mut rest = bytes.strip_prefix(&quorate_queue::MAGIC).ok_or_else(malformed)?;
-        let loaded = quorate_queue::load(&mut rest, Vec::new())
-            .map_err(|error| Problem::of_content(error.into()))?;
+        let loaded = match quorate_queue::load(&mut rest, Vec::new()) {
+            Ok(loaded) => loaded,
+            // This file is the only way from such a release, so its keys must still be restored.
+            Err(RestoreError::Incompatible { found: ..=EARLIER_TOPICS_FORMAT }) => {
+                let text = "the topics and their messages are skipped, because they are from \
+                            quorate 0.3 or earlier; drain them with that release, and create them \
+                            again";
+                self.warnings.push(text.into());
+                return Ok(topics);
+            }
+            Err(error) => return Err(Problem::of_content(error.into())),
+        };
         if !rest.is_empty() {
             return Err(malformed());
         }
