@@ -196,11 +196,9 @@ def check_debian(work):
         environment = dict(re.findall(r"^(\w+)=(.*)", settings, re.M))
         serve(command, {**environment, "NOTIFY_SOCKET": f"@{work}"}, supervisor)
 
-    # An upgrade keeps the settings, but not their mode from 0.2.0. A purge keeps the data.
+    # An upgrade keeps the settings. A purge keeps the data.
     build.write(root / "etc/default/quorate", "QUORATE_NAME=n1\n")
-    (root / "etc/default/quorate").chmod(0o644)
     run("chroot", root, "dpkg", "--install", package)
-    expect_private(root / "etc/default/quorate")
     expect((root / "etc/default/quorate").read_text() == "QUORATE_NAME=n1\n", "the same settings")
     run("chroot", root, "dpkg", "--purge", "quorate")
     expect((root / state[1:] / "data/member").is_dir(), "the data after a purge")

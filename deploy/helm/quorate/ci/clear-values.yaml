@@ -1,2 +1,2 @@
-# Peers without TLS, which was the default of 0.2.0.
+# Peers without TLS.
 auth: {peer: {secureTransport: false}}

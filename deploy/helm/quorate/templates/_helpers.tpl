@@ -100,7 +100,7 @@ replaces auth.renewal. The generated Secrets are immutable, so each renewal has 
 {{- end }}
 {{- $own := dict "server" $auth.client.existingSecret "root" $auth.client.existingRootSecret
   "peer" $auth.peer.existingSecret "password" $auth.rbac.existingSecret
-  "backup" (dig "backup" "existingKeySecret" "" $root.Values.AsMap) }}
+  "backup" $root.Values.backup.existingKeySecret }}
 {{- get $own $kind | default $name }}
 {{- end }}
 

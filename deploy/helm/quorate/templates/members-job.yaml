@@ -24,7 +24,7 @@ spec:
     metadata:
       {{- $labels := include "quorate.releaseLabels" . | fromYaml }}
       {{- $labels = set $labels "app.kubernetes.io/component" "hook" }}
-      labels: {{- merge $labels .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
+      labels: {{- merge $labels .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}

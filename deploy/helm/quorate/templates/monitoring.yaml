@@ -30,7 +30,7 @@ metadata:
   {{- include "quorate.metadata" (list $ "" .additionalLabels) | nindent 2 }}
 spec:
   {{- $job := printf "job=\"%s/%s\"" $.Release.Namespace (include "quorate.fullname" $) }}
-  {{- $runbook := printf "runbook_url: %sdocs/" (.runbookUrlPrefix | default "") }}
+  {{- $runbook := printf "runbook_url: %sdocs/" .runbookUrlPrefix }}
   {{- $rules := $.Files.Get "files/alerts.yaml" | trim | replace "job=\"quorate\"" $job }}
   {{- $rules | replace "runbook_url: docs/" $runbook | nindent 2 }}
 {{- end }}

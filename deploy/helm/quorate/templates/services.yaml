@@ -35,6 +35,6 @@ spec:
     - name: client
       port: 2379
       targetPort: client
-      {{- if and (ne .Values.service.type "ClusterIP") (.Values.service.nodePorts).clientPort }}
+      {{- if and (ne .Values.service.type "ClusterIP") .Values.service.nodePorts.clientPort }}
       nodePort: {{ .Values.service.nodePorts.clientPort | int }}
       {{- end }}

@@ -4,12 +4,11 @@
 {{- $client := include "quorate.clientScheme" . }}
 {{- $peer := include "quorate.peerScheme" . }}
 {{- $secrets := list }}
-{{- $backup := .Values.backup | default dict }}
-{{- /* With --reuse-values, a release of an earlier chart lacks the newer values. */}}
-{{- $restore := .Values.startFromSnapshot | default dict }}
-{{- $account := .Values.serviceAccount | default dict }}
-{{- $liveness := .Values.livenessProbe | default (dict "periodSeconds" 10 "timeoutSeconds" 5 "failureThreshold" 6) }}
-{{- $readiness := .Values.readinessProbe | default (dict "periodSeconds" 3 "timeoutSeconds" 3 "failureThreshold" 3) }}
+{{- $backup := .Values.backup }}
+{{- $restore := .Values.startFromSnapshot }}
+{{- $account := .Values.serviceAccount }}
+{{- $liveness := .Values.livenessProbe }}
+{{- $readiness := .Values.readinessProbe }}
 {{- $ownURL := printf "%s://$(QUORATE_NAME).%s:2379" $client (include "quorate.domain" .) }}
 {{- /* After the last failed probe, the proxies of all nodes need a moment to drop the pod. */}}
 {{- $removalDelay := add (mul $readiness.periodSeconds $readiness.failureThreshold) 4 }}
@@ -78,7 +77,7 @@ spec:
   podManagementPolicy: Parallel
   template:
     metadata:
-      labels: {{- merge (dict) $selector.matchLabels .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
+      labels: {{- merge (dict) $selector.matchLabels .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
       {{- $annotations := deepCopy .Values.podAnnotations }}
       {{- if .Values.metrics.enabled }}
       {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
@@ -92,7 +91,7 @@ spec:
       {{- if or $account.create $account.name }}
       serviceAccountName: {{ $account.name | default $name }}
       {{- end }}
-      automountServiceAccountToken: {{ $account.automountServiceAccountToken | default false }}
+      automountServiceAccountToken: {{ $account.automountServiceAccountToken }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       affinity:
         {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}

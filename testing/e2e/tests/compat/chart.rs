@@ -95,22 +95,6 @@ fn the_values_of_a_parent_chart_have_an_effect() {
     }
 }
 
-/// `helm upgrade --reuse-values` takes the defaults of the installed chart, which lacks these.
-#[test]
-#[ignore = "needs helm"]
-fn the_values_of_an_earlier_chart_give_the_same_objects() {
-    let newer = "bitnamiNames commonLabels auth.renewal backup startFromSnapshot serviceAccount \
-                 livenessProbe readinessProbe service.nodePorts service.ipFamilyPolicy \
-                 service.port";
-    let removals: Vec<_> = newer.split(' ').map(|name| format!("--set {name}=null")).collect();
-
-    let earlier = render(&removals.join(" "));
-    let current = render("");
-    for kind in ["StatefulSet", "Job", "Service"] {
-        assert_eq!(spec(&earlier, kind), spec(&current, kind));
-    }
-}
-
 /// APISIX, Milvus and Mayastor derive these names from their own values.
 #[test]
 #[ignore = "needs helm"]
