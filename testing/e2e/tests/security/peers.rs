@@ -23,7 +23,6 @@ use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const PROTOCOL: u64 = 10;
 const LIST: &str = "/quorate.peer.v2.Members/List";
 const CALL: &str = "/quorate.peer.v2.Application/Call";
 const REJECTED: &str = "rejected a connection to the peer URL";
@@ -54,7 +53,7 @@ impl<'a> Claim<'a> {
         let mut channel = endpoint.connect_with_connector_lazy(connector.clone());
         let mut request = hyper::Request::post(path).header("quorate-urls", "https://127.0.0.1:1");
         let ids = [("cluster", cluster), ("from", from), ("to", to), ("directory", 1)];
-        for (key, value) in ids.into_iter().chain([("protocol", PROTOCOL)]) {
+        for (key, value) in ids {
             request = request.header(format!("quorate-{key}"), format!("{value:x}"));
         }
         std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();

@@ -158,7 +158,7 @@ proptest! {
     }
 }
 
-/// These numbers belong to cluster version 0.3. Members with other numbers would diverge.
+/// These numbers belong to the cluster version. Members with other numbers would diverge.
 #[test]
 fn the_count_is_frozen() {
     let mut fixture = filled(1_000);
