@@ -246,3 +246,21 @@ fn read_array<const N: usize>(mut file: &File) -> io::Result<[u8; N]> {
     file.read_exact(&mut bytes)?;
     Ok(bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_of_an_earlier_release_is_refused() {
+        for (minor, is_accepted) in [(2_u64, false), (3, false), (4, true)] {
+            let mut bytes = MAGIC.to_vec();
+            bytes.extend([1, 1, minor << 32].map(u64::to_be_bytes).as_flattened());
+            bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(&file, bytes).unwrap();
+            assert_eq!(Backup::open(file.path()).is_ok(), is_accepted, "0.{minor}");
+        }
+    }
+}

@@ -6,6 +6,7 @@ mod configuration;
 mod coordination;
 mod disaster;
 mod doctor;
+mod earlier_release;
 mod first_start;
 mod hosts;
 mod jobs;
