@@ -147,6 +147,35 @@ fn founding_blocks_proposals_and_transfers() {
     assert!(cluster.raft(leader).is_blank());
 }
 
+/// The end of the founding appends an entry after the leader has sent `TimeoutNow`. No resend is
+/// due while the successor lacks that entry, or the leader's deadline would stay in the past.
+#[test]
+fn a_transfer_during_the_founding_does_not_spin() {
+    let mut cluster = Cluster::blank(3, 1);
+    cluster.start_all();
+    let leader = elect_founder(&mut cluster);
+    let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
+    let [successor, late] = others[..] else { panic!("there are three founders") };
+
+    let held = Vec::from_iter(cluster.network.extract_if(.., |packet| packet.envelope.to == late));
+    cluster.settle();
+    cluster.transfer(leader, Some(successor));
+    assert!(cluster.network.iter().any(|packet| packet.envelope.message == Message::TimeoutNow));
+    assert!(cluster.raft(leader).is_blank());
+
+    cut(&mut cluster, leader, successor);
+    cluster.network.extend(held);
+    cluster.settle();
+    assert!(!cluster.raft(leader).is_blank());
+    assert_eq!(cluster.raft(leader).transferring(), Some(successor));
+
+    while cluster.raft(leader).transferring().is_some() {
+        cluster.time_out(leader);
+        cluster.settle();
+        assert!(cluster.now < cluster.raft(leader).deadline());
+    }
+}
+
 /// A member restarts with a new data directory, and then receives appends addressed to the lost
 /// one. It must ignore them.
 #[test]

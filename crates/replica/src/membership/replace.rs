@@ -177,6 +177,9 @@ mod tests {
         assert_eq!(begun, members(&[one, former], &[next]));
         assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
         assert_eq!(after_step(&begun, former), before, "the former one is back");
+
+        // A new leader may have missed the loss, and the removal of `next` would be permanent.
+        assert_eq!(step(&begun, former, false, |_| true), None, "the former one must respond");
     }
 
     #[test]
