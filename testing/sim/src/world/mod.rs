@@ -273,6 +273,11 @@ impl<W: Workload> World<W> {
 
     /// Runs the simulations that precede the main one, because they need clusters of their own.
     pub(crate) fn run_small_simulations(&mut self) {
+        // They do not use the workload, so they would only slow down the test of another one.
+        if W::SERVER.is_none() {
+            return;
+        }
+
         let Schedule { settings, seed, .. } = &self.schedule;
         if settings.histories {
             crate::histories::run(settings, *seed, &mut self.marks, &mut self.trace);
