@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sim::{Profile, Random, Schedule};
+use quorate_sim::{Checker, Profile, Random, Schedule};
 
 use super::*;
 
@@ -12,6 +12,13 @@ fn view(playground: &mut Playground, link: &str) -> view::View {
         Ok(_) => unreachable!("a link has a view"),
         Err(error) => panic!("{link}: {error}"),
     }
+}
+
+/// Returns the view at the first millisecond at which a condition holds.
+fn first_view(link: &str, holds: impl Fn(&view::View) -> bool) -> view::View {
+    let mut playground = Playground::default();
+    let view_at = |at| view(&mut playground, &format!("{link}&at={at}"));
+    (0..3 * SECOND).step_by(1000).map(view_at).find(holds).expect("the situation is reached")
 }
 
 /// Returns a link with random actions, among them impossible ones and changes of the membership.
@@ -92,14 +99,17 @@ fn a_damaged_link_has_an_error() {
     }
 }
 
+/// A link cannot name a script. This search also shows that the profile causes a stale read within
+/// a few seeds.
 #[test]
 fn a_failing_seed_opens_before_its_violation() {
     let outcome = |seed| {
         (seed, quorate_sim::run(&Schedule::generate(&Profile::LeaseDrift, seed, Some(10 * SECOND))))
     };
     let (seed, outcome) =
-        (0..100).map(outcome).find(|(_, outcome)| outcome.failure.is_some()).unwrap();
+        (0..30).map(outcome).find(|(_, outcome)| outcome.failure.is_some()).unwrap();
     let failure = outcome.failure.unwrap();
+    assert_eq!(failure.checker, Checker::Linearizability, "{}", failure.message);
 
     let mut playground = Playground::default();
     let link = format!("seed={seed}&profile=lease-drift&seconds=10");
@@ -138,9 +148,15 @@ fn a_tally_has_each_voter_once() {
 
 #[test]
 fn a_successful_probe_is_not_explained_as_a_new_append() {
-    // n2 wins term 2. n3 then reports the entry of its probe before the sync.
-    let link = "seed=12&members=3&do=21000.timeout.1~500000.stop.1&at=1110776";
-    let steps = view(&mut Playground::default(), link).steps;
+    // The cut loses the pre-vote requests of n3, so n2 wins term 2.
+    let link = "seed=1&members=3&do=21000.timeout.1~500000.stop.1~600000.pause.3\
+                ~1300000.cut.3.2~1300000.resume.3~1400000.restore.3.2~1400000.timeout.2";
+    let voted_at = first_view(link, |view| view.members[2].term == 2).now;
+
+    // A pause during the sync of its vote makes the disk of n3 seem slow. It then reports the entry
+    // of its probe before the sync.
+    let link = format!("{link}~{voted_at}.pause.3~{}.resume.3", voted_at + 60_000);
+    let steps = first_view(&link, |view| view.members[1].commit == 3).steps;
     let has_step = |text| steps.iter().any(|step| step.text.contains(text));
 
     assert!(has_step("term 2, because a majority has voted for it: n2 n3."), "{steps:?}");
