@@ -1,6 +1,13 @@
 //! Faults that random runs hit only once in thousands of seeds.
 
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_state::Request;
+
 use super::checks::value_file_revision;
+use super::cluster::Cluster;
 use super::{FAULT_TIME, Site, TICK};
 use crate::runner::{Marks, Trace};
 use crate::world::Time;
@@ -16,7 +23,7 @@ struct Deletion {
     shared_part: String,
 }
 
-/// Calls `work` with a site whose value files have several parts.
+/// Calls `work` with a site whose checkpoints expire, and share a value file of several parts.
 fn with_site<T>(seed: u64, work: impl FnOnce(&mut Site<'_>) -> T) -> T {
     let mut marks = Marks::default();
     let mut trace = Trace::new(None, 1);
@@ -24,6 +31,18 @@ fn with_site<T>(seed: u64, work: impl FnOnce(&mut Site<'_>) -> T) -> T {
 
     // A leader's regular check notices the loss of a whole folder, but not that of one part.
     site.limits.part_bytes = 64;
+
+    // With a longer retention, the run would end before the second deletion.
+    site.retention = Duration::from_micros(FAULT_TIME / 4);
+    site.clusters = vec![Rc::new(Cluster::found(&site.world, site.retention).into())];
+    site.tick();
+
+    // No client overwrites this value, so its file stays.
+    let value = Vec::from_iter(0..=u8::MAX).into();
+    let put = PutRequest { key: "constant".into(), value, ..Default::default() };
+    let is_committed = site.clusters[0].borrow_mut().propose(&site.world, 0, put.into_operation());
+    assert!(is_committed, "the first tick elects a leader");
+
     work(&mut site)
 }
 
@@ -61,10 +80,8 @@ fn find_deletion(site: &mut Site<'_>) -> Option<Deletion> {
 
 #[test]
 fn a_value_file_that_loses_a_part_after_its_download_prevents_a_deletion() {
-    let mut trials = 0;
-    for seed in 0..12 {
-        let Some(deletion) = with_site(seed, find_deletion) else { continue };
-        trials += 1;
+    for seed in 1..=3 {
+        let deletion = with_site(seed, find_deletion).expect("two bases share a value file");
 
         // The same run again, with the loss just before that deletion.
         with_site(seed, |site| {
@@ -76,5 +93,4 @@ fn a_value_file_that_loses_a_part_after_its_download_prevents_a_deletion() {
             assert_ne!(site.base_revision, deletion.base_revision, "seed {seed}");
         });
     }
-    assert!(3 <= trials, "only {trials} runs had such a deletion");
 }
