@@ -136,6 +136,8 @@ fn settings(members: usize) -> Settings {
         upgrade_delay: 0,
         priorities: Vec::new(),
         inline_bytes: None,
+        quota: None,
+        retention: None,
         limits: Limits::STANDARD,
     }
 }

@@ -186,7 +186,7 @@ mod tests {
     use std::num::NonZero;
 
     use super::*;
-    use quorate_sim::{Action, Fault, Profile, run};
+    use quorate_sim::{Profile, Script, run};
 
     fn batch() -> Batch {
         Batch {
@@ -204,31 +204,12 @@ mod tests {
         SeedFailure::Failed(failure)
     }
 
-    /// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while
-    /// its clock is stopped.
+    /// Returns a schedule that fails with a stale read.
     fn stale() -> (Schedule, Failure) {
-        let fails = |seed| {
-            let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10_000_000));
-            let deaf = true;
-            let dumb = true;
-            let late = false;
-            let stopped = true;
-            let cut = Action::CutLeader {
-                inbound: deaf,
-                outbound: dumb,
-                late,
-                stopped,
-                lasting: 10_000_000,
-            };
-            let fault = |what| Fault { at: 4_000_000, action: what };
-            let reset = Action::Reset { from: 1, to: 2 };
-            schedule.faults = [reset.clone(), cut, reset].map(fault).to_vec();
-
-            let failure = run(&schedule).failure?;
-            Some((schedule, failure))
-        };
-
-        (1..).find_map(fails).expect("some seed fails")
+        let script = Script::parse(include_str!("../tests/scripts/stale-read.toml"));
+        let schedule = script.expect("the script is valid").schedule(1);
+        let failure = run(&schedule).failure.expect("a read is stale");
+        (schedule, failure)
     }
 
     #[test]
@@ -239,7 +220,7 @@ mod tests {
 
         report.shrink(&schedule, &failure, 12, directory.path()).expect("it can be written");
 
-        let file = directory.path().join(format!("failure-lease-drift-{}.toml", schedule.seed));
+        let file = directory.path().join(format!("failure-script-{}.toml", schedule.seed));
         let kept = Schedule::parse(&fs::read_to_string(&file).expect("it is there"));
         let kept = kept.expect("it can be read");
         assert_eq!(run(&kept).failure.map(|left| left.checker), Some(failure.checker));
@@ -254,7 +235,7 @@ mod tests {
             ),
             format!("at event {}\n  {}\n", failure.event, failure.message),
             format!("cargo sim run --seed {} --profile standard --seconds 7 ", schedule.seed),
-            format!("shrunk from 3 faults and {} events to ", failure.event),
+            format!("shrunk from 1 fault and {} events to ", failure.event),
             format!("cargo sim replay {}\n", file.display()),
         ] {
             assert!(text.contains(&part), "{part} is missing in:\n{text}");
@@ -285,7 +266,7 @@ mod tests {
         let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/dir"));
         let error = format!("{:#}", error.expect_err("the directory is missing"));
 
-        assert!(error.contains("no/such/dir/failure-lease-drift-"), "{error}");
+        assert!(error.contains("no/such/dir/failure-script-"), "{error}");
         assert!(error.contains("cannot be written: No such file"), "{error}");
     }
 

@@ -30,6 +30,7 @@ pub use runner::{Failure, Outcome, divergence, record, run, run_traced, run_work
 pub use schedule::fault::{Action, Fault, Kind};
 pub use schedule::profile::{Profile, UnknownProfile};
 pub use schedule::random::Random;
+pub use schedule::script::Script;
 pub use schedule::{Limits, Rates, Recording, Schedule, ScheduleError, Settings};
 pub use workload::{History, Request, Turn, Workload};
 pub use workloads::server::ServerWorkload;

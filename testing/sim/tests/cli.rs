@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_sim::{Action, Failure, Fault, Profile, Schedule, record};
+use quorate_sim::{Failure, Profile, Schedule, Script, record};
 use tempfile::TempDir;
 
 /// The exit code and the output of the program.
@@ -51,22 +51,11 @@ fn write(directory: &TempDir, schedule: &Schedule) -> String {
     path.display().to_string()
 }
 
-/// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while its
-/// clock is stopped.
+/// Returns a recorded schedule that fails with a stale read.
 fn stale() -> (Schedule, Failure) {
-    let fails = |seed| {
-        let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10_000_000));
-        let deaf = true;
-        let dumb = true;
-        let late = false;
-        let stopped = true;
-        let what =
-            Action::CutLeader { inbound: deaf, outbound: dumb, late, stopped, lasting: 10_000_000 };
-        schedule.faults = vec![Fault { at: 4_000_000, action: what }];
-        let (schedule, outcome) = record(&schedule);
-        outcome.failure.map(|failure| (schedule, failure))
-    };
-    (1..).find_map(fails).expect("some seed fails")
+    let script = Script::parse(include_str!("scripts/stale-read.toml")).unwrap();
+    let (schedule, outcome) = record(&script.schedule(1));
+    (schedule, outcome.failure.expect("a read is stale"))
 }
 
 #[test]
@@ -281,4 +270,20 @@ fn a_script_inherits_the_settings_that_it_omits() {
     let outcome = run(&["script", &path]);
     assert_eq!(outcome.code, Some(2));
     assert!(outcome.stderr.contains("memebrs"), "{outcome:?}");
+}
+
+#[test]
+fn a_script_fails_unless_it_reaches_its_marks() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("script.toml").display().to_string();
+    for (mark, code, text) in [
+        ("Elected", 0, "2 of 2 seeds reached Elected\n"),
+        ("Wiped", 1, "0 of 2 seeds reached Wiped\n"),
+        ("Wipe", 2, "\"Wipe\" is not a mark"),
+    ] {
+        fs::write(&path, format!("reaches = [{mark:?}]\nsettings.duration = 1")).unwrap();
+        let outcome = run(&["script", &path, "--seeds", "2"]);
+        assert_eq!(outcome.code, Some(code), "{outcome:?}");
+        assert!(outcome.stdout.contains(text) || outcome.stderr.contains(text), "{outcome:?}");
+    }
 }

@@ -98,16 +98,17 @@ impl Coordination {
         let quota = 4096 + random.magnitude(30, 150) * (wide(settings.value_bytes) + 200);
         let quota = (random.below(4) == 0).then_some(quota);
         let retention = (random.below(3) == 0).then(|| random.magnitude(SECOND / 4, 8 * SECOND));
+        let retention = settings.retention.or(retention);
 
         let has_disk_quota = settings.inline_bytes.is_some() && Random::new(seed, 75).below(4) > 0;
 
         let cluster = Cluster {
             settings: settings.clone(),
             random,
-            quota,
+            quota: settings.quota.or(quota),
             resource: if has_disk_quota { Resource::Disk } else { Resource::Memory },
             retention,
-            compacts_early: Random::new(seed, 54).below(2) == 0,
+            compacts_early: settings.quota.is_some() || Random::new(seed, 54).below(2) == 0,
             now: Moment { at: 0, clocks: vec![0; settings.all()], fastest: 0 },
             is_closing: false,
             servers: (0..settings.all()).map(|_| Server::default()).collect(),

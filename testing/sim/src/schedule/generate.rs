@@ -182,6 +182,8 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         coordination,
         jobs: *profile == Profile::Jobs,
         inline_bytes: None,
+        quota: None,
+        retention: None,
         all_requests: false,
         users: false,
         key_bytes: 0,

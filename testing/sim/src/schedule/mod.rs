@@ -10,7 +10,7 @@ pub(crate) mod leases;
 mod priorities;
 pub(crate) mod profile;
 pub(crate) mod random;
-mod script;
+pub(crate) mod script;
 mod upgrades;
 mod values;
 
@@ -177,6 +177,13 @@ pub struct Settings {
     /// value files, and caches that differ. Otherwise they have the limits of a real cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inline_bytes: Option<usize>,
+    /// The quota of a run with `coordination`, to which the history gives way. Without it, the seed
+    /// decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<u64>,
+    /// The retention of the history in such a run. Without it, the seed decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Time>,
     /// The limits that real clusters seldom reach.
     pub limits: Limits,
 }
@@ -362,6 +369,12 @@ impl Schedule {
         in_range("slow_jobs", settings.slow_jobs, 0, 100)?;
         in_range("slow_writes", settings.slow_writes, 0, HOUR)?;
         in_range("upgrade_delay", settings.upgrade_delay, 0, 30 * SECOND)?;
+        if let Some(quota) = settings.quota {
+            in_range("quota", quota, 1, WIDE)?;
+        }
+        if let Some(retention) = settings.retention {
+            in_range("retention", retention, 1000, HOUR)?;
+        }
 
         let limits = &settings.limits;
         in_range("limits.proposal_bytes", limits.proposal_bytes, 1, WIDE)?;

@@ -5,21 +5,48 @@
 use toml::{Table, Value};
 
 use super::{Limits, Schedule, ScheduleError, VERSION, one_line};
+use crate::runner::Mark;
 
-impl Schedule {
-    /// Parses and validates a script, which is a schedule that may omit any setting.
+/// A handwritten schedule, and the situations for which it was written.
+#[derive(Clone, Debug)]
+pub struct Script {
+    /// The marks that its runs must reach. Otherwise a script could pass and test nothing.
+    pub reaches: Vec<Mark>,
+    schedule: Schedule,
+}
+
+impl Script {
+    /// Parses and validates a script, which may omit any setting.
     ///
     /// # Errors
     /// Fails if the text is malformed, or contains invalid values.
-    pub fn parse_script(text: &str) -> Result<Self, ScheduleError> {
-        let script = text
-            .parse::<Table>()
-            .map_err(|error| ScheduleError::Damaged(one_line(&error.to_string())))?;
+    pub fn parse(text: &str) -> Result<Self, ScheduleError> {
+        let damaged = |error: toml::de::Error| ScheduleError::Damaged(one_line(&error.to_string()));
+        let mut script = text.parse::<Table>().map_err(damaged)?;
+
+        let names: Vec<String> = match script.remove("reaches") {
+            Some(names) => names.try_into().map_err(damaged)?,
+            None => Vec::new(),
+        };
+        let reaches = names.iter().map(|name| parse_mark(name)).collect::<Result<_, _>>()?;
 
         let mut schedule = defaults();
         merge(&mut schedule, script);
-        Self::parse(&schedule.to_string())
+        Ok(Self { reaches, schedule: Schedule::parse(&schedule.to_string())? })
     }
+
+    /// Returns the complete schedule of a seed.
+    #[must_use]
+    pub fn schedule(&self, seed: u64) -> Schedule {
+        Schedule { seed, ..self.schedule.clone() }
+    }
+}
+
+fn parse_mark(name: &str) -> Result<Mark, ScheduleError> {
+    let mark = Mark::ALL.iter().copied().find(|mark| format!("{mark:?}") == name);
+    mark.ok_or_else(|| {
+        ScheduleError::Impossible(format!("{name:?} is not a mark; use a variant of the enum Mark"))
+    })
 }
 
 /// Returns the values that a script inherits.

@@ -9,13 +9,15 @@
 //! cargo run -p quorate-sim -- $run a.txt && cargo sim $run b.txt && cmp a.txt b.txt
 //! ```
 
+use std::collections::BTreeSet;
 use std::io;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
 use quorate_sim::{
-    Action, Fault, Outcome, Profile, Schedule, ScheduleError, divergence, record, run, run_traced,
+    Action, Fault, Outcome, Profile, Schedule, ScheduleError, Script, divergence, record,
+    run_traced,
 };
 
 use crate::SECOND;
@@ -54,52 +56,8 @@ fn fingerprint(outcome: &Outcome) -> impl PartialEq + std::fmt::Debug + use<> {
 }
 
 #[test]
-fn the_same_schedule_gives_the_same_run() {
-    for schedule in schedules() {
-        let first = run_traced(&schedule, None, EVERY);
-        let name = format!("{}, seed {}", schedule.profile, schedule.seed);
-        assert!(first.events > EVERY && !first.hashes.is_empty(), "{name}: nothing happened");
-        let again = run_traced(&schedule, None, EVERY);
-        assert_eq!(fingerprint(&first), fingerprint(&again), "{name}, again");
-        let elsewhere = {
-            let schedule = schedule.clone();
-            thread::spawn(move || fingerprint(&run_traced(&schedule, None, EVERY)))
-        };
-        assert_eq!(
-            fingerprint(&first),
-            elsewhere.join().expect("it runs"),
-            "{name}, another thread"
-        );
-    }
-}
-
-#[test]
 fn a_schedule_depends_only_on_its_seed() {
-    let first: Vec<_> = schedules().collect();
-    let second: Vec<_> = schedules().collect();
-    assert_eq!(first, second);
-    let hashes: Vec<u64> = first.iter().map(|schedule| run(schedule).hash).collect();
-    for (position, hash) in hashes.iter().enumerate() {
-        assert!(
-            !hashes[..position].contains(hash),
-            "two schedules, one run: {:?}",
-            first[position]
-        );
-    }
-}
-
-#[test]
-fn a_schedule_survives_being_written_and_read() {
-    for schedule in schedules() {
-        let text = schedule.to_text();
-        let read = Schedule::parse(&text).expect("the schedule parses");
-        assert_eq!(schedule, read);
-        assert_eq!(text, read.to_text());
-        assert_eq!(
-            fingerprint(&run_traced(&schedule, None, EVERY)),
-            fingerprint(&run_traced(&read, None, EVERY))
-        );
-    }
+    assert_eq!(Vec::from_iter(schedules()), Vec::from_iter(schedules()));
 }
 
 /// A shared buffer for trace lines.
@@ -118,27 +76,33 @@ impl io::Write for Lines {
 }
 
 #[test]
-fn tracing_does_not_change_a_run() {
+fn the_same_schedule_gives_the_same_run() {
+    let mut hashes = BTreeSet::new();
     for schedule in schedules() {
-        let silent = run_traced(&schedule, None, EVERY);
+        let name = format!("{}, seed {}", schedule.profile, schedule.seed);
+        let first = run_traced(&schedule, None, EVERY);
+        assert!(first.events > EVERY && !first.hashes.is_empty(), "{name}: nothing happened");
+        assert!(hashes.insert(first.hash), "{name}: another schedule has the same run");
+
+        let read = Schedule::parse(&schedule.to_text()).expect("the schedule parses");
+        assert_eq!(schedule, read);
+
+        // The second run has the parsed schedule, a new thread and a trace.
         let lines = Lines::default();
-        let traced = run_traced(&schedule, Some(Box::new(lines.clone())), EVERY);
-        assert_eq!(
-            fingerprint(&silent),
-            fingerprint(&traced),
-            "{} {}",
-            schedule.profile,
-            schedule.seed
-        );
+        let writer = lines.clone();
+        let second = thread::spawn(move || run_traced(&read, Some(Box::new(writer)), EVERY));
+        assert_eq!(fingerprint(&first), fingerprint(&second.join().expect("it runs")), "{name}");
+
         let written = lines.0.lock().expect("the lock is not poisoned");
         let count = written.split_inclusive(|byte| *byte == b'\n').count();
-        assert_eq!(u64::try_from(count), Ok(traced.events), "a line for each event");
+        assert_eq!(u64::try_from(count), Ok(first.events), "{name}: a line for each event");
     }
 }
 
 #[test]
 fn a_recording_recognises_its_run_and_no_other() {
-    let schedule = Schedule::generate(&Profile::Standard, 5, Some(3 * SECOND));
+    let script = Script::parse("settings.duration = 3_000_000").expect("the script is valid");
+    let schedule = script.schedule(1);
     let (recorded, outcome) = record(&schedule);
     let recording = recorded.recording.clone().expect("it was recorded");
     assert_eq!(recording.events, outcome.events);
@@ -147,10 +111,9 @@ fn a_recording_recognises_its_run_and_no_other() {
     let again = run_traced(&read, None, recording.every);
     assert_eq!(divergence(&recording, &again.hashes, again.events), None);
 
-    // Change the second half of the faults. The divergence must be reported there.
+    // Add a fault in the middle. The divergence must be reported there.
     let mut other = schedule.clone();
     let half = 3 * SECOND / 2;
-    other.faults.retain(|fault| fault.at < half);
     other.faults.push(Fault { at: half, action: Action::Reset { from: 1, to: 2 } });
     let other = run_traced(&other, None, recording.every);
     let (from, to) = divergence(&recording, &other.hashes, other.events).expect("the runs differ");

@@ -42,32 +42,6 @@ fn half_of_the_standard_schedules_change_the_members() {
     }
 }
 
-#[test]
-fn a_cluster_without_other_faults_takes_the_usual_changes() {
-    let profile: Profile = "membership".parse().expect("a profile");
-    let marks =
-        run_all((21..=30).map(|seed| Schedule::generate(&profile, seed, Some(10 * SECOND))));
-    ensure(
-        &marks,
-        &[
-            Mark::MemberAdded,
-            Mark::Promoted,
-            Mark::Replaced,
-            Mark::Removed,
-            Mark::LeaderRemoved,
-            Mark::RemovedLearned,
-            Mark::ChangeInProgress,
-        ],
-    );
-}
-
-#[test]
-fn members_change_under_all_other_faults() {
-    let draw = |seed| Schedule::generate(&Profile::Standard, seed, Some(6 * SECOND));
-    let marks = run_all((1..).map(draw).filter(|schedule| changes(schedule) > 1).take(10));
-    ensure(&marks, &[Mark::MemberAdded, Mark::Promoted, Mark::ChangeInProgress]);
-}
-
 /// Returns a schedule with restarts, in which three members lose their data in turn. There is time
 /// to replace each data directory before the next loss.
 fn one_after_the_other(seed: u64, lose: impl Fn(usize) -> Vec<Action>) -> Schedule {

@@ -5,7 +5,7 @@ use quorate_replica::{Body, PeerMessage, RejectReason};
 
 use super::{Stage, Steady};
 use crate::checkers::ensure;
-use crate::runner::MessageSummary;
+use crate::runner::{Mark, MessageSummary};
 use crate::schedule::{Settings, wide};
 use crate::workload::Workload;
 use crate::world::{CHECKS, SECOND, Time, World, has_timed_snapshots, slot_of};
@@ -98,7 +98,12 @@ impl<W: Workload> World<W> {
                 link.entries += last.index.since(append.previous.index);
                 let sent = link.sent;
                 link.sent = sent.max(last.index);
-                (append.previous.index < sent || append.blocks.is_empty()) && !may_probe
+
+                let is_probe = append.previous.index < sent || append.blocks.is_empty();
+                if is_probe && may_probe && is_working {
+                    self.marks.hit(Mark::SteadyProbe);
+                }
+                is_probe && !may_probe
             }
             Body::Proposals(proposals) => {
                 let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;

@@ -1,6 +1,7 @@
 //! Tests that drive the world directly, which the public API does not allow.
 
 mod false_alarms;
+mod founding;
 mod partitions;
 
 use crate::schedule::Schedule;

@@ -6,13 +6,22 @@ mod typed;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use quorate_sim::{Options, Workload, check};
+use quorate_sim::{Options, Workload, check, run_workload};
+
+use crate::scripts::load;
 
 /// Returns the panic message of [`check`] for a failing workload.
 fn report<W: Workload>(workload: W, options: Options) -> String {
     let result = catch_unwind(AssertUnwindSafe(|| check(workload, options)));
     let payload = result.expect_err("the bug is found");
     payload.downcast_ref::<String>().cloned().unwrap_or_default()
+}
+
+/// Returns the checker that a workload violates in one run without faults, and its message.
+fn violation<W: Workload>(workload: &W) -> String {
+    let outcome = run_workload(workload, &load("own-machine").schedule(1), None, 0);
+    let failure = outcome.failure.expect("the bug is found");
+    format!("{}: {}", failure.checker, failure.message)
 }
 
 #[test]
@@ -42,7 +51,7 @@ fn a_field_that_no_snapshot_has_is_found() {
 #[test]
 fn an_inconsistent_snapshot_is_found() {
     let workload = counter::Counting { bug: counter::Bug::SharesState };
-    let report = report(workload, Options::seeds(20).seconds(4));
+    let report = violation(&workload);
     assert!(report.contains("state machine safety"), "{report}");
     assert!(report.contains("commands later and restored"), "{report}");
 }
@@ -50,7 +59,7 @@ fn an_inconsistent_snapshot_is_found() {
 #[test]
 fn a_snapshot_that_is_half_restored_when_reading_fails_is_found() {
     let workload = counter::Counting { bug: counter::Bug::RestoresHalf };
-    let report = report(workload, Options::seeds(400).seconds(4));
+    let report = violation(&workload);
     assert!(report.contains("reading a snapshot failed"), "{report}");
 }
 
@@ -58,7 +67,7 @@ fn a_snapshot_that_is_half_restored_when_reading_fails_is_found() {
 #[test]
 fn a_reply_that_depends_on_the_batch_is_found() {
     let workload = counter::Counting { bug: counter::Bug::LooksAtBatch };
-    let report = report(workload, Options::seeds(20).seconds(4));
+    let report = violation(&workload);
     assert!(report.contains("linearizability"), "{report}");
 }
 
@@ -66,7 +75,7 @@ fn a_reply_that_depends_on_the_batch_is_found() {
 #[test]
 fn a_dependence_on_hash_order_is_found() {
     let workload = locks::Locking { bug: locks::Bug::HashOrder };
-    let report = report(workload, Options::seeds(20).seconds(4));
+    let report = violation(&workload);
     assert!(report.contains("safety") || report.contains("linearizability"), "{report}");
 }
 
@@ -75,8 +84,8 @@ fn a_dependence_on_hash_order_is_found() {
 #[test]
 fn a_rule_that_only_the_user_knows_is_checked() {
     let workload = locks::Locking { bug: locks::Bug::TwoHolders };
-    let report = report(workload, Options::seeds(20).seconds(4));
-    assert!(report.contains("failed: workload"), "{report}");
+    let report = violation(&workload);
+    assert!(report.starts_with("workload: "), "{report}");
     assert!(report.contains("holds lock"), "{report}");
 }
 
