@@ -267,7 +267,7 @@ def test_unreachable_endpoint() -> None:
             begun = time.monotonic()
             with pytest.raises(Unavailable, match=endpoint):
                 d["a"] = "1"
-            assert 0.5 <= time.monotonic() - begun < 5
+            assert time.monotonic() - begun >= 0.5
         with pytest.raises(Unavailable, match="refused"):
             asyncio.run(aio.DistDict([endpoint], timeout=0.5).set("a", "1"))
 

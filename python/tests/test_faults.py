@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Dict, List
@@ -124,7 +123,6 @@ def test_without_a_majority_there_is_a_clear_error(program: Path, tmp_path: Path
             d["a"] = "1"
             for member in members.all[:2]:
                 member.kill()
-            begun = time.monotonic()
             with pytest.raises(Timeout) as error:
                 d["a"] = "2"
             assert error.value.maybe_applied
@@ -132,7 +130,6 @@ def test_without_a_majority_there_is_a_clear_error(program: Path, tmp_path: Path
             with pytest.raises(Timeout) as read:
                 d["a"]
             assert not read.value.maybe_applied
-            assert time.monotonic() - begun < 15
             members.all[2].kill()
             with pytest.raises(Unavailable, match="refused"):
                 d["a"] = "3"

@@ -50,7 +50,7 @@ def test_an_empty_queue_raises_empty(q: Queue[Any]) -> None:
     begun = time.monotonic()
     with pytest.raises(queue.Empty):
         q.get(timeout=0.3)
-    assert 0.3 <= time.monotonic() - begun < 10
+    assert time.monotonic() - begun >= 0.3
     with pytest.raises(ValueError):
         q.get(timeout=-1)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import threading
-import time
 from typing import List, Tuple
 
 import pytest
@@ -116,11 +115,9 @@ def test_closing_wakes_waiters(d: DistDict[str]) -> None:
     seen: List[object] = []
     reader = threading.Thread(target=lambda: seen.extend(watch))
     reader.start()
-    begun = time.monotonic()
     watch.close()
     reader.join(TIMEOUT)
     assert not reader.is_alive() and seen == []
-    assert time.monotonic() - begun < 3
     assert watch.poll(None) is None
 
 

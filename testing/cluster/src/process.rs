@@ -50,13 +50,10 @@ pub fn run(arguments: &[&str]) -> Outcome {
 /// The length of [`Lines::tail`].
 const TAIL_LINES: usize = 20;
 
-/// The timeout of [`run_command`].
-const RUN_MAX: Duration = Duration::from_secs(20);
-
 /// Runs a short command to completion.
 pub fn run_command(command: &mut Command) -> Outcome {
     let mut process = Process::spawn(command);
-    let status = process.wait(RUN_MAX);
+    let status = process.wait(WAIT_MAX);
     Outcome {
         code: status.code(),
         stdout: process.stdout.lines().concat(),

@@ -1,5 +1,5 @@
 //! Compares quorate and etcd on leader failover and on a restart with a large data set. Also
-//! measures the effect of snapshots on quorate's latency.
+//! measures the effect of snapshots on quorate's latency, and the start and stop of `quorate dev`.
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate-e2e --bench recovery
 //!
@@ -10,18 +10,21 @@
 //! - `BENCH_KEYS` (1,000,000): the number of keys, each with a value of 256 bytes.
 //! - `BENCH_KILLS` (20): the number of leaders to kill with SIGKILL.
 //! - `BENCH_RESTARTS` (3): the number of restarts of all members.
-//! - `BENCH_ONLY`: `failover`, `recovery` or `snapshots`. The default is all three.
+//! - `BENCH_ONLY`: `failover`, `recovery`, `snapshots` or `dev`. The default is all four.
 
 mod support;
 
 use std::time::{Duration, Instant};
 
+use quorate_cluster::ports;
+use quorate_cluster::process::{Process, WAIT_MAX, quorate};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use rustix::process::Signal;
 use support::failover::{SETTLE, failover};
 use support::fill::Fill;
 use support::statistics::{latency_ms, median};
 use support::table::Table;
-use support::{Cluster, Outcome, Server, number, print_line, put, servers};
+use support::{Cluster, Outcome, Server, number, print_line, put, servers, temporary_directory};
 use tokio::task::JoinSet;
 
 fn main() -> Outcome<()> {
@@ -52,6 +55,9 @@ async fn run() -> Outcome<()> {
     table.print()?;
     if wanted("snapshots") {
         snapshots(keys).await?;
+    }
+    if wanted("dev") {
+        start_and_stop_dev()?;
     }
     Ok(())
 }
@@ -139,4 +145,28 @@ async fn puts_at_a_rate(cluster: &Cluster, keys: u64, duration: Duration) -> Out
     }
     latencies.sort_unstable();
     Ok(latency_ms(&latencies, 990))
+}
+
+/// Prints the time until `quorate dev` is ready, and the time from Ctrl-C until it has exited.
+fn start_and_stop_dev() -> Outcome<()> {
+    let directory = temporary_directory()?;
+    let ports = [(); 3].map(|()| ports::free_pair().to_string());
+    let mut command = quorate(&["dev", "--client-ports", &ports.join(",")]);
+    command.current_dir(directory.path());
+
+    print_line("\n| quorate dev | start, ms | stop, ms |\n|---|---|---|")?;
+    for state in ["without data", "with data"] {
+        let begun = Instant::now();
+        let mut process = Process::spawn(&mut command);
+        process.stdout.wait_for("ready after");
+        let start_ms = begun.elapsed().as_millis();
+
+        let begun = Instant::now();
+        process.signal(Signal::INT);
+        if !process.wait(WAIT_MAX).success() {
+            return Err(process.stderr.text().into());
+        }
+        print_line(&format!("| {state} | {start_ms} | {} |", begun.elapsed().as_millis()))?;
+    }
+    Ok(())
 }

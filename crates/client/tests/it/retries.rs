@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{
     Choice, Client, Code, DeleteOptions, Error, Operation, Options, PutOptions, RangeOptions, Txn,
 };
-use quorate_cluster::ports;
+use quorate_cluster::{in_time, ports};
 use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -235,18 +235,19 @@ async fn a_txn_is_retried_if_it_only_reads() {
 async fn unreachable_endpoints_are_all_reported_immediately() {
     let one = ports::free_address();
     let two = ports::free_address();
-    let client = client(&[&one, &two]);
-    let started = Instant::now();
+
+    // A client that waited for this deadline would hang.
+    let options = Options::new().request_timeout(Duration::from_hours(1));
+    let client = Client::connect([&one, &two], options).unwrap();
     for error in [
-        client.put("k", "v", PutOptions::new()).await.unwrap_err(),
-        client.get("k", RangeOptions::new()).await.unwrap_err(),
+        in_time(client.put("k", "v", PutOptions::new())).await.unwrap_err(),
+        in_time(client.get("k", RangeOptions::new())).await.unwrap_err(),
     ] {
         let Error::NotConnected { attempts } = &error else { panic!("{error}") };
         let endpoints: Vec<_> = attempts.iter().map(|a| a.endpoint.to_string()).collect();
         assert_eq!(endpoints, [one.clone(), two.clone()]);
         assert!(error.to_string().contains("Connection refused"), "{error}");
     }
-    assert!(started.elapsed() < Duration::from_secs(2), "it waited for its deadline");
 }
 
 #[tokio::test]

@@ -65,3 +65,10 @@ async fn a_lease_that_a_restarted_follower_renews_expires_on_time() {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(follower.send(&get).await.status, 404);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_only_member_leads_without_waiting_for_an_election() {
+    let begun = Instant::now();
+    Cluster::start_with(1, &["--election-timeout=50s"]).await;
+    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+}

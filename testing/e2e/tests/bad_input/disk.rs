@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, Code, Error, PutOptions, RangeOptions};
 use quorate_cluster::clients::http::Request;
@@ -148,18 +148,11 @@ async fn reads(client: &Client, kept: usize) {
 /// Retries a write until it succeeds. The cluster needs a moment to detect freed space or to
 /// transfer leadership away from a full member.
 async fn writes_again(client: &Client, value: Vec<u8>) {
-    let begun = Instant::now();
-    loop {
-        let Err(error) = client.put("after", value.clone(), PutOptions::new()).await else {
-            return;
-        };
-        assert!(is_space_exceeded(&error), "{error}");
-        assert!(
-            begun.elapsed() < Duration::from_secs(10),
-            "there is space again, but writes are refused: {error}"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_for("a write succeeds again", async || {
+        let result = client.put("after", value.clone(), PutOptions::new()).await;
+        result.inspect_err(|error| assert!(is_space_exceeded(error), "{error}")).ok()
+    })
+    .await;
 }
 
 /// If only the leader's disk fills up, another member becomes the leader and writes continue.
@@ -175,13 +168,13 @@ fn that_is_full_only_on_the_leader() {
     runtime().block_on(async {
         let leader = cluster.leader().await;
         fs::write(disks[leader].mount.join("ballast"), vec![0x5a; 60 * 1024 * 1024]).unwrap();
-        let client = cluster.members[(leader + 1) % 3].client(Duration::from_secs(10));
+        let client = cluster.members[(leader + 1) % 3].client(WAIT_MAX);
         for _ in 0..50 {
             writes_again(&client, vec![b'v'; 512 * 1024]).await;
         }
         let successor = cluster.leader().await;
         assert_ne!(successor, leader, "more was written than it has space for");
-        let client = cluster.members[successor].client(Duration::from_secs(10));
+        let client = cluster.members[successor].client(WAIT_MAX);
         let indexes = [leader, 3 - leader - successor];
         let [full, third] = cluster.members.get_disjoint_mut(indexes).unwrap();
         asks_the_leader_about_users(full, third, &client).await;
@@ -254,7 +247,7 @@ fn that_is_full_during_shutdown() {
     });
     let mut process = member.process.take().unwrap();
     process.signal(Signal::TERM);
-    process.wait(Duration::from_secs(10));
+    process.wait(WAIT_MAX);
 }
 
 /// After one failed sync, the member acknowledges nothing more and exits with an error. All

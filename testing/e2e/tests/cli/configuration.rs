@@ -3,12 +3,10 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quorate_client::{Client, MemberListOptions, Options, PutOptions, RangeOptions};
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
 use quorate_cluster::{READY, ports};
-use tempfile::TempDir;
 
 /// Starts a member from a file, in the file's directory.
 fn serve(file: &Path, member: &str) -> Process {
@@ -76,32 +74,6 @@ async fn three_members_come_from_one_json_file() {
     let file = dir.path().join("cluster.json");
     fs::write(&file, format!(r#"{{"addresses": [{}]}}"#, addresses.join(", "))).unwrap();
     is_one_cluster(&file, ["0", "1", "2"], clients).await;
-}
-
-/// Starts a single-member cluster from a file. Also returns its client port.
-fn single(timing: &str) -> (TempDir, Process, u16) {
-    let dir = tempfile::tempdir().expect("the directory is writable");
-    let client = ports::free();
-    let peer = ports::free();
-    let file = dir.path().join("cluster.toml");
-    let text = format!(
-        "[[member]]\nname = 'only'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{client}'\n\
-         {timing}"
-    );
-    fs::write(&file, text).expect("the directory is writable");
-    let process = serve(&file, "only");
-    (dir, process, client)
-}
-
-#[tokio::test]
-async fn the_only_member_leads_without_waiting_for_an_election() {
-    // Waiting for this election timeout would fail the test.
-    let slow = "[timing]\nelection-timeout = [50000, 100000]\n";
-    let begun = Instant::now();
-    let (_dir, process, port) = single(slow);
-    process.stderr.wait_for(READY);
-    client(port).put("a", "b", PutOptions::new()).await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(50), "it waited for its election timeout");
 }
 
 /// Asserts that a listen URL set by `configure` overrides the file.

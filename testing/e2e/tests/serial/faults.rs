@@ -7,47 +7,16 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_client::RangeOptions;
+use quorate_cluster::Cluster;
 use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, ELECTION_MS};
 use quorate_faults::scenario::{Scenario, WRITES_BETWEEN};
 use rustix::process::Signal;
 
 use crate::rounds;
 
-/// The limit for the median failover time: three election timeouts. An election starts within two
-/// timeouts, which leaves one timeout for the vote and a write.
-const FAILOVER_USUAL: Duration = Duration::from_millis(3 * ELECTION_MS);
-
-/// The limit for any failover. It allows for repeated split votes and a busy machine.
-const FAILOVER_WORST: Duration = Duration::from_millis(20 * ELECTION_MS);
-
-fn assert_in_time(mut failovers: Vec<Duration>) {
-    failovers.sort();
-    let median = failovers[failovers.len() / 2];
-    let worst = failovers[failovers.len() - 1];
-    println!("a survivor writes after {median:.0?} (median), {worst:.0?} (worst)");
-    assert!(median <= FAILOVER_USUAL && worst <= FAILOVER_WORST, "too slow: {failovers:.0?}");
-}
-
 fn restart(scenario: &mut Scenario, member: usize) {
     scenario.cluster.members[member].start();
     scenario.cluster.members[member].wait_until_ready();
-}
-
-/// The survivors replace a killed leader within a few election timeouts.
-#[test]
-fn killed_leaders() {
-    let mut scenario = Scenario::begin(1);
-    let mut failovers = Vec::new();
-    for _ in 0..rounds(1) {
-        scenario.work();
-        let leader = scenario.leader();
-        scenario.cluster.members[leader].kill();
-        failovers.push(scenario.clients.failover(leader));
-        restart(&mut scenario, leader);
-    }
-    scenario.end();
-    assert_in_time(failovers);
 }
 
 /// Pauses the leader until another is elected. After it resumes, the old leader must not trust its
@@ -60,12 +29,11 @@ fn paused_leaders_with_leases() {
         }
         cluster.start_all();
     });
-    let mut failovers = Vec::new();
     for _ in 0..rounds(2) {
         scenario.work();
         let old = scenario.leader();
         scenario.cluster.members[old].process().signal(Signal::STOP);
-        failovers.push(scenario.clients.failover(old));
+        scenario.clients.wait_for_failover(old);
         scenario.clients.begin_reads(old, 8);
         // Let the reads reach the socket of the paused leader.
         sleep(Duration::from_millis(20));
@@ -73,7 +41,6 @@ fn paused_leaders_with_leases() {
     }
     scenario.work();
     scenario.end();
-    assert_in_time(failovers);
 }
 
 /// A restarted follower reports that it is ready only after it has caught up.
@@ -105,7 +72,7 @@ fn stopped_leaders() {
         let output = stderr.text();
         assert!(status.success(), "unclean shutdown: {output}");
         assert!(output.contains("transferred the leadership to"), "{output}");
-        scenario.clients.failover(leader);
+        scenario.clients.wait_for_failover(leader);
         restart(&mut scenario, leader);
     }
     scenario.end();

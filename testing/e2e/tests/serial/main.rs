@@ -9,7 +9,6 @@ mod console;
 mod containers;
 mod coordination;
 mod dashboard;
-mod dev;
 mod faults;
 mod full_disk;
 mod lost_disks;

@@ -3,24 +3,18 @@
 use std::rc::Rc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures_util::future::LocalBoxFuture;
-use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};
-use tokio::time::sleep;
 
 use crate::load::{Credentials, Load};
 
 /// The requests per second. They leave an unoptimised build enough processor time for elections.
 const RATE: u32 = 600;
-
-/// The time between two looks at the history. It is the resolution of a measured failover.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Clients and watchers that use all members, and record a history. They stop on drop.
 ///
@@ -60,17 +54,13 @@ impl Clients {
         })
     }
 
-    /// Returns the time until a member other than `lost` acknowledges a new write.
-    pub fn failover(&self, lost: usize) -> Duration {
+    /// Waits until a member other than `lost` acknowledges a new write.
+    pub fn wait_for_failover(&self, lost: usize) {
         self.run(async move |Running { load, .. }| {
-            let begun = Instant::now();
             let since = load.now();
-            while load.ack_of_others(lost, since).is_none() {
-                assert!(begun.elapsed() < WAIT_MAX, "no other member acknowledges a write");
-                sleep(POLL_INTERVAL).await;
-            }
-            begun.elapsed()
-        })
+            let acknowledged = async || load.ack_of_others(lost, since);
+            wait_for("another member acknowledges a write", acknowledged).await;
+        });
     }
 
     /// Begins linearizable reads at a member, without waiting for their responses.
