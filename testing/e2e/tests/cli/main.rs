@@ -16,5 +16,6 @@ mod move_leader;
 mod repl;
 mod reports;
 mod single_member;
+mod topics;
 mod undo;
 mod watch;

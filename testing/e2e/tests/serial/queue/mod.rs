@@ -3,7 +3,6 @@
 //!
 //! `QUORATE_QUEUE_MESSAGES` (2,000) sets the number of messages in the failover tests.
 
-mod commands;
 mod faults;
 mod over_http;
 mod snapshots;

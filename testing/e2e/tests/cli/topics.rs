@@ -6,8 +6,6 @@ use std::process::Stdio;
 use quorate_cluster::Cluster;
 use quorate_cluster::process::{Outcome, Process, quorate, run};
 
-use super::exclusive;
-
 struct Shell {
     cluster: Cluster,
 }
@@ -49,7 +47,6 @@ impl Shell {
 
 #[test]
 fn topic_commands_and_their_errors() {
-    let _guard = exclusive();
     let shell = Shell { cluster: Cluster::start(3) };
     shell.prints(0, &["topic", "list"], "");
     shell.prints(0, &["topic", "create", "jobs"], "OK\n");
@@ -113,7 +110,6 @@ fn topic_commands_and_their_errors() {
 
 #[test]
 fn a_message_from_stdin_reaches_a_waiting_consumer() {
-    let _guard = exclusive();
     let shell = Shell { cluster: Cluster::start(1) };
     let endpoint = shell.cluster.members[0].client_url();
     shell.prints(0, &["topic", "create", "t"], "OK\n");
