@@ -1,6 +1,6 @@
 //! Members that die by SIGKILL, and restart from their files.
 
-use quorate_client::{Client, Options, PutOptions, RangeOptions};
+use quorate_client::{Client, Operation, Options, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{Cluster, Member};
 use tokio::sync::mpsc;
@@ -49,7 +49,13 @@ async fn write(client: Client, key: String, progress: mpsc::UnboundedSender<()>)
     let mut count = 0;
     loop {
         count += 1;
-        client.put(key.clone(), count.to_string(), PutOptions::new()).await.unwrap();
+        if count % 2 == 0 {
+            client.put(key.clone(), count.to_string(), PutOptions::new()).await.unwrap();
+        } else {
+            let put = Operation::put(key.clone(), count.to_string(), PutOptions::new());
+            client.txn(Txn::new().and_then([put])).await.unwrap();
+        }
+
         if progress.send(()).is_err() {
             return (key, count);
         }

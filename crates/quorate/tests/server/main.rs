@@ -13,6 +13,8 @@ mod metrics;
 mod priorities;
 mod queue;
 mod rest;
+mod sessions;
+mod snapshots;
 mod timeouts;
 mod topic_reports;
 mod values;

@@ -4,8 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::io::{
@@ -116,38 +115,6 @@ impl Request {
         bytes.extend(self.body.iter().flatten());
         bytes
     }
-}
-
-/// The timeout of the first attempt of [`retry`]. It is shorter than an election, so a retry can
-/// overtake the previous attempt.
-const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(150);
-
-/// Retries an idempotent request on each member in turn until it gets a final response.
-pub fn retry(ports: &[u16], first: usize, request: &Request) -> Answer {
-    let mut request = request.clone().timeout(FIRST_ATTEMPT_TIMEOUT);
-    let begun = Instant::now();
-    for attempt in 0.. {
-        let port = ports[(first + attempt) % ports.len()];
-        let outcome = request.send(port);
-        match outcome {
-            Ok(answer) if answer.status < 429 => return answer,
-            // On a slow machine, every response could miss a fixed timeout.
-            Err(ref error) if is_timeout(error) => request.timeout *= 2,
-            Ok(_) | Err(_) => {}
-        }
-
-        let has_time = begun.elapsed() < crate::process::WAIT_MAX;
-        assert!(has_time, "no final response to {request:?}; the last outcome is {outcome:?}");
-
-        // Avoid a busy loop: connecting to a dead member fails immediately.
-        thread::sleep(Duration::from_millis(5));
-    }
-    unreachable!("attempts have no end")
-}
-
-/// Returns true if a blocking read or write has timed out. The kind depends on the platform.
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
 /// Connects to a local port, with a timeout for each read and write.

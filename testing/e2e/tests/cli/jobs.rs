@@ -186,6 +186,8 @@ fn a_deleted_topic_returns_from_a_backup() {
     shell.take();
     shell.succeeds("topic update t --max-bytes 10");
     shell.succeeds("snapshot save saved");
+    let status = shell.succeeds("snapshot status saved --json");
+    assert!(status.contains(r#""topics":2,"messages":3"#), "{status}");
 
     for (answer, code) in [("\n", 1), ("yes\n", 0)] {
         let mut screen = Screen::start(&[&shell.line("topic delete t")], 120, 40);

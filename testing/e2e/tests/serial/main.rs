@@ -13,10 +13,7 @@ mod faults;
 mod full_disk;
 mod lost_disks;
 mod openapi;
-mod queue;
 mod s3_backup;
-mod sessions;
-mod snapshots;
 
 /// Returns the number of faults in a test: `QUORATE_FAULT_ROUNDS` (10) divided by `share`, but at
 /// least 1.

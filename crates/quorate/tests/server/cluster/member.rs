@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_client::message::StatusResponse;
-use quorate_client::{Client, Endpoint, Error, Options};
+use quorate_client::{Client, Endpoint, Error, Options, SnapshotFormat};
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::ports;
@@ -97,10 +97,16 @@ impl Member {
         self.host.as_ref().expect("the member has started").resize(memory, self.volume);
     }
 
+    /// Returns the names and the sizes of the complete checkpoint files that begin with `prefix`.
+    pub(crate) fn checkpoint_files(&self, prefix: &str) -> Vec<(String, u64)> {
+        let mut files = self.network.disk_of(self.id).files();
+        files.retain(|(name, _)| name.starts_with(prefix) && name.ends_with(".snap"));
+        files
+    }
+
     /// Returns the names and the sizes of the member's value files, oldest revisions first.
     pub(crate) fn value_files(&self) -> Vec<(String, u64)> {
-        let mut files = self.network.disk_of(self.id).files();
-        files.retain(|(name, _)| name.starts_with("values-") && name.ends_with(".snap"));
+        let mut files = self.checkpoint_files("values-");
 
         // The last part of a name is the file's last revision.
         files.sort_by(|(one, _), (other, _)| one.rsplit('-').cmp(other.rsplit('-')));
@@ -205,6 +211,18 @@ impl Member {
 
     pub(crate) async fn status(&self) -> Result<StatusResponse, Error> {
         self.client(Duration::from_secs(1)).status(&self.endpoint()).await
+    }
+
+    /// Downloads a backup, and returns its bytes.
+    pub(crate) async fn backup(&self, format: SnapshotFormat) -> Vec<u8> {
+        let client = self.client(WAIT_MAX);
+        let mut download = client.snapshot(&self.endpoint(), format).await.unwrap();
+
+        let mut file = Vec::new();
+        while let Some(chunk) = download.next().await.unwrap() {
+            file.extend_from_slice(&chunk.blob);
+        }
+        file
     }
 
     pub(crate) async fn metrics(&self) -> Page {

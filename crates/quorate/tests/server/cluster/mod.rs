@@ -124,6 +124,14 @@ impl Cluster {
         }
     }
 
+    /// Stops all members, starts them again, and waits until they are ready.
+    pub(crate) async fn restart_all(&mut self) {
+        for member in &mut self.members {
+            member.stop().await;
+        }
+        self.start_all().await;
+    }
+
     /// Returns the members that have started and not stopped.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_running())

@@ -2,6 +2,7 @@
 
 mod acks;
 mod calls;
+mod failover;
 mod jobs;
 mod retries;
 mod space;

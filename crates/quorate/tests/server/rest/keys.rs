@@ -63,11 +63,7 @@ async fn a_key_repeats_the_first_answer_at_any_member() {
     check(&members[0], "GET /kv/b", None, (200, r#"{"success":true,"key":"b","value":2}"#)).await;
 
     // The stored replies survive a restart of all members.
-    for member in &mut cluster.members {
-        member.stop().await;
-    }
-
-    cluster.start_all().await;
+    cluster.restart_all().await;
     let members = &cluster.members;
     check_all(members, &with_key("GET", "/message/t", "k6", ""), 200, first).await;
     check_all(members, &early, 404, rejected).await;

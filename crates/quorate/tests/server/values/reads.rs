@@ -125,15 +125,11 @@ async fn reports_count_values_in_files_without_reading_them() {
 
 #[tokio::test(start_paused = true)]
 async fn backups_in_both_formats_have_all_values() {
-    let (cluster, client) = start_filled(1).await;
+    let (cluster, _) = start_filled(1).await;
     let mut hashes = Vec::new();
 
     for format in [SnapshotFormat::Native, SnapshotFormat::Etcd] {
-        let mut download = client.snapshot(&cluster.members[0].endpoint(), format).await.unwrap();
-        let mut file = Vec::new();
-        while let Some(chunk) = download.next().await.unwrap() {
-            file.extend_from_slice(&chunk.blob);
-        }
+        let file = cluster.members[0].backup(format).await;
 
         let scratch = Scratch::default();
         let backup =
@@ -144,25 +140,6 @@ async fn backups_in_both_formats_have_all_values() {
         hashes.push(hash_kv(&view, 0).unwrap());
     }
     assert_eq!(hashes[0], hashes[1]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_member_that_was_down_receives_the_files() {
-    let flags = ["--snapshot-log-bytes=1000000", "--snapshot-trailing-bytes=0"];
-    let mut cluster = Cluster::start_with(3, &flags).await;
-    cluster.members[2].stop().await;
-
-    // The log is compacted only in whole segments of 32 MiB.
-    let client = cluster.members[0].client(WAIT_MAX);
-    let large = value(0).repeat(10);
-    for number in 0..KEYS {
-        client.put(key(number), large.clone(), PutOptions::new()).await.unwrap();
-    }
-
-    cluster.members[2].start().await;
-    let found = cluster.members[2].client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
-    assert!(found.kvs[0].value == large);
-    assert!(crate::cluster::logs::text().contains("installed"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -85,6 +85,10 @@ fn save_under_writes(
     let queried = &cluster.members[1];
     let client = writer.client(WAIT_MAX);
     let before = runtime.block_on(async {
+        client.create_topic("t").await.unwrap();
+        client.append("t", ["taken", "waiting"]).await.unwrap();
+        client.take("t", 1).await.unwrap();
+
         for number in 0..KEYS {
             put(&client, &format!("before/{number:03}"), "first").await;
             if number % 3 == 0 {
@@ -119,8 +123,8 @@ fn save_under_writes(
     (before, bounds)
 }
 
-/// The restored cluster has all keys of the backup and a higher revision. It rejects members of the
-/// old cluster.
+/// The restored cluster has all keys and topics of the backup, and a higher revision. It rejects
+/// members of the old cluster.
 #[test]
 fn a_backup_of_a_running_cluster_becomes_another_cluster() {
     let runtime = runtime();
@@ -164,6 +168,9 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
             );
         }
     }
+
+    let taken = runtime.block_on(new.members[0].client(WAIT_MAX).take("t", 9)).unwrap();
+    assert!(matches!(&taken[..], [only] if only.id == 2 && only.body == "waiting"), "{taken:?}");
 
     // The new cluster accepts writes on every member and survives the loss of one.
     let revision = runtime.block_on(all(&new.members[0], "before/")).0;
