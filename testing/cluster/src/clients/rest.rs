@@ -1,7 +1,8 @@
-//! An HTTP/2 client for REST and the gateway, which leaves flow control to its caller.
+//! An HTTP/2 client for REST, the gateway and gRPC, which leaves flow control to its caller.
 
 use h2::RecvStream;
 use h2::client::SendRequest;
+use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::{Bytes, http};
 
@@ -35,4 +36,30 @@ pub async fn open(client: &SendRequest<Bytes>, call: &str) -> (u16, RecvStream) 
 
     let response = in_time(response).await.unwrap();
     (response.status().as_u16(), response.into_body())
+}
+
+/// Begins a gRPC call such as `KV/Range`, and waits for the head of the response.
+pub async fn call(client: &SendRequest<Bytes>, method: &str, message: impl Message) -> RecvStream {
+    let request = http::Request::post(format!("http://127.0.0.1/etcdserverpb.{method}"));
+    let request = request.header("content-type", "application/grpc").body(()).unwrap();
+    let mut client = client.clone().ready().await.unwrap();
+    let (response, mut body) = client.send_request(request, false).unwrap();
+    let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+    body.send_data([&[0][..], &length, &message.encode_to_vec()].concat().into(), true).unwrap();
+    response.await.unwrap().into_body()
+}
+
+/// Reads a gRPC message, which must be the only one that the server has sent.
+pub async fn read<M: Message + Default>(body: &mut RecvStream) -> Result<M, h2::Error> {
+    let mut bytes = Vec::new();
+    loop {
+        let data = body.data().await.unwrap()?;
+        body.flow_control().release_capacity(data.len())?;
+        bytes.extend_from_slice(&data);
+        if let Some(([_, length @ ..], rest)) = bytes.split_first_chunk::<5>()
+            && rest.len() == u32::from_be_bytes(*length) as usize
+        {
+            return Ok(M::decode(rest).unwrap());
+        }
+    }
 }

@@ -104,23 +104,6 @@ async fn the_alarm_of_a_dead_or_removed_member_is_cleared() {
 }
 
 #[tokio::test]
-async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
-    let (cluster, client) = start(&[LARGE]);
-    let take = |key: u32| {
-        let request = Request::new("GET", "/message/t").header("Idempotency-Key", &key.to_string());
-        request.send(cluster.members[0].client_port).unwrap().status
-    };
-    client.create_topic("t").await.unwrap();
-    for key in 0..18 {
-        client.append("t", [vec![b'm'; 1_000_000]]).await.unwrap();
-        assert_eq!(take(key), 200);
-    }
-    wait_for("the oldest reply is evicted", async || (take(0) == 410).then_some(())).await;
-    assert_eq!(take(17), 200);
-    assert!(LARGE / 4 < cluster.members[0].status().await.unwrap().db_size);
-}
-
-#[tokio::test]
 async fn the_quota_of_memory_follows_the_memory_limit() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];

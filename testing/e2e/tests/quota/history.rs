@@ -258,25 +258,3 @@ async fn overwrites_survive_an_install_and_backups_under_a_small_quota() {
     let scale = Scale { value_bytes: 60_000, keys, overwrites, writers: 4, lag_max: 8, timeout };
     overwrite(&mut cluster, scale).await;
 }
-
-#[tokio::test]
-async fn a_stopped_member_with_a_smaller_quota_shortens_the_retention() {
-    let mut cluster = Cluster::start(3);
-    let small = (cluster.leader().await + 1) % 3;
-    cluster.members.swap(0, small);
-    let [small, others @ ..] = &mut cluster.members[..] else { unreachable!() };
-    small.stop();
-    small.flags.push("--quota-backend-bytes=200000".into());
-    small.start();
-    small.process().stderr.wait_for("published");
-    small.kill();
-    let mut client = KvClient::new(others[0].channel());
-    let put = PutRequest { key: "k".into(), value: vec![7; 10_000].into(), ..Default::default() };
-    for _ in 0..100 {
-        client.put(put.clone()).await.unwrap();
-    }
-    let logs: Vec<_> = others.iter_mut().map(|other| other.process().stderr.clone()).collect();
-    let reports = |line: &str| line.contains("early") && line.contains("retention_seconds=");
-    until(|| logs.iter().any(|log| log.text().lines().any(reports))).await;
-    until(|| Page::of(&others[0]).value("etcd_mvcc_db_total_size_in_bytes") < 200_000.0).await;
-}

@@ -7,13 +7,15 @@ use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions,
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm};
+use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest};
 use tokio::time::timeout;
 
 use super::wait_until_published;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, logs};
 
 const QUOTA: i64 = 30_000;
 
@@ -117,4 +119,46 @@ async fn cancelled_requests_keep_their_reservations_until_they_are_applied() {
     cluster.members[1].start().await;
     client.txn(write).await.unwrap();
     client.txn(read).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
+    let cluster = Cluster::start_with(1, &["--quota-backend-bytes=10000000", RETAIN]).await;
+    let member = &cluster.members[0];
+    let take = async |key: u32| {
+        let request = Request::new("GET", "/message/t").header("Idempotency-Key", &key.to_string());
+        member.send(&request).await.status
+    };
+
+    let client = member.client(WAIT_MAX);
+    client.create_topic("t").await.unwrap();
+    for key in 0..18 {
+        client.append("t", [vec![b'm'; 1_000_000]]).await.unwrap();
+        assert_eq!(take(key).await, 200);
+    }
+
+    wait_for("the oldest reply is evicted", async || (take(0).await == 410).then_some(())).await;
+    assert_eq!(take(17).await, 200);
+    let status = member.status().await.unwrap();
+    assert!(status.db_size_quota / 4 < status.db_size, "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_member_with_a_smaller_quota_shortens_the_retention() {
+    let mut cluster = Cluster::new(3);
+    cluster.members[0].flags.push("--quota-backend-bytes=200000".into());
+    cluster.start_all().await;
+    wait_until_published(&cluster).await;
+    cluster.members[0].stop().await;
+
+    let leader = &cluster.members[cluster.leader().await];
+    let mut client = KvClient::new(leader.channel());
+    let put = PutRequest { key: "k".into(), value: vec![7; 10_000].into(), ..Default::default() };
+    for _ in 0..100 {
+        client.put(put.clone()).await.unwrap();
+    }
+
+    assert!(logs::wait_for("retention_seconds=").await.contains("early"));
+    let size = "etcd_mvcc_db_total_size_in_bytes";
+    leader.metrics_where("the history has shrunk", |page| page.value(size) < 200_000.0).await;
 }

@@ -3,6 +3,7 @@
 mod admission;
 mod alarms;
 mod capacity;
+mod responses;
 mod streams;
 mod watchers;
 
