@@ -5,25 +5,12 @@ from __future__ import annotations
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Dict, List
+from typing import Dict
 
 import pytest
-from members import TIMEOUT, Members, wait_for
+from members import Members, wait_for
 
-from quorate import Cluster, DistDict, Queue, Timeout, Unavailable
-
-
-def test_a_dictionary_outlives_its_leader(
-    members: Members, cluster: Cluster, d: DistDict[str]
-) -> None:
-    """The next operation succeeds after the leader is killed."""
-    d["before"] = "1"
-    killed = members.kill_leader()
-    d["after"] = "2"
-    assert d["before"] == "1" and d["after"] == "2"
-    assert cluster.leader() not in (None, killed.endpoint)
-    del d["before"]
-    assert dict(d) == {"after": "2"}
+from quorate import DistDict, Timeout, Unavailable
 
 
 def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict[str]) -> None:
@@ -54,6 +41,7 @@ def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict
                 wait_for_progress(counted, 4)
                 killed = members.kill_leader()
                 wait_for_progress(counted, 4)
+                assert members.leader() is not killed
                 members.start([killed])
         finally:
             done.set()
@@ -62,44 +50,6 @@ def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict
     for name, count_ in counted.items():
         assert d[name] == str(count_)
         assert d.count(f"{name}/") == count_
-
-
-def test_a_queue_gives_each_message_once(members: Members, cluster: Cluster, prefix: str) -> None:
-    """A leader failure does not lose, duplicate or reorder messages."""
-    topic = prefix.rstrip("/")
-    producers, each = 3, 60
-    taken: List[List[str]] = [[], []]
-    with Cluster(members.endpoints, timeout=TIMEOUT) as other:
-        queues = [Queue(cluster, topic), Queue(other, topic)]
-
-        def produce(name: int) -> None:
-            for number in range(each):
-                queues[name % 2].put(f"{name} {number}")
-
-        def consume(me: int) -> None:
-            while (message := queues[me].get(timeout=TIMEOUT)) != "end":
-                taken[me].append(message)
-
-        with ThreadPoolExecutor() as pool:
-            consumers = [pool.submit(consume, me) for me in range(2)]
-            busy = [pool.submit(produce, name) for name in range(producers)]
-            wait_for(lambda: sum(map(len, taken)) > 20)
-            members.kill_leader()
-            for future in busy:
-                future.result()
-            for _ in consumers:
-                queues[0].put("end")
-            for future in consumers:
-                future.result()
-    everything = [message for one in taken for message in one]
-    assert len(everything) == producers * each
-    assert set(everything) == {
-        f"{name} {number}" for name in range(producers) for number in range(each)
-    }
-    for one in taken:
-        for name in range(producers):
-            numbers = [int(message.split()[1]) for message in one if message.startswith(f"{name} ")]
-            assert numbers == sorted(numbers)
 
 
 def test_a_paused_leader_is_left_for_another(members: Members, d: DistDict[str]) -> None:

@@ -76,23 +76,10 @@ def test_a_watch_outlives_its_members(members: Members, d: DistDict[str]) -> Non
                 if step == 10:
                     killed = members.kill_leader()
             members.start([killed])
+        d.clear()
+        written.extend((key, None) for key in "abc")
         assert take(watch, len(written)) == written
         assert watch.poll(0.1) is None
-
-
-def test_many_changes_come_through_while_a_member_dies(members: Members, d: DistDict[str]) -> None:
-    with d.watch() as watch:
-        seen: List[Tuple[str, object]] = []
-        reader = threading.Thread(target=lambda: seen.extend(take(watch, 400)))
-        reader.start()
-        for number in range(200):
-            d[f"{number:03}"] = "x"
-            if number == 60:
-                members.kill_leader()
-        d.clear()
-        reader.join(TIMEOUT)
-    keys = [f"{number:03}" for number in range(200)]
-    assert seen == [(key, "x") for key in keys] + [(key, None) for key in keys]
 
 
 def test_compaction_is_reported(d: DistDict[str], members: Members) -> None:

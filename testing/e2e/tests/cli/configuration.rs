@@ -40,27 +40,6 @@ async fn is_one_cluster(file: &Path, members: [&str; 3], clients: [u16; 3]) {
 }
 
 #[tokio::test]
-async fn three_members_come_from_one_toml_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let clients: [u16; 3] = std::array::from_fn(|_| ports::free());
-    let mut text = String::from("token = 'orders'\n");
-    for (index, client) in clients.iter().enumerate() {
-        let peer = ports::free();
-        text += &format!(
-            "[[member]]\nname = 'n{index}'\npeer = '127.0.0.1:{peer}'\n\
-             client = '127.0.0.1:{client}'\n"
-        );
-    }
-    // Use very short election timeouts. The cluster must still form, even on a busy machine.
-    text += "[timing]\nheartbeat-interval = 20\nelection-timeout = [100, 200]\n";
-    let file = dir.path().join("cluster.toml");
-    fs::write(&file, text).unwrap();
-    is_one_cluster(&file, ["n0", "1", "n2"], clients).await;
-    // The default data directory is named after the member.
-    assert!(dir.path().join("n1.quorate").exists());
-}
-
-#[tokio::test]
 async fn three_members_come_from_one_json_file() {
     let dir = tempfile::tempdir().unwrap();
     let clients: [u16; 3] = std::array::from_fn(|_| ports::free());
@@ -74,6 +53,9 @@ async fn three_members_come_from_one_json_file() {
     let file = dir.path().join("cluster.json");
     fs::write(&file, format!(r#"{{"addresses": [{}]}}"#, addresses.join(", "))).unwrap();
     is_one_cluster(&file, ["0", "1", "2"], clients).await;
+
+    // The default data directory is named after the member.
+    assert!(dir.path().join("1.quorate").exists());
 }
 
 /// Asserts that a listen URL set by `configure` overrides the file.

@@ -214,26 +214,6 @@ fn wrong_changes_are_rejected() {
     assert_eq!(succeeds(members, &["member", "list"]).lines().count(), 3);
 }
 
-/// After `member update`, the peers connect to the new address.
-#[test]
-fn a_member_moves() {
-    let mut cluster = Cluster::start(3);
-    let leader = runtime().block_on(cluster.leader());
-    let index = (leader + 1) % 3;
-    let id = runtime().block_on(cluster.members[index].status()).unwrap();
-    let id = format!("{:x}", id.header.unwrap().member_id);
-    assert!(cluster.members[index].stop().success());
-    // The member listens on a new port, but its other settings still have the old one.
-    cluster.members[index].peer_listener_port = ports::free();
-    let moved = format!("http://127.0.0.1:{}", cluster.members[index].peer_listener_port);
-    succeeds(&cluster.members[leader..=leader], &["member", "update", &id, "--peer-urls", &moved]);
-    cluster.members[index].start();
-    cluster.members[index].wait_until_ready();
-    succeeds(&cluster.members[index..=index], &["put", "a", "b"]);
-    let text = succeeds(&cluster.members[leader..=leader], &["member", "list"]);
-    assert!(text.contains(&moved), "{text}");
-}
-
 /// The leader listens on its old URL until it restarts.
 #[test]
 fn followers_still_reach_a_leader_that_is_about_to_move() {

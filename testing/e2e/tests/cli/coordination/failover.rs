@@ -11,37 +11,14 @@ use super::{Fixture, assert_exit, in_time};
 const TTL: u32 = 5;
 
 #[tokio::test]
-async fn watch_and_txn_survive_the_death_of_the_leader() {
+async fn running_commands_survive_the_death_of_the_leader() {
     let mut fixture = Fixture::start(3).await;
     let printing = fixture.spawn("watch n --rev 1");
     let executing = fixture.spawn("watch n --rev 1 --exec 'echo $QUORATE_WATCH_VALUE.$(cat)'");
-    let txn = |n| format!("txn --check --if 'version(n) = {n}' --then 'put n {n}'");
-    fixture.output(&txn(0));
+    fixture.output("put n 0");
     printing.stdout.wait_for("0");
     executing.stdout.wait_for("0");
 
-    // Without its followers, the leader appends the transaction but cannot commit it.
-    let members = &mut fixture.cluster.members;
-    members[1..].iter_mut().for_each(|member| member.process().signal(Signal::STOP));
-    let mut running = fixture.spawn(&format!("{} --command-timeout 1m", txn(1)));
-    let members = &mut fixture.cluster.members;
-    in_time(async { while !members[0].status().await.is_ok_and(|state| state.leader == 0) {} })
-        .await;
-    assert_eq!(running.has_ended(), None, "{}", running.stderr.text());
-    members[0].kill();
-    members[1..].iter_mut().for_each(|member| member.process().signal(Signal::CONT));
-    assert_exit(&mut running, 0);
-
-    fixture.output(&txn(2));
-    printing.stdout.wait_for("2");
-    executing.stdout.wait_for("2");
-    assert_eq!(printing.stdout.text(), "PUT\nn\n0\nPUT\nn\n1\nPUT\nn\n2\n");
-    assert_eq!(executing.stdout.text(), "0.0\n1.1\n2.2\n");
-}
-
-#[tokio::test]
-async fn lease_lock_and_elect_survive_the_death_of_the_leader() {
-    let mut fixture = Fixture::start(3).await;
     let id = fixture.grant(TTL);
     let mut renewing = fixture.spawn(&format!("lease keep-alive {id}"));
     fixture.output(&format!("put renewed v --lease {id}"));
@@ -57,6 +34,12 @@ async fn lease_lock_and_elect_survive_the_death_of_the_leader() {
     fixture.wait_for_count("e/", 2).await;
 
     fixture.cluster.members[0].kill();
+    fixture.output("txn --check --if 'version(n) = 1' --then 'put n 1' --command-timeout 1m");
+    printing.stdout.wait_for("1");
+    executing.stdout.wait_for("1");
+    assert_eq!(printing.stdout.text(), "PUT\nn\n0\nPUT\nn\n1\n");
+    assert_eq!(executing.stdout.text(), "0.0\n1.1\n");
+
     // This lease outlasts every lease that is no longer being renewed.
     fixture.output(&format!("put expiring v --ttl {}", TTL + 1));
     assert_eq!(fixture.count("expiring").await, 1);

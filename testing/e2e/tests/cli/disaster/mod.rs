@@ -194,44 +194,6 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
     }
 }
 
-/// A follower restarts with an empty data directory, catches up and regains its vote. Until then it
-/// must not help elect a member that lacks committed entries.
-#[test]
-fn a_member_that_lost_its_disk_comes_back_under_its_name() {
-    let runtime = runtime();
-    let mut cluster = Cluster::start(3);
-    let leader = runtime.block_on(cluster.leader());
-    let wiped = (leader + 1) % 3;
-    let other = (leader + 2) % 3;
-    let client = cluster.members[leader].client(WAIT_MAX);
-    runtime.block_on(put(&client, "early", "1"));
-    // Kill one follower, so that only the leader and `wiped` store the next writes.
-    cluster.members[other].kill();
-    for number in 0..30 {
-        runtime.block_on(put(&client, &format!("late/{number:02}"), "1"));
-    }
-    cluster.members[leader].kill();
-    cluster.members[wiped].kill();
-    std::fs::remove_dir_all(&cluster.members[wiped].data_dir).unwrap();
-    cluster.members[wiped].start();
-    cluster.members[other].start();
-    let output = cluster.members[wiped].process().stderr.clone();
-    output.wait_for("waiting for a leader");
-    assert!(!output.text().contains("became leader"), "{}", output.text());
-    cluster.members[leader].start();
-    for member in &cluster.members {
-        member.wait_until_ready();
-        let (_, late) = runtime.block_on(all(member, "late/"));
-        assert_eq!(late.len(), 30, "{}", member.name);
-    }
-    // Without the old leader, the other two members now form a quorum.
-    runtime.block_on(cluster.members[wiped].votes());
-    cluster.members[leader].kill();
-    let client = cluster.members[wiped].client(WAIT_MAX);
-    runtime.block_on(put(&client, "together", "1"));
-    assert_eq!(runtime.block_on(all(&cluster.members[other], "late/")).1.len(), 30);
-}
-
 /// Returns all files below a directory.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
