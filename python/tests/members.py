@@ -14,8 +14,6 @@ from quorate import Cluster
 
 #: A timeout that is long enough for a busy machine.
 TIMEOUT = 60.0
-#: Timers fast enough for a test, slow enough for a busy machine.
-_TIMERS = ["--heartbeat-interval", "30", "--election-timeout", "300"]
 _READY = "ready to serve client requests"
 
 
@@ -126,13 +124,7 @@ class Members:
             command = [str(program), "serve", "--name", name, "--data-dir", str(directory / name)]
             command += ["--listen-client-urls", f"http://127.0.0.1:{client}"]
             command += ["--listen-peer-urls", url, "--initial-advertise-peer-urls", url]
-            command += [
-                "--initial-cluster",
-                together,
-                "--initial-cluster-token",
-                "python",
-                *_TIMERS,
-            ]
+            command += ["--initial-cluster", together, "--initial-cluster-token", "python"]
             self.all.append(Member(command, client, directory / f"{name}.txt"))
 
     @property

@@ -144,11 +144,11 @@ def test_a_holder_notices_a_loss_before_its_successor_begins(
 
 
 def test_a_lock_outlives_a_silent_leader(members: Members, cluster: Cluster, name: str) -> None:
-    with Lock(cluster, name, ttl=4) as lock:
+    with Lock(cluster, name, ttl=6) as lock:
         leader = members.leader()
         leader.pause()
         try:
-            assert not lock.wait_lost(4.5)
+            assert not lock.wait_lost(6.5)
         finally:
             leader.resume()
         holder = lock.holder()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::Client;
 use tempfile::TempDir;
 
-use crate::member::Member;
+use crate::member::{Member, Timing};
 use crate::pki::Pki;
 use crate::process::WAIT_MAX;
 
@@ -50,7 +50,19 @@ impl Cluster {
         for member in &mut members {
             member.initial_cluster = pairs.join(",");
         }
-        Self { members, _directory: None }
+
+        // A single member cannot lose its leadership, but its start waits for an election timeout.
+        let timing = if count == 1 { Timing::FAST } else { Timing::USUAL };
+        Self { members, _directory: None }.with_timing(timing)
+    }
+
+    /// Sets the timers for the next start of each member.
+    #[must_use]
+    pub fn with_timing(mut self, timing: Timing) -> Self {
+        for member in &mut self.members {
+            member.timing = Some(timing);
+        }
+        self
     }
 
     /// Configures members with mutual TLS, without starting them. Their clients act as `root`.

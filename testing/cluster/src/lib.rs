@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 pub use self::cluster::Cluster;
-pub use self::member::{ELECTION_MS, Member, READY, Server, Timing};
+pub use self::member::{Member, READY, Server, Timing};
 use self::process::WAIT_MAX;
 
 /// Polls until the closure returns a value.

@@ -22,9 +22,6 @@ use crate::programs::program;
 /// The log message of a member that is ready.
 pub const READY: &str = "ready to serve client requests";
 
-/// The election timeout of [`Timing::FAST`].
-pub const ELECTION_MS: u64 = 300;
-
 /// The timeout of one read that tests whether a member serves.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -47,10 +44,13 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Timers that are fast enough for a test, and slow enough for a busy machine.
-    pub const FAST: Self = Self { heartbeat_ms: 30, election_ms: ELECTION_MS };
+    /// Timers with which a busy machine causes no election. The first election, and the one after a
+    /// kill, need only about a heartbeat interval.
+    pub const USUAL: Self = Self { heartbeat_ms: 50, election_ms: 1000 };
+    /// Timers for a test that waits for election timeouts, and tolerates further elections.
+    pub const FAST: Self = Self { election_ms: 300, ..Self::USUAL };
     /// An election timeout within which even busy peers call a member.
-    pub const SLOW: Self = Self { election_ms: 2000, ..Self::FAST };
+    pub const SLOW: Self = Self { election_ms: 2000, ..Self::USUAL };
 }
 
 /// The settings of a member, and its process while it runs.
@@ -93,7 +93,7 @@ impl Member {
         Self {
             name: name.to_owned(),
             server: Server::Quorate(program().into()),
-            timing: Some(Timing::FAST),
+            timing: Some(Timing::USUAL),
             client_port,
             peer_port,
             peer_listener_port: peer_port,

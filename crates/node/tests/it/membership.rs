@@ -56,7 +56,7 @@ fn listener() -> (String, TcpListener) {
 }
 
 fn builder(dir: &TempDir, id: u64) -> NodeBuilder {
-    let timing = Timing::new(Duration::from_millis(50), Duration::from_millis(500));
+    let timing = Timing::new(Duration::from_millis(50), Duration::from_secs(1));
     let snapshots = SnapshotPolicy { log_bytes: 8 << 20, trailing_bytes: 0, ..Default::default() };
     let node = NodeBuilder::new(id, dir.path().join(id.to_string()));
     node.timing(timing).snapshots(snapshots)

@@ -459,7 +459,7 @@ async fn unidentified_connections_are_limited_in_number_and_size() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     // The time limit grows with the election timeout, so it closes no connection in this test.
-    member.timing = Some(Timing { election_ms: 40_000, ..Timing::FAST });
+    member.timing = Some(Timing { election_ms: 40_000, ..Timing::USUAL });
     member.start();
     member.wait_until_ready();
     let ignored_frames = b"\0\0\0\xff\0\0\0\0\0".repeat(8 * 1024);

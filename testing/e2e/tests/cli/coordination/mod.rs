@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_client::{Client, Options, RangeOptions, WatchOptions};
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
-use quorate_cluster::{Cluster, in_time};
+use quorate_cluster::{Cluster, Timing, in_time};
 
 /// A cluster whose first endpoint is its initial leader.
 struct Fixture {
@@ -18,7 +18,10 @@ struct Fixture {
 
 impl Fixture {
     async fn start(count: usize) -> Self {
-        let mut cluster = Cluster::start(count);
+        // A frozen leader must be replaced well within the time to live of a lease.
+        let mut cluster = Cluster::new(count).with_timing(Timing::FAST);
+        cluster.start_all();
+
         let leader = cluster.leader().await;
         cluster.members.swap(0, leader);
         let endpoints: Vec<_> = cluster.members.iter().map(|member| member.client_url()).collect();

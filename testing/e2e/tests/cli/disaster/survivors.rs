@@ -155,8 +155,7 @@ fn survivors_compare_their_logs_over_mutual_tls() {
 fn only_the_newest_of_several_forced_survivors_continues() {
     let mut cluster = stopped_with_a_stale_member(Cluster::new(3));
     for member in &mut cluster.members {
-        // The survey lasts three times as long, so that all members overlap on a busy machine.
-        member.flags = vec![FORCE.into(), "--election-timeout-max=2s".into()];
+        member.flags = vec![FORCE.into()];
         member.start();
     }
     let mut serving = Vec::new();

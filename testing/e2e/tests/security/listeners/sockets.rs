@@ -78,8 +78,8 @@ fn members_form_a_cluster_on_unix_sockets_with_and_without_tls() {
         let members = ["n1", "n2"].map(|name| {
             let line = format!(
                 "serve --name NAME --listen-client-urls {scheme}://NAME:1 {certs} \
-                 --listen-peer-urls {scheme}://NAME:2 --heartbeat-interval 30 \
-                 --election-timeout 300 --initial-cluster n1={scheme}://n1:2,n2={scheme}://n2:2"
+                 --listen-peer-urls {scheme}://NAME:2 \
+             --initial-cluster n1={scheme}://n1:2,n2={scheme}://n2:2"
             );
             Process::spawn(&mut command(path, &line.replace("NAME", name)))
         });
