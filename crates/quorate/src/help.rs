@@ -37,7 +37,7 @@ const GROUPS: [Group; 9] = [
         heading: "Cluster",
         commands: &["alarm", "member", "move-leader", "upgrade", "compact"],
     },
-    Group { heading: "Backup and migration", commands: &["snapshot", "migrate", "mirror"] },
+    Group { heading: "Backup and migration", commands: &["snapshot", "migrate"] },
     Group { heading: "Security", commands: &["certs", "user", "role", "auth"] },
     Group { heading: "Help", commands: &["options", "completion", "man"] },
 ];
@@ -142,7 +142,9 @@ fn advice_for(command: &str) -> Option<&'static str> {
         "version" => Some("use 'quorate --version', or 'quorate status' for the members' versions"),
         "defrag" => Some("members return unused memory by themselves; see also 'quorate compact'"),
         "check" => Some("use 'quorate doctor'"),
-        "make-mirror" => Some("use 'quorate mirror'"),
+        "mirror" | "make-mirror" => {
+            Some("use 'etcdctl make-mirror'; see docs/deploying/migration.md")
+        }
         "queue" => Some("use 'quorate topic', 'quorate send' and 'quorate take'"),
         "redrive" => Some("use 'quorate topic redrive TOPIC'"),
         "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),

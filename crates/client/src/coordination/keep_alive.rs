@@ -168,7 +168,7 @@ async fn renew_until_lost(client: Client, id: i64, state: watch::Sender<State>) 
 
 async fn renew(channel: Channel, id: i64) -> Result<Response<State>, Status> {
     let sent_at = Instant::now();
-    let (_, ttl) = lease::renew(channel, &[id]).await?[0];
+    let ttl = lease::renew(channel, id).await?;
 
     Ok(Response::new(match ttl {
         ..=0 => Err(Loss::LeaseEnded),

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
 };
-use tonic::{Response, Status};
+use tonic::Status;
 
 use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::message::{
     LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
 };
-use crate::retry::{self, BACKOFF_MAX};
+use crate::retry;
 
 impl Client {
     /// Creates a lease that expires after `ttl` seconds, unless it is [renewed](Self::keep_alive).
@@ -71,17 +71,6 @@ impl Client {
         self.pool.read(call).await
     }
 
-    /// Renews several leases once, with one call. Returns pairs of an id and its time to live,
-    /// which is 0 if the lease does not exist. The call retries all members without a time limit.
-    ///
-    /// # Errors
-    ///
-    /// Fails only if [access is denied](Error::is_access_denied).
-    pub async fn lease_renew(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Error> {
-        let call = |channel| async { renew(channel, ids).await.map(Response::new) };
-        self.pool.race(BACKOFF_MAX, call).await
-    }
-
     /// Lists all leases.
     ///
     /// # Errors
@@ -93,18 +82,11 @@ impl Client {
     }
 }
 
-/// Makes one attempt of [`Client::lease_renew`]. Returns as many pairs as there are ids.
-pub(super) async fn renew(channel: Channel, ids: &[i64]) -> Result<Vec<(i64, i64)>, Status> {
-    let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
-    let mut responses =
-        leases(channel).lease_keep_alive(stream::iter(requests)).await?.into_inner();
-
-    let mut ttls = Vec::new();
-    for _ in ids {
-        let response = retry::first_message(&mut responses).await?;
-        ttls.push((response.id, response.ttl));
-    }
-    Ok(ttls)
+/// Renews a lease once. Returns its time to live, which is 0 if the lease does not exist.
+pub(super) async fn renew(channel: Channel, id: i64) -> Result<i64, Status> {
+    let requests = stream::iter([LeaseKeepAliveRequest { id }]);
+    let mut responses = leases(channel).lease_keep_alive(requests).await?.into_inner();
+    Ok(retry::first_message(&mut responses).await?.ttl)
 }
 
 fn leases(channel: Channel) -> LeaseClient<Channel> {

@@ -4,8 +4,6 @@
 //! no later event has. A new stream can therefore resume there at any member.
 
 use std::convert::Infallible;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,13 +66,9 @@ impl Client {
         }
 
         let (sender, changes) = mpsc::channel(BUFFERED_REVISIONS_MAX);
-        let resumptions = Arc::<AtomicU64>::default();
-        let cursor =
-            Cursor { client: self.clone(), request, sender, resumptions: resumptions.clone() };
-
         let mut task = JoinSet::new();
-        task.spawn(cursor.run(stream));
-        Ok(Watch { changes, error: None, resumptions, _task: task })
+        task.spawn(Cursor { client: self.clone(), request, sender }.run(stream));
+        Ok(Watch { changes, error: None, _task: task })
     }
 
     /// Returns the retained versions and deletions of `key`, oldest first. The result includes all
@@ -241,7 +235,6 @@ pub struct Changes {
 pub struct Watch {
     changes: mpsc::Receiver<Result<Changes, Error>>,
     error: Option<Error>,
-    resumptions: Arc<AtomicU64>,
     _task: JoinSet<()>,
 }
 
@@ -265,16 +258,6 @@ impl Watch {
         let next = self.changes.recv().await.expect("the task runs until it has sent an error");
         next.inspect_err(|error| self.error = Some(error.clone()))
     }
-
-    /// Returns how often the watch has resumed on a new stream. The number rises before
-    /// [`Self::next`] returns any event of that stream.
-    ///
-    /// A restored cluster can have other events at the same revisions. A copy that must not mix
-    /// two histories can check its source whenever this number has risen.
-    pub fn resumptions(&self) -> u64 {
-        // The channel of the events orders this read after the write.
-        self.resumptions.load(Ordering::Relaxed)
-    }
 }
 
 /// The position of a watch, which a background task advances.
@@ -282,7 +265,6 @@ struct Cursor {
     client: Client,
     request: WatchCreateRequest,
     sender: mpsc::Sender<Result<Changes, Error>>,
-    resumptions: Arc<AtomicU64>,
 }
 
 impl Cursor {
@@ -305,7 +287,6 @@ impl Cursor {
                     sleep(BACKOFF_MIN).await;
                     let open = |channel| Stream::open(channel, self.request.clone(), interval);
                     stream = self.client.pool.race(BACKOFF_MAX, open).await?;
-                    self.resumptions.fetch_add(1, Ordering::Relaxed);
                 }
             }
         }

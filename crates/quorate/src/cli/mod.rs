@@ -11,7 +11,6 @@ mod coordination;
 mod failure;
 mod kv;
 mod migrate;
-mod mirror;
 mod options;
 mod output;
 mod queue;
@@ -22,7 +21,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use clap::Subcommand;
-use quorate_client::{Client, Options};
+use quorate_client::Client;
 
 pub(crate) use cluster::join::{join, peer_urls_at};
 use cluster::{alarm, doctor, events, member, move_leader, probe, status, upgrade, usage};
@@ -111,8 +110,6 @@ pub(crate) enum ClientCommand {
     /// Check a running etcd before a switch to quorate
     #[command(subcommand)]
     Migrate(migrate::Migrate),
-    /// Keep another cluster equal to a running one, and report when to switch
-    Mirror(mirror::Mirror),
     /// Create, renew and revoke the certificates for mutual TLS
     Certs(security::certs::Certs),
     /// Add, list and delete users, and grant roles to them
@@ -189,7 +186,6 @@ async fn try_run(
         ClientCommand::Member(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::MoveLeader(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Upgrade(args) => args.command.run(&connect(args.options)?).await,
-        ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,
         ClientCommand::User(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Role(args) => args.command.run(&connect(args.options)?).await,
 
@@ -206,8 +202,6 @@ async fn try_run(
 struct Session {
     client: Client,
     printer: Printer,
-    /// The client's options, without TLS and credentials.
-    timeouts: Options,
 }
 
 impl Session {

@@ -107,10 +107,6 @@ impl ClientOptions {
         if self.json { Some(Format::Json) } else { self.format }
     }
 
-    pub(super) fn with_endpoints(self, endpoints: &str) -> Self {
-        Self { endpoints: Some(endpoints.to_owned()), ..self }
-    }
-
     pub(super) fn printer(&self) -> Printer {
         let style = if self.hex { Style::Hex } else { Style::Plain };
         Printer { format: self.format(), style }
@@ -130,9 +126,9 @@ impl ClientOptions {
             timeouts = timeouts.request_timeout(timeout);
         }
 
-        let options = self.credentials.apply("", timeouts.clone())?;
+        let options = self.credentials.apply(timeouts)?;
         let client = Client::connect(endpoints, options)?;
-        Ok(Session { client, printer, timeouts })
+        Ok(Session { client, printer })
     }
 
     /// Returns the endpoints of the flag, or else those of `variable`, or else the default one.

@@ -101,7 +101,7 @@ fn without_own<'a>(urls: &'a [String], config: &ServerConfig) -> Vec<&'a String>
 
 /// Returns the options of a client with the credentials in the environment.
 fn client_options() -> Result<Options, String> {
-    Credentials::default().apply("", Options::new()).map_err(|failure| failure.to_string())
+    Credentials::default().apply(Options::new()).map_err(|failure| failure.to_string())
 }
 
 /// Fails unless a later attempt may succeed.

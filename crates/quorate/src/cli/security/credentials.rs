@@ -116,43 +116,35 @@ impl Credentials {
     }
 
     /// Reads the variables, the files and a missing password, and adds the result to `options`.
-    /// `side` is the prefix of the flags' names, which is empty or `dest-`.
-    pub(in crate::cli) fn apply(
-        mut self,
-        side: &str,
-        mut options: Options,
-    ) -> Result<Options, Failure> {
+    pub(in crate::cli) fn apply(mut self, mut options: Options) -> Result<Options, Failure> {
         // The flags take precedence over the variables, and each prefix over the later ones.
-        let variable_side = side.to_ascii_uppercase().replace('-', "_");
         for prefix in VARIABLE_PREFIXES {
-            let variables = Self::from_variables(&format!("{prefix}{variable_side}"))?;
+            let variables = Self::from_variables(prefix)?;
             self = self.or(variables);
         }
 
-        if let Some(config) = self.tls_config(side)? {
+        if let Some(config) = self.tls_config()? {
             let tls = Tls::load(config).map_err(Failure::new)?;
             options = options.tls(tls);
         }
 
-        self.add_login(side, options)
+        self.add_login(options)
     }
 
-    /// Adds the user or the token to `options`, and prompts for a missing password. `side` is the
-    /// prefix of the flags in messages, which is empty or `dest-`.
-    fn add_login(self, side: &str, options: Options) -> Result<Options, Failure> {
+    /// Adds the user or the token to `options`, and prompts for a missing password.
+    fn add_login(self, options: Options) -> Result<Options, Failure> {
         if let Some(Secret(token)) = self.auth_jwt_token {
             if self.user.is_some() || self.password.is_some() {
-                return Err(Failure::usage(format!(
-                    "--{side}auth-jwt-token replaces a user and a password; set only one of them"
-                )));
+                return Err(Failure::usage(
+                    "--auth-jwt-token replaces a user and a password; set only one of them",
+                ));
             }
             return Ok(options.token(token));
         }
 
         let Some(Secret(user)) = self.user else {
             if self.password.is_some() {
-                let text = format!("a password is set without a user; add --{side}user");
-                return Err(Failure::usage(text));
+                return Err(Failure::usage("a password is set without a user; add --user"));
             }
             return Ok(options);
         };
@@ -165,8 +157,8 @@ impl Credentials {
             return Ok(options.user(name, password));
         }
 
-        let fix = format!("set --{side}password or its variable");
-        let password = prompt(&format!("Password for --{side}user {user}"), &fix)?;
+        let fix = "set --password or its variable";
+        let password = prompt(&format!("Password for --user {user}"), fix)?;
         Ok(options.user(user, password))
     }
 
@@ -189,12 +181,10 @@ impl Credentials {
         })
     }
 
-    /// Returns the TLS settings, if any option requests TLS. `side` is the prefix of the flags in
-    /// messages, which is empty or `dest-`.
-    fn tls_config(&self, side: &str) -> Result<Option<TlsConfig>, Failure> {
+    /// Returns the TLS settings, if any option requests TLS.
+    fn tls_config(&self) -> Result<Option<TlsConfig>, Failure> {
         if self.cert.is_some() != self.key.is_some() {
-            let text = format!("only one of --{side}cert and --{side}key is set; set both");
-            return Err(Failure::usage(text));
+            return Err(Failure::usage("only one of --cert and --key is set; set both"));
         }
 
         let mut config = self.certs.as_deref().map(TlsConfig::client_folder).unwrap_or_default();
@@ -204,7 +194,7 @@ impl Credentials {
             && matches!(file.try_exists(), Ok(false))
         {
             return Err(Failure::new(format!(
-                "{} is missing; set --{side}certs to a client's folder, such as certs/root",
+                "{} is missing; set --certs to a client's folder, such as certs/root",
                 file.display()
             )));
         }
@@ -218,64 +208,6 @@ impl Credentials {
         let has_files = config.trusted_ca_file.is_some() || config.cert_file.is_some();
         let has_tls_switch = config.insecure_skip_verify || self.insecure_transport == Some(false);
         if has_files || has_tls_switch { Ok(Some(config)) } else { Ok(None) }
-    }
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "TLS and login of the target (variables begin with QUORATE_DEST_)")]
-pub(in crate::cli) struct TargetCredentials {
-    /// Like --certs
-    #[arg(long, value_name = "DIR")]
-    dest_certs: Option<PathBuf>,
-
-    /// Like --cacert
-    #[arg(long, value_name = "FILE")]
-    dest_cacert: Option<PathBuf>,
-
-    /// Like --cert
-    #[arg(long, value_name = "FILE")]
-    dest_cert: Option<PathBuf>,
-
-    /// Like --key
-    #[arg(long, value_name = "FILE")]
-    dest_key: Option<PathBuf>,
-
-    /// Like --user
-    #[arg(long, value_name = "NAME[:PASSWORD]")]
-    dest_user: Option<Secret>,
-
-    /// Like --password
-    #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
-    dest_password: Option<Secret>,
-
-    /// Like --auth-jwt-token
-    #[arg(long, value_name = "TOKEN")]
-    dest_auth_jwt_token: Option<Secret>,
-
-    /// Like --insecure-skip-tls-verify
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", value_parser = parse_boolean)]
-    dest_insecure_skip_tls_verify: Option<bool>,
-
-    /// Like --insecure-transport
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", value_parser = parse_boolean)]
-    dest_insecure_transport: Option<bool>,
-}
-
-impl From<TargetCredentials> for Credentials {
-    fn from(target: TargetCredentials) -> Self {
-        Self {
-            certs: target.dest_certs,
-            cacert: target.dest_cacert,
-            cert: target.dest_cert,
-            key: target.dest_key,
-            user: target.dest_user,
-            password: target.dest_password,
-            auth_jwt_token: target.dest_auth_jwt_token,
-            insecure_skip_tls_verify: target.dest_insecure_skip_tls_verify,
-            insecure_transport: target.dest_insecure_transport,
-        }
     }
 }
 

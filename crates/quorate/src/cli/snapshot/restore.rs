@@ -40,8 +40,7 @@ Examples:
 Then start `quorate serve` on all hosts, with the same name and directory. The result is a new
 cluster, which rejects members of the old one. It raises its revision when it starts, and the
 earlier history is compacted, so no revision is reused. If the file is damaged, nothing is written.
-Use --bump-revision 0 only if the old cluster accepted no write after the backup, or if
-`quorate mirror` will copy those writes.
+Use --bump-revision 0 only if the old cluster accepted no write after the backup.
 
 If the members will use TLS, --initial-cluster must already have their https URLs.";
 

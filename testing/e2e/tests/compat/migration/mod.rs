@@ -2,5 +2,5 @@
 
 mod check;
 mod directories;
-mod mirror;
+mod make_mirror;
 mod snapshots;

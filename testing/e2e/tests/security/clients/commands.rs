@@ -39,17 +39,17 @@ fn fail(cluster: &Cluster, line: &str, code: i32, text: &str) {
 }
 
 /// Starts a cluster with the user `root`, and with a certificate `guest` that names no user.
-fn start_with_root(count: usize, password: &str) -> Cluster {
+fn start_with_root(count: usize) -> Cluster {
     let cluster = start(count, &[]);
     cluster.pki().client("guest");
-    succeed(&cluster, &format!("--certs guest user add root:{password}"));
+    succeed(&cluster, "--certs guest user add root:secret");
     succeed(&cluster, "auth --certs guest enable");
     cluster
 }
 
 #[test]
 fn users_and_roles_are_managed() {
-    let cluster = start_with_root(1, "secret");
+    let cluster = start_with_root(1);
     let root = |line| succeed(&cluster, &format!("{line} --certs root")).stdout;
     let json = |line| serde_json::from_str::<Value>(&root(line)).unwrap();
     assert_eq!(json("auth status --json")["enabled"], true);
@@ -121,7 +121,7 @@ fn the_leadership_moves_through_one_follower_whose_peers_are_unreachable() {
 
 #[test]
 fn commands_take_credentials_from_flags_and_variables() {
-    let cluster = start_with_root(2, "secret");
+    let cluster = start_with_root(2);
     let etcdctl = "ETCDCTL_CACERT=guest/ca.crt ETCDCTL_CERT=guest/client.crt \
                    ETCDCTL_KEY=guest/client.key ETCDCTL_USER=root:secret";
     for line in
@@ -161,7 +161,7 @@ fn commands_take_credentials_from_flags_and_variables() {
 #[test]
 #[ignore = "needs util-linux's script"]
 fn the_live_display_prompts_for_a_password() {
-    let cluster = start_with_root(1, "secret");
+    let cluster = start_with_root(1);
     let url = cluster.members[0].client_url();
     let certs = cluster.pki().folder("guest");
     let line = format!("status --watch --user root --endpoints {url} --certs {}", certs.display());
@@ -176,26 +176,6 @@ fn the_live_display_prompts_for_a_password() {
     screen.press("q");
     assert!(screen.end().success());
     assert_eq!(log_in("wrong\n", "authentication failed").end().code(), Some(1));
-}
-
-#[test]
-fn a_mirror_has_separate_credentials_for_each_side() {
-    let source = start_with_root(1, "secret");
-    let target = start_with_root(1, "other");
-    succeed(&source, "put k v --certs root");
-    let mirror = format!(
-        "mirror --exit-when-safe --quiet-period 1ms --from {} --certs guest --user root:secret \
-         --to {} --dest-certs",
-        source.members[0].endpoint(),
-        target.members[0].endpoint(),
-    );
-    fail(&source, &format!("{mirror} root"), 1, "the target's flags begin with --dest-");
-    let mirror = format!("{mirror} {}", target.pki().folder("guest").display());
-    fail(&source, &mirror, 1, "permission denied");
-    let outcome =
-        succeed(&source, &format!("QUORATE_DEST_PASSWORD=other {mirror} --dest-user root"));
-    assert!(outcome.stderr.contains("does not copy users"), "{outcome:?}");
-    assert_eq!(succeed(&target, "get k --certs root").stdout, "k\nv\n");
 }
 
 #[test]
@@ -217,7 +197,7 @@ fn a_probe_needs_no_credentials_and_notices_a_lost_quorum() {
 
 #[test]
 fn doctor_warns_of_the_expiring_certificate_of_a_client() {
-    let cluster = start_with_root(1, "secret");
+    let cluster = start_with_root(1);
     let day = std::time::Duration::from_hours(24);
     cluster.pki().directory.renew(&["guest".into()], day, false).unwrap();
     let connect = || succeed(&cluster, "member list --certs guest");

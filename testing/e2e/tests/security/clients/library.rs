@@ -59,8 +59,7 @@ async fn survive_token_changes(cluster: &Cluster) -> (Client, Client) {
     ann.watch("app/", WatchOptions::new().prefix()).await.unwrap();
     let guard = Lock::new(&ann, "app/lock").ttl(600).acquire().await.unwrap();
     invalidate("ann").await;
-    let id = guard.lease().id();
-    assert_eq!(ann.lease_renew(&[id]).await.unwrap(), [(id, 600)]);
+    ann.keep_alive(guard.lease().id()).await.unwrap();
     guard.release().await.unwrap();
     invalidate("root").await;
     let endpoint = cluster.members[0].endpoint();

@@ -1,9 +1,9 @@
 //! The commands that read or write more keys than one request can hold, and their shared parts.
 
-pub(in crate::cli) mod change;
+mod change;
 pub(in crate::cli) mod export;
-pub(in crate::cli) mod pager;
-pub(in crate::cli) mod pairs;
+mod pager;
+mod pairs;
 pub(in crate::cli) mod revert;
 mod stash;
 mod write;

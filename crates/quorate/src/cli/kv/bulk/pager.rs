@@ -70,7 +70,7 @@ impl Pager {
 }
 
 /// Returns the smallest key that is greater than `key`.
-pub(in crate::cli) fn key_after(key: &[u8]) -> Bytes {
+fn key_after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 

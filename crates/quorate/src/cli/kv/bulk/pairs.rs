@@ -1,6 +1,4 @@
 //! The paged reading of a prefix, and the comparison of two such passes.
-//!
-//! After an error, a call may be repeated. The pass then continues without a gap.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -13,7 +11,7 @@ use super::change::Change;
 use super::pager::{PageRequest, Pager};
 
 /// The keys of a prefix at one revision, in key order. Only one page is in memory.
-pub(in crate::cli) struct Pairs<'a> {
+pub(super) struct Pairs<'a> {
     client: &'a Client,
     /// The revision. If it is 0, the first page sets it to the current one.
     pub(super) revision: i64,
@@ -24,12 +22,12 @@ pub(in crate::cli) struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    pub(in crate::cli) fn of_prefix(client: &'a Client, prefix: &[u8], revision: i64) -> Self {
+    pub(super) fn of_prefix(client: &'a Client, prefix: &[u8], revision: i64) -> Self {
         Self { client, revision, pager: Some(Pager::new(prefix)), page: VecDeque::new() }
     }
 
     /// Returns pairs that have already been read.
-    pub(in crate::cli) fn loaded(client: &'a Client, pairs: Vec<KeyValue>) -> Self {
+    pub(super) fn loaded(client: &'a Client, pairs: Vec<KeyValue>) -> Self {
         Self { client, revision: 0, pager: None, page: pairs.into() }
     }
 
@@ -70,11 +68,7 @@ impl<'a> Pairs<'a> {
                 }
                 // The next iteration requests a smaller page.
                 Err(error) if pager.is_too_large(&error) => pager.shrink(),
-                Err(error) => {
-                    // The page may have been too large for the timeout.
-                    pager.shrink();
-                    return Err(error);
-                }
+                Err(error) => return Err(error),
             }
         }
 
@@ -83,26 +77,26 @@ impl<'a> Pairs<'a> {
 }
 
 /// A pass over two states in key order. The target is the state that should equal the source.
-pub(in crate::cli) struct Comparison<'a> {
-    pub(in crate::cli) source: Pairs<'a>,
-    pub(in crate::cli) target: Pairs<'a>,
+pub(super) struct Comparison<'a> {
+    pub(super) source: Pairs<'a>,
+    pub(super) target: Pairs<'a>,
 }
 
 /// One key in both states. At least one of them has it.
-pub(in crate::cli) struct Versions {
-    pub(in crate::cli) source: Option<KeyValue>,
-    pub(in crate::cli) target: Option<KeyValue>,
+pub(super) struct Versions {
+    pub(super) source: Option<KeyValue>,
+    pub(super) target: Option<KeyValue>,
 }
 
 /// A failed read of a comparison.
-pub(in crate::cli) enum ReadError {
+pub(super) enum ReadError {
     Source(Error),
     Target(Error),
 }
 
 impl Comparison<'_> {
     /// Returns the next key, whether or not it differs.
-    pub(in crate::cli) async fn next(&mut self) -> Result<Option<Versions>, ReadError> {
+    pub(super) async fn next(&mut self) -> Result<Option<Versions>, ReadError> {
         let source = self.source.peek().await.map_err(ReadError::Source)?;
         let target = self.target.peek().await.map_err(ReadError::Target)?;
 
@@ -122,19 +116,19 @@ impl Comparison<'_> {
 }
 
 impl Versions {
-    pub(in crate::cli) fn key(&self) -> &[u8] {
+    fn key(&self) -> &[u8] {
         let pair = self.source.as_ref().or(self.target.as_ref());
         pair.map_or(&[], |pair| &pair.key)
     }
 
     /// Returns true if both states have the key with the same value and lease.
-    pub(in crate::cli) fn are_equal(&self) -> bool {
+    pub(super) fn are_equal(&self) -> bool {
         let (Some(source), Some(target)) = (&self.source, &self.target) else { return false };
         source.value == target.value && source.lease == target.lease
     }
 
     /// Returns the change that makes the target's key equal to the source's.
-    pub(in crate::cli) fn repair(&self) -> Change {
+    pub(super) fn repair(&self) -> Change {
         // The copies keep a pending change from holding its whole page in memory.
         let key = Bytes::copy_from_slice(self.key());
         match &self.source {
