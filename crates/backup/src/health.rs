@@ -101,7 +101,7 @@ impl Problem {
             Self::Pending => format!("{member} has not completed its first upload yet."),
             Self::Gap => format!(
                 "The archive does not reach back over the whole retention. Read the log of \
-                 {member}; 'quorate snapshot verify' lists the periods that remain."
+                 {member}; 'quorate snapshot status' lists the periods that remain."
             ),
         }
     }

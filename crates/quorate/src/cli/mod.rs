@@ -292,6 +292,8 @@ mod tests {
             "txn --ack t 1 --send t a --send t b",
             "repl --endpoints h:1",
             "snapshot save f",
+            "snapshot verify f",
+            "snapshot restore --from f",
             "snapshot status f -w table",
             "snapshot restore f --name n --bump-revision 1000 --mark-compacted",
         ] {
@@ -328,6 +330,8 @@ mod tests {
             ("send t m --delay 30", ErrorKind::ValueValidation),
             ("extend t 1", ErrorKind::MissingRequiredArgument),
             ("nack t 1 --delay 1s --unprocessed", ErrorKind::ArgumentConflict),
+            ("snapshot restore", ErrorKind::MissingRequiredArgument),
+            ("snapshot restore f --from g", ErrorKind::ArgumentConflict),
             ("get a -w xml", ErrorKind::InvalidValue),
             ("get a --rev x", ErrorKind::ValueValidation),
             ("get a --command-timeout soon", ErrorKind::ValueValidation),

@@ -148,7 +148,7 @@ fn the_backup_has_the_last_write_before_a_stop() {
     let mut command = quorate(&["dev", "--client-ports", &list.join(","), "--backup-url", "b"]);
     let mut process = Process::spawn(command.current_dir(directory.path()));
     process.stdout.wait_for("ready after");
-    let verify = || run(&["snapshot", "verify", directory.path().join("b").to_str().unwrap()]);
+    let verify = || run(&["snapshot", "status", directory.path().join("b").to_str().unwrap()]);
     let is_intact = async || (verify().code == Some(0)).then_some(());
     Runtime::new().unwrap().block_on(wait_for("the first checkpoint", is_intact));
     let endpoint = format!("127.0.0.1:{}", ports[0]);

@@ -249,7 +249,7 @@ async fn founders_start_from_a_point_of_an_encrypted_archive() {
 
     source.members[0].flags = vec![format!("--backup-url={url}"), key_flag.clone()];
     source.start_all();
-    let verify = || run_command(&mut quorate(&["snapshot", "verify", &url, &key_flag]));
+    let verify = || run_command(&mut quorate(&["snapshot", "status", &url, &key_flag]));
     wait_for("the archive has begun", async || (verify().code == Some(0)).then_some(())).await;
 
     // The first write has the revision 2.

@@ -87,7 +87,7 @@ impl S3 {
     fn restore(&self, member: &Member, at: &str) {
         let Member { name, data_dir, initial_cluster, token, .. } = member;
         self.succeeds(&format!(
-            "snapshot restore --from s3://backups/test {at} --bump-revision 0 --name {name} \
+            "snapshot restore s3://backups/test {at} --bump-revision 0 --name {name} \
              --initial-cluster {initial_cluster} --initial-cluster-token {token} --data-dir {}",
             data_dir.display()
         ));
@@ -195,7 +195,7 @@ fn an_archive_in_s3_outlives_crashes_and_all_disks() {
             (hashes, Instant::now())
         })
     });
-    println!("{}", s3.succeeds("snapshot verify s3://backups/test"));
+    println!("{}", s3.succeeds("snapshot status s3://backups/test"));
     for (revision, expected) in hashes.drain(..) {
         let mut single = Cluster::new(1);
         s3.restore(&single.members[0], &format!("--at {revision}"));

@@ -63,7 +63,7 @@ pub(crate) async fn check(program: &Path, directory: &Path, cluster: Channel) ->
         );
     }
 
-    let verify = ["snapshot", "verify", FOLDER].map(str::to_owned);
+    let verify = ["snapshot", "status", FOLDER].map(str::to_owned);
     execute(program, directory, verify.into()).await.context("the archive has a fault")?;
     progress(format_args!("the backup restores all {} keys of revision {revision}", pairs.len()));
     Ok(())
@@ -88,7 +88,7 @@ async fn restore(program: &Path, directory: &Path) -> Result<Dump> {
     member.wrapper = launch::wrapper();
     fs::remove_dir_all(&member.data_dir).ok();
 
-    let words = ["snapshot", "restore", "--bump-revision=0", "--write-out=json", "--from", FOLDER];
+    let words = ["snapshot", "restore", "--bump-revision=0", "--write-out=json", FOLDER];
     let arguments = [words.map(str::to_owned).into(), member.identity()].concat();
     let output: Value = serde_json::from_slice(&execute(program, directory, arguments).await?)?;
     let revision = output["revision"].as_i64().context("the restore printed no revision")?;

@@ -1,10 +1,9 @@
-//! `snapshot verify`, and the replay of a continuous backup for other commands.
+//! The verification and the replay of a continuous backup.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_config::duration;
 use quorate_server::backup::Scratch;
 use quorate_server::backup::archive::{
     self, ArchiveError, Key, Point, Progress, Restored, Verified,
@@ -16,33 +15,6 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Printer};
-
-const EXAMPLES: &str = "\
-Examples:
-  quorate snapshot verify /mnt/backups/quorate
-  quorate snapshot verify s3://backups/quorate --key-file backup.key
-  quorate snapshot verify /mnt/backups/quorate --max-age 15m    for a cron job
-
-Reads every object, replays the log, and compares the states with the digests that the cluster had.
-If the URL has several archives with this key, the command verifies the newest one.
-It needs up to twice the memory of a member. The AWS_… variables configure S3.
-
-Exit status: 0 if the archive is intact, 1 if it is not.";
-
-/// Replay a continuous backup, and list the periods that it can restore
-#[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
-pub(crate) struct Verify {
-    /// The members' --backup-url, or one archive in it
-    url: String,
-
-    #[command(flatten)]
-    key: KeyFile,
-
-    /// Fail if the last point is older, such as 15m. An idle cluster adds one every five minutes
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
-    max_age: Option<Duration>,
-}
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct KeyFile {
@@ -70,13 +42,6 @@ impl KeyFile {
     where
         F: FnOnce(&str, &Key, Progress<'_>) -> Result<T, ArchiveError> + Send + 'static,
     {
-        if Path::new(url).is_file() {
-            return Err(Failure::new(format!(
-                "{url} is a file, not an archive; use `snapshot status`, or `snapshot restore` \
-                 without --from"
-            )));
-        }
-
         let url = url.to_owned();
         let key = Key::load(self.key_file.as_deref()).map_err(Failure::new)?;
 
@@ -95,16 +60,21 @@ impl KeyFile {
         let result = reader.await.map_err(Failure::new)?;
         result.map_err(Failure::new)
     }
-}
 
-impl Verify {
-    pub(super) async fn run(self, printer: Printer) -> Result<(), Failure> {
+    /// Replays the archive at `url`, and prints the periods that it can restore. Fails if it is
+    /// damaged, or if its last point is older than `max_age`.
+    pub(super) async fn verify(
+        &self,
+        url: &str,
+        max_age: Option<Duration>,
+        printer: Printer,
+    ) -> Result<(), Failure> {
         // The verification may take long, but only sees the points that existed at its start. The
         // age of the last point is therefore measured at the start.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let mut verified = self.key.read(&self.url, archive::verify).await?;
+        let mut verified = self.read(url, archive::verify).await?;
 
-        if let Some(max_age) = self.max_age
+        if let Some(max_age) = max_age
             && let Some([_, last]) = verified.periods.last()
             && let Err(error) = check_age(last, now, max_age)
         {
@@ -116,9 +86,9 @@ impl Verify {
     }
 }
 
-/// Returns whether the value of `--from` names an archive, and not a backup file.
-pub(in crate::cli) fn is_archive(from: &str) -> bool {
-    from.contains("://") || Path::new(from).is_dir()
+/// Returns whether a path or a URL names an archive, and not a backup file.
+pub(in crate::cli) fn is_archive(location: &str) -> bool {
+    location.contains("://") || Path::new(location).is_dir()
 }
 
 /// Describes the periods and the faults that a verification has found.

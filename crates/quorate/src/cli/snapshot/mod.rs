@@ -9,13 +9,14 @@ mod status;
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_server::backup::{Backup, HashCheck, Scratch};
 
+use self::archive::{KeyFile, is_archive};
 use super::failure::Failure;
 use super::options::{ClientOptions, WithOptions};
 pub(super) use save::progress_bar;
@@ -25,46 +26,66 @@ pub(super) use save::progress_bar;
 pub(crate) enum Snapshot {
     /// Save all keys, history, leases, topics and users to a file
     Save(WithOptions<save::Save>),
-    /// Verify a backup file and summarize its contents
-    #[command(after_help = status::EXAMPLES)]
-    Status(WithOptions<BackupFile>),
-    /// Replay a continuous backup, and list the periods that it can restore
-    Verify(WithOptions<archive::Verify>),
+    /// Verify a backup file or a continuous backup, and summarize it
+    #[command(alias = "verify")]
+    Status(WithOptions<status::Status>),
     /// Make a backup from the data directory of a stopped member, even a damaged one
     Salvage(WithOptions<salvage::Salvage>),
     /// Restore a backup into a data directory for a new cluster
     Restore(Box<WithOptions<restore::Restore>>),
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct BackupFile {
-    /// A file written by `snapshot save` of quorate or etcdctl
-    #[arg(value_name = "FILE", required = true)]
-    file: Option<PathBuf>,
+/// The help for the argument that names a backup.
+const BACKUP_HELP: &str = "A file from `snapshot save` of quorate or etcdctl, the members' \
+                           --backup-url, or one archive in it";
 
+#[derive(Args, Debug)]
+struct ReadOptions {
     /// Accept a file of etcd without a valid SHA-256, such as member/snap/db
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     skip_hash_check: Option<bool>,
+
+    #[command(flatten)]
+    key: KeyFile,
 }
 
-impl BackupFile {
-    /// Reads and verifies the whole file. By default, its large values wait beside it.
-    fn load(&self, scratch: Option<Scratch>) -> Result<Backup, Failure> {
-        // The file is absent only for `restore --from`, which does not load one.
-        let file = self.file.clone().unwrap_or_default();
+/// A backup that the command line names.
+enum Source<'a> {
+    File { path: &'a Path, check: HashCheck },
+    Archive { url: &'a str },
+}
 
-        let is_archive = file.is_dir() || file.to_string_lossy().contains("://");
-        if is_archive {
+impl ReadOptions {
+    /// Returns the file or the archive at `location`. Fails if a flag would have no effect on it.
+    /// `archive_flag` is a flag for archives that the user has set.
+    fn source<'a>(
+        &self,
+        location: &'a Path,
+        archive_flag: Option<&str>,
+    ) -> Result<Source<'a>, Failure> {
+        let skips_hash = self.skip_hash_check == Some(true);
+
+        if let Some(url) = location.to_str()
+            && is_archive(url)
+        {
+            if skips_hash {
+                return Err(Failure::new(
+                    "an archive is always verified; remove --skip-hash-check",
+                ));
+            }
+            return Ok(Source::Archive { url });
+        }
+
+        if let Some(flag) = archive_flag {
             return Err(Failure::new(format!(
-                "{} is no file; for an archive, use `snapshot verify` or `snapshot restore --from`",
-                file.display()
+                "{} is not a continuous backup; check the path, or remove {flag}",
+                location.display()
             )));
         }
 
-        let is_skipped = self.skip_hash_check == Some(true);
-        let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
-        load_file(&file, check, &scratch.unwrap_or_else(|| Scratch::near(&file)))
+        let check = if skips_hash { HashCheck::Skip } else { HashCheck::Verify };
+        Ok(Source::File { path: location, check })
     }
 }
 
@@ -125,7 +146,7 @@ impl Snapshot {
             }
             Self::Status(args) => {
                 let printer = args.options.or(before).printer();
-                printer.print(&status::run(&args.command)?)
+                args.command.run(printer).await
             }
             Self::Restore(args) => {
                 let options = args.options.or(before);
@@ -134,10 +155,6 @@ impl Snapshot {
             Self::Salvage(args) => {
                 let printer = args.options.or(before).printer();
                 args.command.run(&printer)
-            }
-            Self::Verify(args) => {
-                let printer = args.options.or(before).printer();
-                args.command.run(printer).await
             }
         }
     }

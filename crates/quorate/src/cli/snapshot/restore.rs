@@ -12,7 +12,7 @@ use quorate_server::{Cluster, ServerConfig};
 use tokio::task::spawn_blocking;
 
 use super::archive::{self, KeyFile};
-use super::{BackupFile, load_file, with_spinner};
+use super::{BACKUP_HELP, ReadOptions, Source, load_file, with_spinner};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::Outcome;
@@ -31,8 +31,8 @@ Examples:
     quorate snapshot restore backup.snap --config cluster.toml --member n1
 
   From a continuous backup: its end, or the state before a mistake:
-    quorate snapshot restore --from s3://backups/quorate --key-file backup.key --data-dir new
-    quorate snapshot restore --from /mnt/backups --at 2027-01-15T08:00:00Z --data-dir new
+    quorate snapshot restore s3://backups/quorate --key-file backup.key --data-dir new
+    quorate snapshot restore /mnt/backups --at 2027-01-15T08:00:00Z --data-dir new
 
   A migration from a stopped etcd, which keeps the revisions and the history:
     quorate snapshot restore etcd.db --data-dir new --bump-revision 0
@@ -47,22 +47,21 @@ If the members will use TLS, --initial-cluster must already have their https URL
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
-#[command(mut_arg("file", |file| file.required(false).required_unless_present("from")))]
 pub(crate) struct Restore {
-    #[command(flatten)]
-    file: BackupFile,
+    #[arg(value_name = "FILE|URL", help = BACKUP_HELP, required = true)]
+    backup: Option<PathBuf>,
 
-    /// Restore a continuous backup: the members' --backup-url, or an archive in it
-    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "skip_hash_check"])]
-    from: Option<String>,
+    /// Another way to name the backup, as in `revert`
+    #[arg(long, hide = true, conflicts_with = "backup")]
+    from: Option<PathBuf>,
 
-    /// With --from: a revision, or a time such as 2027-01-15T08:00:00Z; use the same on all
-    /// members [default: the end]
-    #[arg(long, value_name = "TIME|REVISION", conflicts_with = "file")]
+    /// The point in a continuous backup: a revision, or a time such as 2027-01-15T08:00:00Z; use
+    /// the same on all members [default: the end]
+    #[arg(long, value_name = "TIME|REVISION")]
     at: Option<Moment>,
 
     #[command(flatten)]
-    key: KeyFile,
+    read: ReadOptions,
 
     /// The configuration file of `serve`, which has the name, the data directory and the members.
     /// As for `serve`, the flags, --certs and the variables override it
@@ -126,8 +125,9 @@ impl Restore {
             if self.config.is_some() { self.read_config(certs)? } else { self.read_flags()? };
         self.check_peer_urls(&options)?;
 
-        let Loaded { backup, point } = self.load(Scratch::near(&options.data_dir)).await?;
-        let warnings = self.warnings(&backup);
+        let loaded = self.load(Scratch::near(&options.data_dir)).await?;
+        let warnings = self.warnings(&loaded);
+        let Loaded { backup, point } = loaded;
 
         let defers_bump = options.defers_bump();
         let status =
@@ -172,8 +172,8 @@ impl Restore {
 
         let configuration = Configuration::of_flags(flags, &env::vars_os().collect());
         let configuration = configuration.map_err(Failure::new)?;
-        if self.key.key_file.is_none() {
-            self.key.key_file.clone_from(&configuration.flags.settings.backup_key_file);
+        if self.read.key.key_file.is_none() {
+            self.read.key.key_file.clone_from(&configuration.flags.settings.backup_key_file);
         }
 
         let plan = configuration.plan().map_err(Failure::new)?;
@@ -200,22 +200,28 @@ impl Restore {
         )))
     }
 
-    /// Replays the archive that `--from` names, or else reads the file.
+    /// Reads the file, or replays the archive.
     async fn load(&self, scratch: Scratch) -> Result<Loaded, Failure> {
-        let Some(url) = &self.from else {
-            return Ok(Loaded { backup: self.file.load(Some(scratch))?, point: None });
-        };
+        let location = self.backup.as_ref().or(self.from.as_ref()).expect("clap requires one");
+        let archive_flag = self.at.map(|_| "--at");
 
-        let restored = self.key.restore(url, self.at, scratch).await?;
-        Ok(Loaded { backup: restored.backup, point: Some(restored.point) })
+        match self.read.source(location, archive_flag)? {
+            Source::File { path, check } => {
+                Ok(Loaded { backup: load_file(path, check, &scratch)?, point: None })
+            }
+            Source::Archive { url } => {
+                let restored = self.read.key.restore(url, self.at, scratch).await?;
+                Ok(Loaded { backup: restored.backup, point: Some(restored.point) })
+            }
+        }
     }
 
     /// Returns the backup's own warnings, and those about differences from etcdutl.
-    fn warnings(&self, backup: &Backup) -> Vec<String> {
+    fn warnings(&self, Loaded { backup, point }: &Loaded) -> Vec<String> {
         let mut warnings = backup.warnings.clone();
 
         // etcdutl keeps the revision and the history by default, so its users may expect that.
-        let is_etcd = backup.source.is_none() && self.from.is_none();
+        let is_etcd = backup.source.is_none() && point.is_none();
         let compacts_unrequested =
             self.bump_revision != Some(0) && self.mark_compacted != Some(true);
         if is_etcd && compacts_unrequested {

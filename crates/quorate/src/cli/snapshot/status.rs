@@ -1,29 +1,66 @@
 //! `snapshot status`: verifies and summarizes a backup without contacting a member.
 
-use quorate_server::backup::{BackupInfo, hash_kv};
+use std::path::PathBuf;
+use std::time::Duration;
 
-use super::BackupFile;
+use clap::Args;
+use quorate_config::duration;
+use quorate_server::backup::{Backup, BackupInfo, Scratch, hash_kv};
+
+use super::{BACKUP_HELP, ReadOptions, Source, load_file};
 use crate::cli::cluster::status::size;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Outcome, Table};
+use crate::cli::output::{Outcome, Printer, Table};
 
-pub(super) const EXAMPLES: &str = "\
+const EXAMPLES: &str = "\
 Examples:
-  quorate snapshot status backup.snap
   quorate snapshot status backup.snap -w table
+  quorate snapshot status s3://backups/quorate --key-file backup.key
+  quorate snapshot status /mnt/backups/quorate --max-age 15m    for a cron job
 
-Reads and verifies the whole file, which needs as much memory as a member with the same data.
+A file is read and verified in full, which needs as much memory as a member with the same data.
 Large values wait in a temporary file, in TMPDIR or beside the backup.
 The output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
 `etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision. A file
 that etcd wrote has no cluster id.
 
-Exit status: 0 if the file is valid, 1 if it is not.";
+A continuous backup is replayed, and its states are compared with the digests that the cluster had.
+The output lists the periods that it can restore. If the URL has several archives with this key, the
+newest one is used. This needs up to twice the memory of a member. The AWS_… variables configure S3.
 
-/// Loads the backup, which verifies it, and summarizes its contents.
-pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
-    let backup = file.load(None)?;
+Exit status: 0 if the backup is intact, 1 if it is not.";
 
+/// Verify a backup file or a continuous backup, and summarize it
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Status {
+    #[arg(value_name = "FILE|URL", help = BACKUP_HELP)]
+    backup: PathBuf,
+
+    #[command(flatten)]
+    read: ReadOptions,
+
+    /// Fail if the last point of a continuous backup is older, such as 15m. An idle cluster adds
+    /// one every five minutes
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
+    max_age: Option<Duration>,
+}
+
+impl Status {
+    pub(super) async fn run(self, printer: Printer) -> Result<(), Failure> {
+        let archive_flag = self.max_age.map(|_| "--max-age");
+
+        match self.read.source(&self.backup, archive_flag)? {
+            Source::File { path, check } => {
+                let backup = load_file(path, check, &Scratch::near(path))?;
+                printer.print(&summarize(&backup)?)
+            }
+            Source::Archive { url } => self.read.key.verify(url, self.max_age, printer).await,
+        }
+    }
+}
+
+fn summarize(backup: &Backup) -> Result<Outcome, Failure> {
     // The revision 0 stands for the current one.
     let view = backup.store.reader().view();
     let hash = hash_kv(&view, 0).map_err(Failure::new)?;

@@ -63,7 +63,7 @@ fn after_a_jump_on_a_single_member_a_time_names_its_candidates() {
 
     site.expect(&format!("revert k --to {good} --yes"), 1, "between revision 2 and revision 3");
     site.expect("get k", 0, "later");
-    let restore = format!("snapshot restore --from @/backups --at {good} --data-dir @/new");
+    let restore = format!("snapshot restore @/backups --at {good} --data-dir @/new");
     site.expect(&restore, 1, "is ambiguous");
     assert!(!site.path("new").exists());
 }
@@ -97,7 +97,7 @@ fn a_fast_clock_that_a_restart_corrects_makes_the_earlier_times_ambiguous() {
     site.wait_for_upload();
 
     site.expect(&format!("revert k --to {good} --yes"), 1, "is ambiguous");
-    let restore = format!("snapshot restore --from @/backups --at {good} --data-dir @/new");
+    let restore = format!("snapshot restore @/backups --at {good} --data-dir @/new");
     site.expect(&restore, 1, "");
     assert!(!site.path("new").exists());
 }
@@ -127,7 +127,7 @@ fn a_clock_that_is_wrong_for_one_whole_run_makes_the_times_of_that_run_ambiguous
     site.wait_for_upload();
 
     site.expect(&format!("revert k --to {good} --yes"), 1, "is ambiguous");
-    let restore = format!("snapshot restore --from @/backups --at {good} --data-dir @/new");
+    let restore = format!("snapshot restore @/backups --at {good} --data-dir @/new");
     site.expect(&restore, 1, "is ambiguous");
 }
 
@@ -223,7 +223,7 @@ fn verify_checks_the_live_archive_although_an_old_one_has_later_times() {
     site.cluster.start_all();
     let status = site.wait_for_upload();
     site.cluster.members[0].stop();
-    site.expect("snapshot verify @/backups", 0, "");
+    site.expect("snapshot status @/backups", 0, "");
 
     let live = status["backup"]["archive"].as_str().unwrap();
     for entry in fs::read_dir(live).unwrap() {
@@ -232,7 +232,7 @@ fn verify_checks_the_live_archive_although_an_old_one_has_later_times() {
             fs::remove_dir_all(path).unwrap();
         }
     }
-    site.expect("snapshot verify @/backups", 1, "if that archive is obsolete");
+    site.expect("snapshot status @/backups", 1, "if that archive is obsolete");
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     // A clean stop uploads the last writes.
     site.expect("send t last", 0, "");
     site.cluster.members[0].stop();
-    site.expect("snapshot verify @/backups --key-file @/key", 0, "Restorable from revision 1 ");
+    site.expect("snapshot status @/backups --key-file @/key", 0, "Restorable from revision 1 ");
     let source = site.archives().remove(0);
     let before = quorate_cluster::directory::content(&source);
 
@@ -45,7 +45,7 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
 
     // The cron job continues with the new archive, but a restore needs the URL of one.
     let archive = format!("Archive {}", status["backup"]["archive"].as_str().unwrap());
-    site.expect("snapshot verify @/backups --key-file @/key --max-age 1h", 0, &archive);
+    site.expect("snapshot status @/backups --key-file @/key --max-age 1h", 0, &archive);
     site.expect(&format!("{revert} --key-file @/key"), 1, source.to_str().unwrap());
 }
 
@@ -133,10 +133,10 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
     site.restart(0, &format!("--backup-url @/backups {flags}"));
     site.put(1, "v");
     let status = site.wait_for_upload();
-    site.expect("snapshot verify @/backups --key-file @/key --max-age 1h", 0, "has another key");
+    site.expect("snapshot status @/backups --key-file @/key --max-age 1h", 0, "has another key");
 
     // With the old key, the only readable archive would be obsolete. So a restore always asks.
-    let restore = "snapshot restore --key-file @/key --data-dir @/new --from";
+    let restore = "snapshot restore --key-file @/key --data-dir @/new";
     site.expect(&format!("{restore} @/backups"), 1, "has several archives");
     let archive = status["backup"]["archive"].as_str().unwrap();
     site.expect(&format!("{restore} {archive}"), 0, "that of revision 2 ");
@@ -159,14 +159,14 @@ fn an_older_copy_of_the_directory_begins_a_new_archive() {
 
     assert!(quorate_cluster::directory::content(&original) == before);
     assert_eq!(site.archives().len(), 2);
-    site.expect(&format!("snapshot verify {}", original.display()), 0, "to revision 9 ");
-    site.expect("snapshot verify @/backups", 0, "to revision 13 ");
+    site.expect(&format!("snapshot status {}", original.display()), 0, "to revision 9 ");
+    site.expect("snapshot status @/backups", 0, "to revision 13 ");
 
     // Nothing shows which of the two is the current archive, so both are verified.
     for file in before.keys() {
         fs::write(file, "").unwrap();
     }
-    let report = site.expect("snapshot verify @/backups", 1, "if that archive is obsolete");
+    let report = site.expect("snapshot status @/backups", 1, "if that archive is obsolete");
     assert!(report.contains("to revision 13 "), "{report}");
 }
 
@@ -192,7 +192,7 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
     site.cluster.members[0].stop();
     copy_directory(&site.path("later/."), &site.path("backups"));
 
-    let error = site.expect("snapshot restore --from @/backups --data-dir @/new", 1, "branches");
+    let error = site.expect("snapshot restore @/backups --data-dir @/new", 1, "branches");
     for revision in [2, 4] {
         let choice = error.split("; ").find(|it| it.contains(&format!(" to revision {revision} ")));
         let (before, _) = choice.unwrap().split_once(" has revision").unwrap();
@@ -222,12 +222,12 @@ fn a_revert_refuses_a_point_before_the_first_write() {
 }
 
 #[test]
-fn each_kind_of_backup_names_its_commands() {
+fn a_flag_for_the_other_kind_of_backup_is_refused() {
     let site = Site::start("");
-    site.expect("snapshot status @/backups", 1, "use `snapshot verify`");
-    site.expect("snapshot restore s3://bucket/path", 1, "`snapshot restore --from`");
-    site.expect("snapshot verify @/key", 1, "use `snapshot status`");
-    site.expect("snapshot verify @/backups --key-file @/missing", 1, "check the path");
+    site.expect("snapshot status @/key --max-age 1h", 1, "remove --max-age");
+    site.expect("snapshot restore --at 2 --from @/key", 1, "remove --at");
+    site.expect("snapshot restore @/backups --skip-hash-check", 1, "remove --skip-hash-check");
+    site.expect("snapshot status @/backups --key-file @/missing", 1, "check the path");
 }
 
 #[test]

@@ -111,7 +111,7 @@ impl Site {
     /// Checks that the end of the archive has a revision.
     pub(super) fn expect_restorable(&self, options: &str, revision: i64) {
         fs::remove_dir_all(self.path("new")).ok();
-        let line = format!("snapshot restore --data-dir @/new --from @/backups {options}");
+        let line = format!("snapshot restore --data-dir @/new @/backups {options}");
         self.expect(line.trim(), 0, &format!("that of revision {revision} "));
     }
 

@@ -26,7 +26,7 @@ fn an_unmounted_share_is_a_failure_and_its_gap_is_filled_from_the_log() {
 
     fs::rename(site.path("hidden"), site.path("backups")).unwrap();
     site.wait_for_upload();
-    let report = site.expect("snapshot verify @/backups", 0, "Restorable from revision 1 ");
+    let report = site.expect("snapshot status @/backups", 0, "Restorable from revision 1 ");
     assert!(report.contains("to revision 4 ") && !report.contains("Warning"), "{report}");
 }
 
@@ -77,7 +77,7 @@ fn a_log_that_was_compacted_during_an_outage_leaves_a_reported_gap() {
 
     site.wait_for_problem("gap");
     site.wait_for_upload();
-    site.expect("snapshot verify @/backups", 0, "Warning: the log has a gap");
+    site.expect("snapshot status @/backups", 0, "Warning: the log has a gap");
 }
 
 #[test]
@@ -124,11 +124,11 @@ fn a_wrong_bit_is_found_by_reading_the_archive_again() {
     let mut content = fs::read(&last).unwrap();
     content[0] ^= 1;
     fs::write(last, content).unwrap();
-    site.expect("snapshot verify @/backups", 1, "damaged or forged");
+    site.expect("snapshot status @/backups", 1, "damaged or forged");
 
     site.cluster.start_all();
     site.wait_for_log("the backup has resumed");
-    site.expect("snapshot verify @/backups", 0, "another object has its entries");
+    site.expect("snapshot status @/backups", 0, "another object has its entries");
     site.expect_restorable("--at 2", 2);
 }
 
@@ -153,7 +153,7 @@ fn forged_checkpoints_make_the_leader_delete_no_real_one() {
         (!real.exists()).then_some(())
     }));
     site.wait_for_upload();
-    site.expect("snapshot verify @/backups --key-file @/key", 0, "is unknown, and ignored");
+    site.expect("snapshot status @/backups --key-file @/key", 0, "is unknown, and ignored");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_forged_command_in_an_archive_without_a_key_is_an_error() {
     let sealed = Key::default().seal(path, content).unwrap();
     fs::write(&file, sealed).unwrap();
 
-    let report = site.expect("snapshot verify @/backups", 1, "has a command that is unknown");
+    let report = site.expect("snapshot status @/backups", 1, "has a command that is unknown");
     assert!(report.contains(path), "{report}");
 }
 
@@ -221,7 +221,7 @@ fn a_self_signed_server_is_trusted_through_the_ca_bundle() {
     runtime().block_on(wait_for("the server", async || TcpStream::connect(&address).ok()));
 
     let error_with = |bundle: &str| {
-        let mut command = quorate(&["snapshot", "verify", "s3://bucket"]);
+        let mut command = quorate(&["snapshot", "status", "s3://bucket"]);
         command.env("AWS_ENDPOINT_URL", format!("https://{address}")).env("NO_PROXY", "*");
         command.envs([("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")]);
         run_command(command.env("AWS_CA_BUNDLE", bundle).current_dir(&directory)).stderr
