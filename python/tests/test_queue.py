@@ -34,7 +34,7 @@ def q(cluster: Cluster, prefix: str) -> Queue[Any]:
 
 
 def test_first_in_first_out(q: Queue[Any]) -> None:
-    assert q.empty() and q.qsize() == 0 and not q.full()
+    assert q.empty() and q.qsize() == 0
     for number in range(3):
         q.put(number)
     assert q.qsize() == 3 and not q.empty()

@@ -146,6 +146,8 @@ fn advice_for(command: &str) -> Option<&'static str> {
             Some("use 'etcdctl make-mirror'; see docs/deploying/migration.md")
         }
         "queue" => Some("use 'quorate topic', 'quorate send' and 'quorate take'"),
+        "peek" => Some("use 'quorate peek TOPIC'"),
+        "len" => Some("use 'quorate topic list --details'"),
         "redrive" => Some("use 'quorate topic redrive TOPIC'"),
         "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),
         "undo" => Some("use 'quorate revert' for keys, or 'quorate topic restore' for a topic"),
@@ -201,11 +203,15 @@ mod tests {
     fn the_name_of_a_task_leads_to_its_command() {
         for (task, command) in [
             ("queue", "quorate topic"),
+            ("mirror --from a:1", "etcdctl make-mirror"),
+            ("topic peek jobs", "quorate peek"),
+            ("topic len jobs", "quorate topic list"),
             ("undo", "quorate revert"),
             ("backup", "quorate snapshot save"),
             ("restore", "quorate snapshot restore"),
         ] {
-            let parsed = crate::Arguments::command().try_get_matches_from(["quorate", task]);
+            let words = ["quorate"].into_iter().chain(task.split(' '));
+            let parsed = crate::Arguments::command().try_get_matches_from(words);
             let text = suggest(parsed.unwrap_err()).to_string();
             assert!(text.contains(command), "{text}");
         }

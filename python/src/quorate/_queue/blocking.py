@@ -278,10 +278,6 @@ class Queue(Generic[V]):
         """Returns whether no message is waiting."""
         return self.qsize() == 0
 
-    def full(self) -> bool:
-        """Returns ``False``, because a topic limits bytes. Catch :class:`TopicFull` instead."""
-        return False
-
     def stats(self) -> TopicStats:
         """Returns the numbers of messages in each state, their size, and the settings."""
         return run(self._topic.stats())

@@ -172,9 +172,6 @@ class Queue(ClusterUser, Generic[V]):
     async def empty(self) -> bool:
         return await self.qsize() == 0
 
-    def full(self) -> bool:
-        return False
-
     async def stats(self) -> TopicStats:
         return await self._topic.stats()
 

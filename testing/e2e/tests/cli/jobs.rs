@@ -65,7 +65,7 @@ impl Shell {
 
     /// Returns a field of each message of `t`, in any state.
     fn fields(&self, name: &str) -> Vec<Value> {
-        let listed = self.json("topic peek t --all --max 99");
+        let listed = self.json("peek t --all --max 99");
         let messages = listed["messages"].as_array().unwrap();
         messages.iter().map(|message| message[name].clone()).collect()
     }

@@ -58,7 +58,6 @@ fn topic_commands_and_their_errors() {
     shell.fails(&["send", "other", "m"], "topic not found; create it first (NotFound)");
     shell.fails(&["take", "other"], "topic not found");
     shell.fails(&["peek", "other"], "topic not found");
-    shell.fails(&["topic", "len", "other"], "topic not found");
     shell.fails(&["topic", "delete", "other"], "topic not found");
     shell.finds_none(
         &["take", "jobs"],
@@ -68,7 +67,6 @@ fn topic_commands_and_their_errors() {
 
     shell.prints(0, &["send", "jobs", "first"], "1\n");
     shell.prints(1, &["send", "jobs", "second", "", "fourth"], "2\n3\n4\n");
-    shell.prints(2, &["topic", "len", "jobs"], "4\n");
 
     // The age of the oldest message depends on the speed of the test.
     let table = shell.at(2, &["topic", "list", "-w", "table"]).stdout;
@@ -92,7 +90,7 @@ fn topic_commands_and_their_errors() {
     shell.prints(1, &["topic", "delete", "jobs"], "1\n");
     shell.prints(1, &["topic", "create", "jobs"], "OK\n");
     shell.prints(1, &["topic", "list"], "a\njobs\n");
-    shell.prints(1, &["topic", "len", "jobs"], "0\n");
+    shell.finds_none(&["peek", "jobs"], "there is no message in 'jobs'");
 
     shell.prints(0, &["send", "jobs", "x", "y"], "1\n2\n");
     shell.fails(&["take", "jobs", "--ack-within", "25h"], "use 1 ms to 24 hours (InvalidArgument)");

@@ -6,7 +6,6 @@ use super::list::List;
 use super::redrive::Redrive;
 use super::restore::Restore;
 use super::settings::{Create, Update};
-use super::take::Peek;
 use super::{count_outcome, in_words};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
@@ -21,10 +20,6 @@ from a backup.
 
 Fails if the topic does not exist. Consumers that are waiting on the topic receive an error.";
 
-const LEN_EXAMPLES: &str = "\
-Examples:
-  quorate topic len jobs            prints the number of waiting messages";
-
 /// Create, change, list and delete topics (message queues)
 #[derive(Debug, Subcommand)]
 pub(crate) enum Topic {
@@ -36,10 +31,6 @@ pub(crate) enum Topic {
     List(List),
     /// Delete a topic with all its messages
     Delete(Delete),
-    /// Print the number of waiting messages in a topic
-    Len(Len),
-    /// Print messages without removing them, like `quorate peek`
-    Peek(Peek),
     /// Return the dead letters of a topic to it
     Redrive(Redrive),
     /// Bring back a topic and its messages from a backup
@@ -58,14 +49,6 @@ pub(crate) struct Delete {
     yes: bool,
 }
 
-/// Print the number of waiting messages in a topic
-#[derive(Args, Debug)]
-#[command(after_help = LEN_EXAMPLES)]
-pub(crate) struct Len {
-    /// The topic
-    topic: String,
-}
-
 impl Topic {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         match self {
@@ -73,11 +56,6 @@ impl Topic {
             Self::Update(update) => update.run(session).await,
             Self::List(list) => list.run(session).await,
             Self::Delete(delete) => delete.run(session).await,
-            Self::Len(Len { topic }) => {
-                let length = session.client.topic_length(topic).await?;
-                session.print(&count_outcome("length", "MESSAGES", length))
-            }
-            Self::Peek(peek) => peek.run(session).await,
             Self::Redrive(redrive) => redrive.run(session).await,
             Self::Restore(restore) => restore.run(session).await,
         }

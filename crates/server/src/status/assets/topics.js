@@ -106,7 +106,7 @@ function describeSettings(settings) {
 async function peek(name, afterId, max) {
   // A browser removes these segments from a path, even if they are escaped.
   if (name === "." || name === "..") {
-    throw new Error("A browser cannot request this name. Use 'quorate topic peek'.");
+    throw new Error("A browser cannot request this name. Use 'quorate peek'.");
   }
 
   const path = name.replace(/[^\w-]/g, (byte) =>
