@@ -50,13 +50,13 @@ pub struct Settings {
     #[arg(long, value_name = "URLS", env = "QUORATE_ADVERTISE_CLIENT_URLS")]
     pub advertise_client_urls: Option<String>,
 
-    /// URLs to listen on for peers, comma-separated [default: --listen-peer-urls-default]
+    /// URLs to listen on for peers, comma-separated [default: http://localhost:2380]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS")]
     pub listen_peer_urls: Option<String>,
 
     /// URLs to listen on only if the member has peers, --initial-cluster or
     /// --initial-advertise-peer-urls [default: http://localhost:2380]
-    #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS_DEFAULT")]
+    #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS_DEFAULT", hide = true)]
     pub listen_peer_urls_default: Option<String>,
 
     /// URLs to advertise to peers [default: the listen URLs]
@@ -90,19 +90,19 @@ pub struct Settings {
     /// If the cluster has removed this member, keep its data and wait. Once its peer URL has been
     /// added again, delete the data and join
     #[arg(long, value_name = "BOOL", env = "QUORATE_WAIT_IF_REMOVED", num_args = 0..=1,
-          require_equals = true, default_missing_value = "true")]
+          require_equals = true, default_missing_value = "true", hide = true)]
     pub wait_if_removed: Option<bool>,
 
     /// Time for which a member that is asked to remove itself first fails /readyz and still serves,
     /// so that a load balancer stops routing to it [default: none]
     #[arg(long, value_name = "DURATION", env = "QUORATE_REMOVAL_DELAY",
-          value_parser = duration::parse_go)]
+          value_parser = duration::parse_go, hide = true)]
     pub removal_delay: Option<Duration>,
 
     /// Refuse to start if the member's data lists it with http and it advertises https, or the
     /// reverse. A rolling restart with the wrong scheme then ends at its first member
     #[arg(long, value_name = "BOOL", env = "QUORATE_STRICT_PEER_SCHEME", num_args = 0..=1,
-          require_equals = true, default_missing_value = "true")]
+          require_equals = true, default_missing_value = "true", hide = true)]
     pub strict_peer_scheme: Option<bool>,
 
     /// Disaster recovery: keep this member's data and remove all other members, which must be

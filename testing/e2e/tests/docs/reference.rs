@@ -133,7 +133,10 @@ fn output(arguments: &[&str]) -> String {
 
 fn settings_page() -> String {
     let serve = Logging::augment_args(ServeFlags::augment_args(Command::new("serve")));
-    let flags: Vec<_> = serve.get_arguments().filter(|flag| !flag.is_hide_set()).collect();
+
+    // The page includes the flags that the help hides, except for secrets, which need a variable.
+    let flags: Vec<_> =
+        serve.get_arguments().filter(|flag| !flag.is_hide_env_values_set()).collect();
 
     let mut headings = Vec::new();
     for flag in &flags {

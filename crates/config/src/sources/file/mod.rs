@@ -165,8 +165,8 @@ impl Entry {
         };
         let setting = Setting::new(&self.key, text, self.origin.clone());
 
-        // A hidden flag is a secret, which only a variable may set.
-        let is_key = |flag: &&clap::Arg| !flag.is_hide_set();
+        // A flag with a hidden value is a secret, which only a variable may set.
+        let is_key = |flag: &&clap::Arg| !flag.is_hide_env_values_set();
         let Some(flag) = own_flag(flags, &setting.name).filter(is_key) else {
             let known = flags.get_arguments().filter(is_key).filter_map(clap::Arg::get_long);
             let remedy = if self.key.starts_with("log-") { USE_LOG_FLAGS } else { SEE_HELP };

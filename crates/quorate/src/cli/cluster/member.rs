@@ -75,7 +75,7 @@ pub(crate) enum Member {
     #[command(after_help = EXAMPLES)]
     List,
     /// Show one member, or report that it does not exist
-    #[command(after_help = SHOW_EXAMPLES)]
+    #[command(hide = true, after_help = SHOW_EXAMPLES)]
     Show {
         /// The member's name, its peer URL, or its id in hexadecimal
         #[arg(value_name = "MEMBER")]
