@@ -24,7 +24,7 @@ Examples:
 
 Exit status: 0 if the file is valid, 1 if it is not, 2 for a usage error.")]
     Check {
-        /// A TOML file for one member or a cluster, or a JSON file for a cluster
+        /// A cluster file, in TOML or JSON
         file: PathBuf,
 
         /// Print JSON
@@ -92,8 +92,7 @@ impl Member {
     fn new(plan: &Plan) -> Self {
         let config = &plan.config;
 
-        // A member that joins a cluster need not be listed, and then has no id yet.
-        let id = config.cluster.member(&config.name).map_or(0, |member| member.id);
+        let id = config.cluster.member(&config.name).expect("the file lists the member").id;
 
         Self {
             name: config.name.clone(),

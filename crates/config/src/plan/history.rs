@@ -139,10 +139,10 @@ pub(super) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration, P
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sources::tests::settings;
+    use crate::sources::tests::{settings, with_settings};
 
     fn plan(text: &str) -> ServerConfig {
-        settings("q.toml", text, None).unwrap().plan().unwrap().config
+        settings("q.toml", &with_settings(text), Some("n1")).unwrap().plan().unwrap().config
     }
 
     #[test]
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn the_defaults_of_etcd_retain_all_history() {
         let auto_compaction = |text| {
-            let given = settings("q.toml", text, None).unwrap();
+            let given = settings("q.toml", &with_settings(text), Some("n1")).unwrap();
             Settings { has_etcd_defaults: true, ..given }.plan().unwrap().config.auto_compaction
         };
         assert_eq!(auto_compaction(""), None);

@@ -25,7 +25,7 @@ use clap::{Args, FromArgMatches};
 pub use self::command_line::{CommandLine, Invocation};
 use self::etcd::Translation;
 pub use self::etcd::parse_boolean;
-use self::file::{ClusterFile, File};
+use self::file::ClusterFile;
 pub use self::inspection::Invoked;
 pub(crate) use self::setting::Origins;
 use self::setting::{Origin, Setting};
@@ -38,7 +38,7 @@ pub type Environment = BTreeMap<OsString, OsString>;
 /// The arguments of `serve`, which are the settings and the file that has further ones.
 #[derive(Args, Debug, Default)]
 pub struct ServeFlags {
-    /// Configuration file for this member or the whole cluster; flags and environment variables
+    /// File that describes the whole cluster, in TOML or JSON; flags and environment variables
     /// override it. Validate it with 'quorate config check FILE'
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: Option<PathBuf>,
@@ -118,16 +118,21 @@ impl Configuration {
     /// Fails if the file is unusable as a whole.
     pub fn all_in_file(path: &Path) -> Result<Vec<Self>, Problems> {
         let mut problems = Problems::default();
-        let file = File::read(path, &mut problems)?;
+        let cluster = file::read(path, &mut problems)?;
 
-        let mut configurations = Vec::new();
-        let extent = if file.has_members() { Extent::Complete } else { Extent::WithoutMember };
-        for settings in file.all_members() {
+        let configure = |extent, settings: &[Setting]| {
             let mut configuration = Self { problems: problems.clone(), extent, ..Self::default() };
-            configuration.apply(&settings);
-            configurations.push(configuration);
+            configuration.apply(settings);
+            configuration
+        };
+
+        // A faulty list of members must not hide the problems of the shared settings.
+        if cluster.members.is_empty() {
+            return Ok(vec![configure(Extent::WithoutMember, &cluster.common)]);
         }
-        Ok(configurations)
+
+        let all_settings = cluster.members.iter().map(|listed| cluster.settings(listed, false));
+        Ok(all_settings.map(|settings| configure(Extent::Complete, &settings)).collect())
     }
 
     /// Starts the log of the member, and returns the configuration.
@@ -266,16 +271,9 @@ impl Configuration {
 
     /// Adds the settings of quorate's file, except for those that other sources have `given`.
     fn add_file(&mut self, path: &Path, given: &[Setting]) -> Result<(), Problem> {
-        let mut settings = match File::read(path, &mut self.problems)? {
-            File::Member(settings) => {
-                if self.flags.member.is_some() {
-                    self.problems.push(self.origins.locate(not_a_cluster_file(path)));
-                }
-                settings
-            }
-            File::Cluster(cluster) => self.select_member(&cluster),
-        };
+        let cluster = file::read(path, &mut self.problems)?;
 
+        let mut settings = self.select_member(&cluster);
         settings.retain(|setting| given.iter().all(|other| other.name != setting.name));
         self.apply(&settings);
         Ok(())
@@ -326,15 +324,6 @@ fn expected_form(error: &clap::Error) -> String {
         Some(form) => form.to_string(),
         None => "see 'quorate serve --help' for its form".to_owned(),
     }
-}
-
-fn not_a_cluster_file(path: &Path) -> Problem {
-    let file = path.display();
-    Problem::new(
-        "member",
-        format!("--member requires a cluster file, but {file} configures a single member"),
-        "list the members under [[member]], or use --name",
-    )
 }
 
 /// Returns a command with all flags that `serve` accepts.

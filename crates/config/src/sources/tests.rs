@@ -40,6 +40,12 @@ pub(crate) fn with_file(line: &str, name: &str, text: &str) -> Result<Configurat
     run(&line.replace("PATH", path.to_str().unwrap()))
 }
 
+/// Returns a cluster file with the member `n1`. The shared `settings` begin in line 2.
+pub(crate) fn with_settings(settings: &str) -> String {
+    let member = "name = 'n1'\npeer = '127.0.0.1:2380'\nclient = '127.0.0.1:2379'";
+    format!("[settings]\n{settings}\n[[member]]\n{member}")
+}
+
 /// Returns the settings of `member` in one of quorate's files.
 pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<Settings, Problems> {
     let member = member.map(|member| format!("--member {member}")).unwrap_or_default();
@@ -361,7 +367,7 @@ fn invalid_files_are_refused() {
         ("peer-transport-security: {trusted-ca-file: a}\npeer-trusted-ca-file: ''", "contradicts"),
         ("<<: {data-dir: a}", "merge keys"),
         ("data-dir: {a: b}", "use a plain value"),
-        ("name = 'a'", "pass TOML to --config"),
+        ("name = 'a'", "pass a cluster file to --config"),
         ("name: a\ncors: b: c", "line 2"),
     ] {
         let error = with_file("etcd --config-file PATH", "etcd.yml", text).unwrap_err();

@@ -48,9 +48,6 @@ Examples:
   After the permanent loss of all other members; keeps this member's data:
     quorate serve --name n1 --data-dir /var/lib/quorate --initial-cluster … --force-new-cluster
 
-  With a configuration file, whose keys are the flag names:
-    quorate serve --config quorate.toml
-
   With a cluster file that all hosts share (docs/operating/configuration.md):
     quorate serve --config cluster.toml --member n1
 

@@ -13,7 +13,7 @@ fn errors_escape_the_text_that_they_quote() {
         path.to_str().unwrap().to_owned()
     };
     let pairs = write("pairs.json", r#"[{"\u001b[2Jhostile\u009b": 1}]"#);
-    let settings = write("quorate.toml", r#""\u001b[2Jhostile\u009b" = 1"#);
+    let settings = write("cluster.toml", r#"settings."\u001b[2Jhostile\u009b" = 1"#);
 
     // A client command, the settings, a member and clap each print their errors differently.
     for arguments in [

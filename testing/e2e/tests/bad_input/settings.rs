@@ -246,21 +246,10 @@ fn configuration_files() {
     let path = file.display().to_string();
     let settings = settings.with("--config", &path);
     settings.is_rejected(&[&path, "cannot be read", "No such file"]);
-    for (text, reason) in [
-        ("election-timeout = 500\nno-such-key = 1", "line 2: unknown key 'no-such-key'"),
-        ("election-timeout = 500\nname = [", "line 2: "),
-        ("election-timeout = 'long'", "line 1: invalid value 'long'"),
-        ("initial-cluster-state = 'old'", "line 1: invalid value 'old'"),
-        ("auto-compaction-retention = -1", "line 1: invalid value '-1'"),
-    ] {
-        fs::write(&file, text).unwrap();
-        settings.is_rejected(&[&path, reason]);
-    }
+    fs::write(&file, "election-timeout = 500").unwrap();
+    settings.is_rejected(&[&path, "is not a cluster file"]);
     fs::write(&file, [0xff, 0xfe]).unwrap();
     settings.is_rejected(&[&path, "cannot be read"]);
-    // Values from a file are validated like flags.
-    fs::write(&file, "election-timeout = 5").unwrap();
-    settings.is_rejected(&[&path, "line 1: election-timeout is 5 ms"]);
 }
 
 #[test]

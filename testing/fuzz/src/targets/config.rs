@@ -15,7 +15,6 @@ use quorate_server::check_url;
 
 use super::{tagged, with_directory};
 
-const MEMBER_FILE: u8 = b'm';
 const CLUSTER_FILE: u8 = b'c';
 const ETCD_FILE: u8 = b'y';
 const FLAGS: u8 = b'f';
@@ -45,7 +44,6 @@ fn plan(input: &[u8], directory: &Path) -> Result<Plan> {
 
     let may_name_file = String::from_utf8_lossy(text).to_ascii_lowercase().contains("config");
     let words: Vec<OsString> = match *source {
-        MEMBER_FILE => vec!["serve".into(), "--config".into(), file.into()],
         CLUSTER_FILE => vec!["serve".into(), "--member=0".into(), "--config".into(), file.into()],
         ETCD_FILE => vec!["--config-file".into(), file.into()],
         FLAGS if !may_name_file => {
@@ -135,7 +133,6 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         tagged(FLAGS, "ETCD_NAME=n1\n--certs\na"),
     ];
     for (name, value) in EXAMPLES {
-        seeds.push(tagged(MEMBER_FILE, format!("{name} = {value}\n")));
         seeds.push(tagged(ETCD_FILE, format!("{name}: {value}\n")));
         seeds.push(tagged(FLAGS, format!("--{name}={}", value.trim_matches('\''))));
     }

@@ -179,7 +179,7 @@ fn check_size(text: &str) -> Result<(), Problem> {
 /// Appends the values of a mapping and of its sections to `entries`.
 fn flatten<'a>(prefix: &str, node: &'a Yaml, entries: &mut Vec<Entry<'a>>) -> Result<(), Problem> {
     let Some(mapping) = node.as_hash() else {
-        let remedy = "write 'key: value' lines, or pass TOML to --config";
+        let remedy = "write 'key: value' lines, or pass a cluster file to --config";
         return Err(Problem::general("the file is not a YAML mapping", remedy));
     };
 

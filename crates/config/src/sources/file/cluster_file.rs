@@ -33,6 +33,13 @@ use crate::sources::keep_last;
 use crate::sources::setting::{Origin, Setting};
 use crate::{Problem, Problems, address_of};
 
+/// The remedy for a file that is not TOML.
+const CORRECT_SYNTAX: &str = "correct the TOML, or pass a YAML file of etcd with --config-file";
+
+/// The remedy for a TOML file without any section of a cluster file.
+const LIST_MEMBERS: &str = "list the members under [[member]] and other keys under [settings] \
+    (docs/operating/configuration.md), or use flags, or pass a YAML file of etcd with --config-file";
+
 /// The top-level keys that mark a cluster file. `members` is a likely misspelling.
 const CLUSTER_KEYS: [&str; 4] = ["member", "members", "timing", "settings"];
 
@@ -75,7 +82,7 @@ const RESERVED_KEYS: [&str; 18] = [
 pub(in crate::sources) struct ClusterFile {
     path: PathBuf,
     /// The members, whose names and addresses are valid and unique. A faulty list leaves none.
-    pub(super) members: Vec<Listed>,
+    pub(in crate::sources) members: Vec<Listed>,
     /// The settings that apply to all members.
     pub(in crate::sources) common: Vec<Setting>,
 }
@@ -104,18 +111,16 @@ struct Sections {
     settings: Keys,
 }
 
-/// Returns whether a file with these top-level keys describes a cluster.
-pub(super) fn is_cluster_file(keys: &Keys) -> bool {
-    keys.keys().any(|key| CLUSTER_KEYS.contains(&key.get_ref().as_str()))
-}
+/// Parses a TOML cluster file, and records the problems of single keys and members. Fails if it has
+/// no section, or one of the wrong type.
+pub(super) fn read(text: Text<'_>, problems: &mut Problems) -> Result<ClusterFile, Problem> {
+    // Otherwise, a plain list of flags would cause one misleading problem for each line.
+    let top_level: Keys = text.parse_toml(CORRECT_SYNTAX)?;
+    if !top_level.keys().any(|key| CLUSTER_KEYS.contains(&key.get_ref().as_str())) {
+        let cause = format!("{} is not a cluster file", text.path.display());
+        return Err(Problem::general(cause, LIST_MEMBERS));
+    }
 
-/// Parses a TOML cluster file with these top-level keys, and records the problems of single keys
-/// and members. Fails if a section has the wrong type.
-pub(super) fn read(
-    text: Text<'_>,
-    top_level: Keys,
-    problems: &mut Problems,
-) -> Result<ClusterFile, Problem> {
     let sections: Sections = text.parse_toml(SEE_GUIDE)?;
 
     let mut entries = Vec::new();

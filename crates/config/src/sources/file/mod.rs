@@ -1,9 +1,7 @@
-//! The configuration files of quorate. Their problems have line numbers. There are three formats:
+//! The files that describe a cluster. Their problems have line numbers. There are two formats:
 //!
-//! - The settings of one member: TOML whose keys are the names of the flags.
-//! - A cluster: TOML with a list `[[member]]` ([`cluster_file`]).
-//! - A cluster as JSON: `{"addresses": [{"ip": …, "port": …, "internal_port": …}, …]}`
-//!   ([`addresses`]).
+//! - TOML with a list `[[member]]` ([`cluster_file`]).
+//! - JSON: `{"addresses": [{"ip": …, "port": …, "internal_port": …}, …]}` ([`addresses`]).
 
 mod addresses;
 mod cluster_file;
@@ -27,9 +25,6 @@ const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 /// The remedy for a key of the log, whose options no file can set.
 const USE_LOG_FLAGS: &str = "set the log's options as flags or variables";
 
-/// The remedy for a file that is not TOML.
-const CORRECT_SYNTAX: &str = "correct the TOML, or pass a YAML file of etcd with --config-file";
-
 /// The remedy for a fault in the structure of a cluster file.
 const SEE_GUIDE: &str = "see docs/operating/configuration.md for the format";
 
@@ -39,52 +34,16 @@ const SIMILARITY_MIN: f64 = 0.85;
 /// A TOML table whose keys are the names of flags.
 type Keys = BTreeMap<Spanned<String>, toml::Value>;
 
-/// A parsed configuration file.
-#[derive(Debug)]
-pub(super) enum File {
-    /// The settings of one member.
-    Member(Vec<Setting>),
-    /// A cluster.
-    Cluster(ClusterFile),
-}
+/// Reads a file in either format, and records the problems of single keys. Fails if the file is
+/// unusable as a whole.
+pub(super) fn read(path: &Path, problems: &mut Problems) -> Result<ClusterFile, Problem> {
+    let content = read_text(path)?;
+    let text = Text { path, content: &content };
 
-impl File {
-    /// Reads a file in any of the formats, and records the problems of single keys. Fails if the
-    /// file is unusable as a whole.
-    pub(super) fn read(path: &Path, problems: &mut Problems) -> Result<Self, Problem> {
-        let content = read_text(path)?;
-        let text = Text { path, content: &content };
-
-        if text.is_json() {
-            return addresses::read(text, problems).map(Self::Cluster);
-        }
-
-        let keys: Keys = text.parse_toml(CORRECT_SYNTAX)?;
-        if cluster_file::is_cluster_file(&keys) {
-            return cluster_file::read(text, keys, problems).map(Self::Cluster);
-        }
-
-        Ok(Self::Member(settings(text.entries(keys), problems)))
-    }
-
-    /// Returns whether the members are known. A faulty list has none.
-    pub(super) fn has_members(&self) -> bool {
-        match self {
-            Self::Member(_) => true,
-            Self::Cluster(cluster) => !cluster.members.is_empty(),
-        }
-    }
-
-    /// Returns the settings of each member. If no member is known, the only item is the settings
-    /// that all would share.
-    pub(super) fn all_members(self) -> Vec<Vec<Setting>> {
-        match self {
-            Self::Member(settings) => vec![settings],
-            Self::Cluster(cluster) if cluster.members.is_empty() => vec![cluster.common],
-            Self::Cluster(cluster) => {
-                cluster.members.iter().map(|listed| cluster.settings(listed, false)).collect()
-            }
-        }
+    if text.is_json() {
+        addresses::read(text, problems)
+    } else {
+        cluster_file::read(text, problems)
     }
 }
 
@@ -217,17 +176,16 @@ fn settings(entries: Vec<Entry>, problems: &mut Problems) -> Vec<Setting> {
 
 #[cfg(test)]
 mod tests {
-    use crate::sources::tests::{load_error, settings, with_file};
+    use crate::sources::tests::{load_error, settings, with_file, with_settings};
 
     #[test]
-    fn flags_come_before_the_file() {
-        let line = "QUORATE_MAX_TXN_OPS=7 quorate serve --name=a --config PATH";
-        let text = "name = 'b'\nelection-timeout = 300\nmax-txn-ops = 5";
-        let both = with_file(line, "q.toml", text).unwrap().flags.settings;
+    fn variables_come_before_the_file() {
+        let line = "QUORATE_MAX_TXN_OPS=7 quorate serve --name=n1 --config PATH";
+        let text = with_settings("max-txn-ops = 5\nwait-if-removed = true");
+        let both = with_file(line, "q.toml", &text).unwrap().flags.settings;
 
-        assert_eq!(both.name.as_deref(), Some("a"));
         assert_eq!(both.max_txn_ops, Some(7));
-        assert_eq!(both.election_timeout, Some(300));
+        assert_eq!(both.wait_if_removed, Some(true));
     }
 
     #[test]
@@ -255,10 +213,10 @@ mod tests {
 
     #[test]
     fn sizes_and_durations_may_have_units() {
-        let text = "snapshot-log-bytes = '8MiB'\nclient-timeout = '1 min'\n\
+        let text = "snapshot-log-bytes = '8MiB'\n\
                     quota-backend-bytes = '2GiB'\nmax-request-bytes = '2MB'\n\
-                    watch-progress-notify-interval = '5s'";
-        let settings = settings("q.toml", text, None).unwrap();
+                    watch-progress-notify-interval = '5s'\n[timing]\nclient-timeout = '1 min'";
+        let settings = settings("q.toml", &with_settings(text), Some("n1")).unwrap();
 
         assert_eq!(settings.snapshot_log_bytes, Some(8 << 20));
         assert_eq!(settings.client_timeout, Some(60_000));
@@ -270,22 +228,20 @@ mod tests {
     #[test]
     fn an_invalid_key_is_named_with_its_line() {
         for (entry, expected) in [
-            ("election-time = 3", "unknown key 'election-time'; did you mean 'election-timeout'?"),
+            ("max-txn-op = 3", "unknown key 'max-txn-op'; did you mean 'max-txn-ops'?"),
             ("speed = 3", "unknown key 'speed'; see 'quorate serve --help' for the keys"),
             ("log-level = 'debug'", "set the log's options as flags or variables"),
             ("election-timeout: 1000", "pass a YAML file of etcd with --config-file"),
             ("root-password = 'a'", "did you mean 'root-password-file'?"),
-            ("election-timeout = 'long'", "invalid value 'long' for election-timeout; use a "),
-            ("initial-cluster-state = 'old'", "; use one of new, existing"),
+            ("auto-compaction-mode = 'old'", "; use one of periodic, revision"),
             ("auto-compaction-retention = -1", "; use a duration such as 30m"),
             ("auth-token-ttl = '5m'", "; use a whole number of seconds"),
             ("audit-log = false", "audit-log cannot be of type boolean"),
             ("cors = ['*']", "cors cannot be of type array"),
             ("max-request-bytes = 0", ": max-request-bytes is 0; it must be between"),
-            ("election-timeout = 200", ": election-timeout is 200 ms, less than three times"),
-            ("key-file = 'a'\nlisten-client-urls = 'https://a:1'", "--cert-file and key-file"),
+            ("key-file = 'a'\nlisten-metrics-urls = 'https://a:1'", "--cert-file and key-file"),
         ] {
-            let error = load_error("q.toml", &format!("name = 'a'\n{entry}"), None);
+            let error = load_error("q.toml", &with_settings(entry), Some("n1"));
             assert!(error.starts_with("q.toml, line 2: ") && error.contains(expected), "{error}");
         }
     }
@@ -297,8 +253,8 @@ mod tests {
     }
 
     #[test]
-    fn the_member_flag_requires_a_cluster_file() {
-        let error = settings("q.toml", "name = 'a'", Some("0")).unwrap_err().to_string();
-        assert!(error.contains("list the members under [[member]], or use --name"), "{error}");
+    fn a_file_with_only_flags_is_refused_once_with_its_replacements() {
+        let error = load_error("q.toml", "name = 'a'\ndata-dir = 'b'", None);
+        assert!(error.contains("[[member]]") && error.contains("--config-file"), "{error}");
     }
 }
