@@ -33,6 +33,7 @@ pub use limits::inline::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 pub use limits::memory::Memory;
 pub use limits::volume::Volume;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
+pub use member::parts::DevUrls;
 pub use net::cors::WebAccess;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

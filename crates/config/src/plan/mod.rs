@@ -266,7 +266,7 @@ fn server_config(
         peer_skip_client_san_verification: settings.peer_skip_client_san_verification == Some(true),
         audit_log: settings.audit_log.clone(),
         backup: tuning.backup,
-        controls_url: None,
+        dev_urls: None,
         // `Plan::bind` and `Plan::load` set the remaining fields.
         client_listeners: Vec::new(),
         peer_listeners: Vec::new(),

@@ -136,6 +136,6 @@ async fn respond(requests: mpsc::Sender<Request>, change: Option<MemberState>) -
         Err(error) => Err((StatusCode::CONFLICT, format!("{error:#}"))),
     };
 
-    // The dashboard comes from a member's port, which is another origin.
+    // The dashboard has another port, and thus another origin.
     ([(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")], body).into_response()
 }

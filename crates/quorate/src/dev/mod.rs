@@ -1,6 +1,7 @@
 //! `quorate dev`: a durable cluster in one process, for experiments and development.
 
 mod controls;
+mod dashboard;
 mod fault;
 
 use std::future::pending;
@@ -13,11 +14,12 @@ use clap::Args;
 use futures_util::future::select_all;
 use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
 use quorate_node::{Halted, StoredIdentity};
-use quorate_server::{Cluster, Host, Server, ServerConfig};
+use quorate_server::{Cluster, DevUrls, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
 use self::controls::{LEADER, MemberState, Request, State};
+use self::dashboard::Dashboard;
 use self::fault::Fault;
 use crate::output;
 use crate::supervisor::{self, ShutdownSignals};
@@ -29,6 +31,9 @@ const DATA_DIR_DEFAULT: &str = "quorate-dev";
 
 /// The default client port of the first member, which is also etcd's.
 const CLIENT_PORT_FIRST: u16 = 2379;
+
+/// The port of the dashboard, if the members have their default ports.
+const DASHBOARD_PORT: u16 = 2378;
 
 /// The factor of a member's number in its default client port: `dev2` gets 22379.
 const CLIENT_PORT_FACTOR: u16 = 10_000;
@@ -135,7 +140,10 @@ pub(crate) struct Dev {
     certs: Option<PathBuf>,
 
     #[arg(skip)]
-    controls_url: Option<String>,
+    controls_url: String,
+
+    #[arg(skip)]
+    dashboard_url: String,
 
     #[arg(skip = Instant::now())]
     begun: Instant,
@@ -158,6 +166,7 @@ struct LocalCluster {
     /// The members with a server, in the order of `servers`, and then the stopped members.
     members: Vec<Member>,
     host: Host,
+    dashboard: Dashboard,
 }
 
 impl LocalCluster {
@@ -192,6 +201,12 @@ impl LocalCluster {
         position < self.servers.len()
     }
 
+    /// Connects the dashboard to the member that has run longest, so that it rarely switches.
+    fn connect_dashboard(&self) {
+        let running = &self.members[..self.servers.len()];
+        self.dashboard.forward_to(running.first().map(|member| member.port));
+    }
+
     /// Stops the member at `position`, unless it is already stopped.
     async fn stop_member(&mut self, position: usize) -> Result<()> {
         self.members[position].state = State::Stopped;
@@ -202,6 +217,7 @@ impl LocalCluster {
         // The member moves to the end, so that the others keep the positions of their servers.
         self.members[position..].rotate_left(1);
         let server = self.servers.remove(position);
+        self.connect_dashboard();
         stop(vec![server]).await
     }
 }
@@ -232,7 +248,12 @@ impl Dev {
 
         // The members report this URL in their status, so it must be known before they start.
         let controls = controls::listen().await?;
-        self.controls_url = Some(controls.url.clone());
+        self.controls_url.clone_from(&controls.url);
+
+        // A fixed port lets an open page survive a restart, but could be among the chosen ones.
+        let dashboard_port = if self.client_ports.is_empty() { DASHBOARD_PORT } else { 0 };
+        let dashboard = Dashboard::listen(dashboard_port).await?;
+        self.dashboard_url = format!("{}://{}/", self.scheme(), dashboard.address);
 
         let host = Host::detect(founders.len())?;
         let servers = self.start(&host, &members, &founders).await?;
@@ -240,7 +261,7 @@ impl Dev {
         let _lock = controls::store_url(&self.data_dir, &controls.url)?;
         output::print(self.banner(&members, &servers))?;
 
-        let mut cluster = LocalCluster { servers, members, host };
+        let mut cluster = LocalCluster { servers, members, host, dashboard };
         let signal = self.serve(&mut cluster, controls.requests, signals).await?;
 
         tracing::info!(signal, "stopping");
@@ -282,6 +303,9 @@ impl Dev {
         let mut is_ready = false;
 
         loop {
+            // Each branch below may change the running members.
+            cluster.connect_dashboard();
+
             tokio::select! {
                 () = all_ready(&cluster.servers), if !is_ready => {
                     is_ready = true;
@@ -475,7 +499,11 @@ impl Dev {
         let mut plans = Vec::new();
         for member in members {
             let mut plan = self.settings(member, founders).plan()?;
-            plan.config.controls_url.clone_from(&self.controls_url);
+            plan.config.dev_urls = Some(DevUrls {
+                member: member.client_url.clone(),
+                dashboard: self.dashboard_url.clone(),
+                controls: self.controls_url.clone(),
+            });
             plan.bind().map_err(|error| explain_bind_error(&error, founders))?;
             plans.push(plan);
         }
@@ -490,10 +518,6 @@ impl Dev {
 
     /// Returns the settings with which `quorate serve` would run a member.
     fn settings(&self, member: &Member, founders: &[Member]) -> Settings {
-        // Without a leader, a restarted member has not yet learned the origins of the dashboards.
-        let dashboards = founders.iter().map(|founder| founder.client_url.as_str());
-        let origins: Vec<_> = dashboards.chain(self.cors.as_deref()).collect();
-
         Settings {
             name: Some(member.name.clone()),
             data_dir: Some(self.data_dir.join(&member.name)),
@@ -511,7 +535,7 @@ impl Dev {
             watch_progress_notify_interval: self.watch_progress_notify_interval,
             backup_url: self.backup_url.clone(),
             host_whitelist: self.host_whitelist.clone(),
-            cors: Some(origins.join(",")),
+            cors: self.cors.clone(),
             certs: self.certs.as_ref().map(|certs| certs.join(&member.name)),
             ..Settings::default()
         }
@@ -559,7 +583,7 @@ impl Dev {
         let browser = if self.certs.is_some() {
             String::new()
         } else {
-            format!("open {}/ in a browser, or ", members[0].client_url)
+            format!("open {} in a browser, or ", self.dashboard_url)
         };
 
         let endpoints: Vec<_> =

@@ -53,7 +53,18 @@ pub(crate) struct Settings {
     /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: Limits,
-    pub(crate) controls_url: Option<String>,
+    pub(crate) dev_urls: Option<DevUrls>,
+}
+
+/// The URLs that the dashboard of `quorate dev` needs. All have the host `127.0.0.1`.
+#[derive(Clone, Debug)]
+pub struct DevUrls {
+    /// The client URL of this member.
+    pub member: String,
+    /// The URL that leads to any running member.
+    pub dashboard: String,
+    /// The secret URL that stops, starts and isolates the members.
+    pub controls: String,
 }
 
 /// The views of the replicated state, and the signals of its changes.

@@ -23,7 +23,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Ve
 use axum::response::{IntoResponse, Response};
 use quorate_http::listen::Via;
 
-use crate::common::routes::{is_probe, is_report};
+use crate::common::routes::is_probe;
 use crate::common::session;
 use crate::gateway::is_etcd_path;
 use crate::member::LocalMember;
@@ -49,9 +49,6 @@ impl WebAccess {
 /// The extension of a request that has an `Origin` and arrived over TLS.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverTls;
-
-/// The paths that the dashboards of other members may use, in addition to the reports.
-const FOR_MEMBERS_PAGES: [&str; 3] = ["/health", "/login", "/logout"];
 
 /// Domains that cannot be registered in the public DNS. Names without a dot are also private.
 const PRIVATE_DOMAINS: [&str; 7] =
@@ -117,9 +114,11 @@ impl Cors {
 
     /// Returns true unless a gRPC call or a WebSocket comes from a disallowed page.
     pub(super) fn allows<B>(&self, request: &Request<B>) -> bool {
-        let Some(origin) = request.headers().get(header::ORIGIN) else { return true };
+        if !request.headers().contains_key(header::ORIGIN) {
+            return true;
+        }
 
-        let is_allowed = self.may_read(origin, request.uri().path());
+        let is_allowed = self.allowed_origin(request).is_some();
         check(request, is_allowed, |host| self.is_own(host)).is_ok()
     }
 
@@ -128,29 +127,11 @@ impl Cors {
         check_host(request, |host| self.is_own(host)).is_ok()
     }
 
-    /// Returns the `Origin` of a request, if that origin [may read](Self::may_read) the response.
-    fn allowed_origin<'r>(&self, request: &'r Request) -> Option<&'r HeaderValue> {
+    /// Returns the `Origin` of a request, if `--cors` lists it.
+    fn allowed_origin<'r, B>(&self, request: &'r Request<B>) -> Option<&'r HeaderValue> {
         let origin = request.headers().get(header::ORIGIN)?;
-        self.may_read(origin, request.uri().path()).then_some(origin)
-    }
-
-    /// Returns true if `origin` may read the response: it is listed in `--cors`, or it is another
-    /// member's dashboard.
-    fn may_read(&self, origin: &HeaderValue, path: &str) -> bool {
-        let is_origin = |url: &str| url.trim_end_matches('/').as_bytes() == origin.as_bytes();
-
-        if self.access.origins.iter().any(|listed| listed == "*" || is_origin(listed)) {
-            return true;
-        }
-        let is_for_members = is_report(path) || FOR_MEMBERS_PAGES.contains(&path);
-        is_for_members && self.any_member_url(is_origin)
-    }
-
-    /// Returns true if any member's client URL satisfies `condition`.
-    fn any_member_url(&self, condition: impl Fn(&str) -> bool) -> bool {
-        let known = self.member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
-        let mut urls = known.values().flat_map(|member| &member.client_urls);
-        urls.any(|url| condition(url))
+        let is_listed = self.access.origins.iter().any(|listed| listed == "*" || listed == origin);
+        is_listed.then_some(origin)
     }
 
     /// Returns true if a host is a name of a member.
@@ -158,7 +139,10 @@ impl Cors {
         if self.access.hosts.iter().any(|known| known == "*" || known.eq_ignore_ascii_case(host)) {
             return true;
         }
-        self.any_member_url(|url| host_of_url(url).is_some_and(|known| known == host))
+
+        let members = self.member.data.attributes.read().unwrap_or_else(PoisonError::into_inner);
+        let mut urls = members.values().flat_map(|member| &member.client_urls);
+        urls.any(|url| host_of_url(url).is_some_and(|known| known == host))
     }
 }
 

@@ -38,9 +38,10 @@ pub(super) struct Unchecked {
 /// Joins the routes of REST and of the status behind the common steps.
 pub(super) fn router(cors: &Arc<Cors>) -> axum::Router {
     let routes = rest::routes().into_iter().chain(status::routes(&cors.member));
+    let assets = dashboard::routes(cors.member.settings.dev_urls.as_ref());
 
     let mut router = axum::Router::new();
-    for (path, methods) in routes.chain(dashboard::routes()) {
+    for (path, methods) in routes.chain(assets) {
         router = router.route(path, methods);
     }
 
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn every_file_of_the_dashboard_is_public() {
-        for (path, _) in dashboard::routes() {
+        for (path, _) in dashboard::routes(None) {
             assert_eq!(routes::find(&http::Method::GET, path).rule, Rule::Public, "{path}");
         }
     }

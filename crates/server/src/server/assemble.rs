@@ -173,7 +173,7 @@ fn settings(config: &ServerConfig) -> Settings {
         advertise_peer_urls: config.advertise_peer_urls.clone(),
         request_bytes_max: config.request_bytes_max,
         limits: Limits { txn_ops_max: config.txn_ops_max },
-        controls_url: config.controls_url.clone(),
+        dev_urls: config.dev_urls.clone(),
     }
 }
 

@@ -42,6 +42,7 @@ use crate::common::initial_cluster::{Cluster, ClusterError};
 use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;
+use crate::member::parts::DevUrls;
 use crate::member::{LocalMember, availability};
 use crate::net::cors::WebAccess;
 use crate::net::handler::ClientHandler;
@@ -115,8 +116,8 @@ pub struct ServerConfig {
     pub web_access: WebAccess,
     /// The quota of stored data. `None` derives it from the volume, and `u64::MAX` disables it.
     pub quota_bytes: Option<u64>,
-    /// The URL at which the dashboard controls the members of `quorate dev`.
-    pub controls_url: Option<String>,
+    /// The URLs for the dashboard, if the member belongs to `quorate dev`.
+    pub dev_urls: Option<DevUrls>,
     /// The duration above which a unary request is logged as slow.
     pub slow_request_threshold: Duration,
     /// True to replicate the remaining time of long leases, so that an election does not reset it.

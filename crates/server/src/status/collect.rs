@@ -69,7 +69,7 @@ pub(crate) async fn status(member: &LocalMember) -> Result<Status, ApiError> {
         leases: is_current.then(|| member.data.reader.lease_status().leases),
 
         upgrade: crate::api::cluster::describe_upgrade(member),
-        controls_url: member.settings.controls_url.clone(),
+        controls_url: member.settings.dev_urls.as_ref().map(|urls| urls.controls.clone()),
         client_certificates: member.security.client_warnings(),
         ..health(member)
     };

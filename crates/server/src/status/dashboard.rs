@@ -3,9 +3,15 @@
 //!
 //! The dashboard draws `/cluster`, `/events` and `/figures`. It derives neither health nor events.
 
-use axum::http::{HeaderName, HeaderValue, header};
-use axum::response::{IntoResponse, Response};
+use std::future::ready;
+
+use axum::extract::Request;
+use axum::http::header;
+use axum::http::uri::Authority;
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get};
+
+use crate::member::parts::DevUrls;
 
 const HTML: &str = "text/html; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -13,6 +19,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
 /// A file of the dashboard.
+#[derive(Clone, Copy)]
 struct Asset {
     path: &'static str,
     content_type: &'static str,
@@ -44,18 +51,18 @@ const ASSETS: [Asset; 16] = [
     Asset::new("/dashboard/icon.svg", SVG, include_str!("assets/icon.svg")),
 ];
 
-/// The content security policy. The page may load only its own assets, and may not be framed. It
-/// may connect to any HTTP address, because the membership can change while it is open.
+/// The content security policy. The page may load only its own assets, and may not be framed.
 /// The last directive makes the browser reject any conversion of a string to markup or script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self' http: https:; base-uri 'none'; form-action 'none'; \
-                      frame-ancestors 'none'; require-trusted-types-for 'script'";
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+                      require-trusted-types-for 'script'";
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.
-pub(crate) fn routes() -> impl Iterator<Item = (&'static str, MethodRouter)> {
-    ASSETS.into_iter().map(|Asset { path, content_type, text }| {
-        let handler = async move || response(content_type, text);
-        (path, get(handler))
+pub(crate) fn routes(dev: Option<&DevUrls>) -> [(&'static str, MethodRouter); ASSETS.len()] {
+    ASSETS.map(|asset| {
+        let dev = dev.cloned();
+        let handler = move |request: Request| ready(respond(asset, &request, dev.as_ref()));
+        (asset.path, get(handler))
     })
 }
 
@@ -65,18 +72,39 @@ pub(crate) fn is_asset(path: &str) -> bool {
 }
 
 /// Returns a file with the headers that restrict the browser.
-fn response(content_type: &'static str, text: &'static str) -> Response {
-    let headers: [(HeaderName, &'static str); 5] = [
-        (header::CONTENT_TYPE, content_type),
+fn respond(asset: Asset, request: &Request, dev: Option<&DevUrls>) -> Response {
+    // At the member's own port, the page would end when its user stops that member. Any other
+    // address may be a tunnel, through which the dashboard's port is unreachable.
+    if let Some(dev) = dev
+        && asset.path == "/"
+        && is_addressed_to(request, &dev.member)
+    {
+        return Redirect::temporary(&dev.dashboard).into_response();
+    }
+
+    // The page holds a token, so it may call only the address that the user has opened. The
+    // controls of `quorate dev` have another port, and receive no token.
+    let targets = if dev.is_some() { "'self' http://127.0.0.1:*" } else { "'self'" };
+    let policy = format!("{POLICY}; connect-src {targets}");
+
+    let headers = [
+        (header::CONTENT_TYPE, asset.content_type),
         // Browsers must not reuse a cached file, because an upgrade of the binary may change it.
         (header::CACHE_CONTROL, "no-cache"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, policy.as_str()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
     ];
+    (headers, asset.text).into_response()
+}
 
-    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
-    (headers, text).into_response()
+/// Returns true if a request names the host and the port of `url`.
+fn is_addressed_to(request: &Request, url: &str) -> bool {
+    let Some((_, address)) = url.split_once("://") else { return false };
+
+    // HTTP/2 has the address in the URI, and HTTP/1 in a header.
+    request.uri().authority().map(Authority::as_str) == Some(address)
+        || request.headers().get(header::HOST).is_some_and(|host| host == address)
 }
 
 #[cfg(test)]

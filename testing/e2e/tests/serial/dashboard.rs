@@ -35,6 +35,7 @@ fn the_page_is_served_with_its_headers() {
         assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{path}");
         let policy = answer.header("content-security-policy").unwrap();
         assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
+        assert!(policy.ends_with("connect-src 'self'"), "{policy}");
         assert!(policy.contains("frame-ancestors 'none'"), "{policy}");
     }
     let post = Request::new("POST", "/").body("").send(port).unwrap();
@@ -99,20 +100,16 @@ fn a_member_collects_the_status_of_all_members() {
 
 /// The status includes keys from the log, so other origins must not read it.
 #[test]
-fn only_member_origins_may_read_the_status() {
+fn an_advertised_url_is_not_an_allowed_origin() {
     let _guard = exclusive();
     let cluster = Cluster::start(3);
     wait_for_names(&cluster.members[0]);
     let port = cluster.members[0].client_port;
     for path in ["/cluster", "/status", "/health"] {
-        let allowed = |origin: &str| {
-            let answer = Request::new("GET", path).header("origin", origin).send(port).unwrap();
-            assert_eq!(answer.header("vary"), Some("origin"), "{path}");
-            answer.header("access-control-allow-origin").map(str::to_owned)
-        };
-        let sibling = cluster.members[2].client_url();
-        assert_eq!(allowed(&sibling), Some(sibling), "{path}");
-        assert_eq!(allowed("http://elsewhere.example"), None, "{path}");
+        let request = Request::new("GET", path).header("origin", &cluster.members[2].client_url());
+        let answer = request.send(port).unwrap();
+        assert_eq!(answer.header("vary"), Some("origin"), "{path}");
+        assert_eq!(answer.header("access-control-allow-origin"), None, "{path}");
     }
 }
 
@@ -188,16 +185,6 @@ fn the_page_follows_the_death_of_a_leader() {
     screenshots.settle(30);
     pictures(&screenshots, &mut browser, "after");
 
-    // If the member that served the page dies, the page polls the remaining member.
-    cluster.members[queried].kill();
-    browser.wait_for(&format!(
-        "{}.startsWith('seen by {},')",
-        text_of("seen-from"),
-        cluster.members[other].name
-    ));
-    browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
-    cluster.members[other].kill();
-    browser.wait_for(&format!("{} === 'No member answers'", text_of("health-word")));
     assert_eq!(browser.errors(), [""; 0]);
     writer.stop(&runtime);
 }
@@ -361,6 +348,7 @@ fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
     let dev = Process::spawn(command.arg("--data-dir").arg(directory.path()));
     dev.stdout.wait_for("ready after");
     browser.open(&format!("http://127.0.0.1:{}/", ports[0]));
+    dev.stdout.wait_for(&format!("open {} in a browser", browser.text("location.href")));
     let set = |browser: &mut Browser, name: &str, state: &str| {
         let button = format!("document.getElementById('{name}-{state}')");
         browser.wait_for(&button);

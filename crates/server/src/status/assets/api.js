@@ -96,7 +96,7 @@ const ADVICE = {
 };
 
 /**
- * Calls the member that served the page, because other members reject requests from its origin.
+ * Calls the member that served the page.
  * Throws an error with a message for the visitor. Its `cause` is the error's kind, if it has one.
  */
 async function send(path, body) {

@@ -1,4 +1,4 @@
-// Polls one member for the cluster status and renders it. Switches members if that one fails.
+// Polls the address that served the page for the cluster status, and renders it.
 
 import { page } from "./api.js";
 import { drawLanes } from "./charts.js";
@@ -32,7 +32,7 @@ const WATCHER_FIELDS = ["watchers", "slow_watchers", "watch_revisions_behind", "
 const ROW_STEPS = { ArrowUp: -1, ArrowDown: 1 };
 
 const model = new Model();
-const login = new Login(urlOf, refresh, clearPrivateData);
+const login = new Login(refresh, clearPrivateData);
 
 /** The rows of the table of members, by id. They are reused, which preserves the focus. */
 const memberRows = new Map();
@@ -40,14 +40,8 @@ const memberRows = new Map();
 /** The id of the member whose log is shown; null selects the polled member. */
 let selectedId = null;
 
-/** The URL of the polled member; empty for the member that served the page. */
-let polledUrl = "";
-
 /** The URL that changes the members of `quorate dev`. It outlives them. */
 let controlsUrl = null;
-
-/** The last known client URLs of each member, by id. */
-let clientUrls = new Map();
 
 page.login = login;
 page.model = model;
@@ -57,11 +51,6 @@ page.draw = drawConsole;
 
 function sleep(millis) {
   return new Promise((wake) => setTimeout(wake, millis));
-}
-
-/** Returns the URL of a path at the polled member. */
-function urlOf(path) {
-  return polledUrl ? `${polledUrl}/${path}` : path;
 }
 
 function canPoll() {
@@ -83,14 +72,12 @@ async function refreshPast() {
   if (login.caller && !$("overview").hidden) await loadPast();
 }
 
-/** Fetches the cluster status. On failure, selects the next member for the following poll. */
+/** Fetches the cluster status. */
 async function poll() {
   try {
     const response = await login.send("cluster", POLL_TIMEOUT);
 
-    // Only the member that served the page accepts the browser's certificate.
-    const isDenied = response.status === 401 || response.status === 403;
-    if (isDenied && !(polledUrl && login.usesCertificate())) {
+    if (response.status === 401 || response.status === 403) {
       login.require();
       return;
     }
@@ -98,12 +85,11 @@ async function poll() {
 
     const view = await response.json();
     completeNames(view.members);
-    rememberClientUrls(view.members);
     model.record(view, performance.now());
 
     await login.accept(POLL_TIMEOUT);
   } catch {
-    selectNextMember();
+    model.recordFailure();
   }
 }
 
@@ -112,32 +98,6 @@ function completeNames(members) {
   for (const member of members) {
     const lastName = model.last.get(member.id)?.status.name;
     member.name ||= member.status?.name || lastName || member.id;
-  }
-}
-
-/** Updates `clientUrls`. A member that is listed without URLs keeps its previous ones. */
-function rememberClientUrls(members) {
-  const previous = clientUrls;
-  clientUrls = new Map();
-
-  for (const { id, client_urls: urls } of members) {
-    clientUrls.set(id, urls.length > 0 ? urls : previous.get(id) ?? []);
-  }
-}
-
-/** Selects the next member to poll. After the last one, records that no member answers. */
-function selectNextMember() {
-  // A page that was loaded with TLS never sends its token in clear text.
-  const knownUrls = [...clientUrls.values()].flat();
-  const safeUrls = knownUrls.filter((url) => url.startsWith(location.protocol));
-  const candidates = ["", ...new Set(safeUrls.map((url) => url.replace(/\/$/, "")))];
-
-  const next = candidates.indexOf(polledUrl) + 1;
-  if (next < candidates.length) {
-    polledUrl = candidates[next];
-  } else {
-    polledUrl = "";
-    model.recordFailure(performance.now());
   }
 }
 
@@ -197,7 +157,7 @@ function shownId() {
 function show() {
   if (login.isRequired) return;
   drawConsole();
-  drawBanner(clientUrls);
+  drawBanner();
 
   if (!model.view) return;
   showFacts();
@@ -218,10 +178,7 @@ function showFacts() {
   const status = memberOf(polledId)?.status;
   const version = status ? `, version ${status.cluster_version}` : "";
   setText($("cluster"), `cluster ${cluster}${version}`);
-
-  const reason = polledUrl ? ", since the member that this page came from does not answer" : "";
-  setText($("seen-from"), `seen by ${nameOf(polledId)}${reason}`);
-  document.body.toggleAttribute("data-switched", Boolean(polledUrl));
+  setText($("seen-from"), `seen by ${nameOf(polledId)}`);
 }
 
 /** Copies the headings to the cells of a row, which show them on a narrow screen. */
@@ -290,7 +247,7 @@ class MemberRow {
   }
 
   #showRole(member) {
-    const role = member.status ? member.status.role : "Down";
+    const role = model.roleName(member);
     setText(this.#cells.role, member.is_learner ? `${role} (learner)` : role);
     this.#cells.role.title = member.error ?? "";
   }
@@ -338,7 +295,7 @@ function showMembers() {
     const occupant = body.rows[position] ?? null;
     if (occupant !== row.line) body.insertBefore(row.line, occupant);
 
-    // If no member answers, the statuses in the last response are out of date.
+    // Without an answer, the statuses in the last response are out of date.
     row.show(model.answered ? member : { ...member, status: null });
   }
 }

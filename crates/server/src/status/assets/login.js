@@ -16,9 +16,8 @@ export class Login {
   /** The response to `GET /login`, once it is known. */
   caller = null;
 
-  /** `path` returns a URL at the polled member, `poll` updates the page, and `clear` empties it. */
-  constructor(path, poll, clear) {
-    this.path = path;
+  /** `poll` updates the page, and `clear` empties it. */
+  constructor(poll, clear) {
     this.poll = poll;
     this.clear = clear;
 
@@ -66,11 +65,11 @@ export class Login {
     return Boolean(this.caller?.user) && !sessionStorage.getItem(TOKEN);
   }
 
-  /** Sends a request with the token to the polled member. `timeout` is in milliseconds. */
+  /** Sends a request with the token to the page's own address. `timeout` is in milliseconds. */
   send(name, timeout, options = {}) {
     const headers = this.headers();
     const signal = AbortSignal.timeout(timeout);
-    return fetch(this.path(name), { cache: "no-store", headers, signal, ...options });
+    return fetch(name, { cache: "no-store", headers, signal, ...options });
   }
 
   /** Shows the form after a member has rejected the token or required one. */
@@ -135,8 +134,7 @@ export class Login {
 
     await this.requestToken(name, password);
 
-    // The poll closes the form if the member accepts the token. If the member does not answer,
-    // the poll selects another one for the next attempt.
+    // The poll closes the form if the member accepts the token.
     await this.poll();
 
     $("login-submit").disabled = false;

@@ -21,7 +21,7 @@ export class Model {
   /** The arrival time of the first response. */
   begunAt = null;
 
-  /** True unless all members were unreachable at the last attempt. */
+  /** True if the last poll has succeeded. */
   answered = false;
 
   /** The last known `{ status, at }` of each member, by id. */
@@ -40,12 +40,14 @@ export class Model {
     this.#prune(at);
   }
 
-  /** Records that no member responded. */
-  recordFailure(at) {
+  /** Records a failed poll. The members' roles are unknown, so their lanes get a gap. */
+  recordFailure() {
     this.answered = false;
+  }
 
-    for (const lane of this.lanes.values()) lane.put("down", undefined, at);
-    this.#prune(at);
+  /** Returns a member's role for display. Without an answer, the member may still be running. */
+  roleName(member) {
+    return this.answered ? member.status?.role ?? "Down" : "Unknown";
   }
 
   /** Returns the current verdict, unless the last poll has failed. */

@@ -10,7 +10,14 @@ const WORDS = {
   degraded: "Degraded",
   writes_fail: "Writes fail",
   no_leader: "No leader",
-  no_answer: "No member answers",
+  no_answer: "No answer",
+};
+
+/** The banner after a failed poll. */
+const NO_ANSWER = {
+  health: "no_answer",
+  summary: "This address does not answer, so the page may be out of date. " +
+    "Wait, or open the page of another member.",
 };
 
 const SEVERITIES = { failure: "✕ Failure", warning: "▲ Warning", advice: "Advice" };
@@ -18,9 +25,9 @@ const SEVERITIES = { failure: "✕ Failure", warning: "▲ Warning", advice: "Ad
 const MEMBER_HEADINGS =
   ["Member", "Role", "Address", "Version", "Uptime", "Memory quota", "Disk quota"];
 
-/** Shows the verdict. `clientUrls` has the last known URLs of each member, by id. */
-export function drawBanner(clientUrls) {
-  const { health, summary, findings = [] } = page.model.verdict() ?? lackOfVerdict(clientUrls);
+/** Shows the verdict. */
+export function drawBanner() {
+  const { health, summary, findings = [] } = page.model.verdict() ?? NO_ANSWER;
   const word = WORDS[health] ?? health;
 
   document.title = `${word} · quorate`;
@@ -33,19 +40,6 @@ export function drawBanner(clientUrls) {
   patch($("health-cause"), worst && element("span", {}, worst.cause, " ", more));
 }
 
-/** Explains why the page has no verdict. */
-function lackOfVerdict(clientUrls) {
-  const { view } = page.model;
-
-  // The other members may be running, although this page may not call them.
-  const pages = (view?.members ?? []).map(({ id, name }) => {
-    const url = clientUrls.get(id)?.find((known) => /^https?:/.test(known));
-    return url && [" ", link(url, name)];
-  });
-  const summary = view && ["This is the last known state. Try a member's own page:", pages];
-  return { health: "no_answer", summary };
-}
-
 /** Shows the findings and the members. */
 export function drawOverview() {
   const { model } = page;
@@ -53,7 +47,7 @@ export function drawOverview() {
   const emptyText = findings ? "All checks pass." : "The findings are unknown.";
   patch($("findings"), findingList(findings ?? []) ?? hint(emptyText));
 
-  // If no member answers, the statuses in the last response are out of date.
+  // Without an answer, the statuses in the last response are out of date.
   const members = model.view.members.map((member) =>
     (model.answered ? member : { ...member, status: null }));
   patch($("members"), table(MEMBER_HEADINGS, members.map(memberRow)));
@@ -72,7 +66,7 @@ export function findingList(findings) {
 function memberRow(member) {
   const { id, name, status, is_learner: isLearner, client_urls: urls } = member;
 
-  const roleText = element("span.role", {}, status?.role ?? "Down", isLearner && " (learner)");
+  const roleText = element("span.role", {}, page.model.roleName(member), isLearner && " (learner)");
   const role = element("span", { title: member.error ?? "" }, roleText);
   role.dataset.role = roleOf(member);
 
