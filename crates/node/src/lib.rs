@@ -48,7 +48,7 @@ pub use driver::timeline::Stages;
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
 pub use membership::join::{
-    JoinError, Joined, StoredIdentity, abandon_rejoin, has_lost_entries, is_vacant, rejoin_urls,
+    JoinError, Joined, StoredIdentity, abandon_rejoin, is_vacant, rejoin_urls,
 };
 pub use membership::survivors::ForceError;
 pub use node::backup::BackupError;

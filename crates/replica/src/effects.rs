@@ -526,6 +526,11 @@ const SUPERSEDED_ADVICE: &str = "Check which of the two has the data that you ne
 const CONTESTED_ADVICE: &str = "The log names the caller's address. If it is no member of yours, \
     block it or require peer certificates. Otherwise see docs/recovering/contested-member.md";
 
+/// The ways out for a member whose log has lost acknowledged entries.
+const OLD_COPY_ADVICE: &str = "The data is kept. If the other members serve, move the directory \
+    away, and start this member with an empty data directory. If they are lost permanently, see \
+    docs/recovering/old-copy.md";
+
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -580,11 +585,10 @@ pub enum OpenError {
         /// The marker file, which contains the details.
         path: String,
     },
-    /// The log has lost acknowledged entries, and no quorum of the other members allows a rejoin.
+    /// An earlier run found that the log has lost acknowledged entries.
     #[error(
-        "{path} records that the log has lost acknowledged entries. This member rejoins only while \
-         the other members serve without it and still list it. Start them, and then start this \
-         member again. If they are lost permanently, see docs/recovering/old-copy.md"
+        "{path} records that the log has lost acknowledged entries, so this member must not vote \
+         with it. {OLD_COPY_ADVICE}"
     )]
     EntriesLost {
         /// The marker file.
@@ -725,12 +729,11 @@ pub enum Fatal {
         /// The caller's statement, as a clause.
         statement: String,
     },
-    /// The log lacks an entry that this member has acknowledged. A marker file now makes each start
-    /// treat the log as damaged.
+    /// The log lacks an entry that this member has acknowledged. A marker file now prevents a
+    /// restart.
     #[error(
         "this member has acknowledged entry {index}, but its log lacks it: the data directory is \
-         an old copy, or the disk has lost synced writes. At its next start, the member \
-         quarantines its log and catches up from its peers"
+         an old copy, or the disk has lost synced writes. {OLD_COPY_ADVICE}"
     )]
     EntriesLost {
         /// The index of the entry.

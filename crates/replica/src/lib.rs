@@ -158,7 +158,6 @@ pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::contested::{CONTESTED, CONTESTED_TIMEOUTS};
 pub use startup::fork::Fork;
-pub use startup::lost_entries::members_before_loss;
 pub use startup::salvage::{Salvaged, salvage};
 pub use startup::survivor::{Precedence, Survivor};
 pub use startup::{bootstrap, bootstrap_checkpoint};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{CONTESTED, Members, Survivor, members_before_loss};
+use quorate_replica::{CONTESTED, Members, Survivor};
 use quorate_tls::Tls;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -125,23 +125,6 @@ impl StoredIdentity {
 #[must_use]
 pub fn is_vacant(data_dir: &Path) -> bool {
     ![IDENTITY_FILE, QUARANTINE_FILE].iter().any(|name| data_dir.join(name).exists())
-}
-
-/// Returns whether the member in a directory has stopped because its log lost acknowledged entries.
-/// If the other members serve, it rejoins them at its next start.
-#[must_use]
-pub fn has_lost_entries(data_dir: &Path) -> bool {
-    last_members(data_dir).is_some()
-}
-
-/// Returns the members in a log that has lost entries, or `None` for any other directory.
-fn last_members(data_dir: &Path) -> Option<Members> {
-    if is_vacant(data_dir) {
-        return None;
-    }
-
-    let disk = RealDisk::at(data_dir).ok()?;
-    members_before_loss(&disk)
 }
 
 /// Returns the peer URLs that a member stored before it stopped with [`Halted::MustRejoin`]. If
@@ -337,18 +320,13 @@ pub(crate) struct RejoinCheck {
 }
 
 impl RejoinCheck {
-    /// Creates a check that contacts the configured peers. If the log has lost entries, it also
-    /// contacts the members in that log, because the settings may list no other member.
+    /// Creates a check that contacts the configured peers.
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let dialer = Dialer::of(config);
-        let last = last_members(&config.data_dir).unwrap_or_default();
 
         let mut candidates = Vec::new();
         for peer in &config.peers {
             candidates.extend(dialer.select(&peer.urls));
-        }
-        for context in last.contexts.values() {
-            candidates.extend(dialer.select(&urls(context)));
         }
 
         // Each URL is tried once, and this member's own are not tried at all.

@@ -367,7 +367,8 @@ impl Dev {
     async fn on_stopped(&self, cluster: &mut LocalCluster, stopped: StoppedServer) -> Result<()> {
         let StoppedServer { position, halted } = stopped;
         let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
-        ensure!(is_removed, "a member stopped: {halted}");
+        let directory = self.data_dir.join(&cluster.members[position].name);
+        ensure!(is_removed, "the member in {} stopped: {halted}", directory.display());
 
         cluster.servers.remove(position).stop().await;
         let member = cluster.members.remove(position);

@@ -11,8 +11,8 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use quorate_config::{Configuration, Plan, Problems, ServeFlags, address_of};
+use quorate_node::Halted;
 use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
-use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, data_dir};
 
 pub(crate) use self::preparation::Refusal;
@@ -275,7 +275,7 @@ fn restart(message: &str) {
 /// Returns the command's result for a member that stopped without a signal. If the member can
 /// recover at its next start, this restarts the program instead.
 fn on_halted(halted: &Halted, files: &Path, was_ready: bool) -> Result<()> {
-    if *halted == Halted::MustRejoin || has_lost_entries(files) {
+    if *halted == Halted::MustRejoin {
         restart("restarting to rejoin the cluster");
     } else if matches!(halted, Halted::Contested(_)) {
         restart("restarting to wait until the calls have ended");

@@ -26,7 +26,7 @@ use crate::history::{SUPERSEDED, derive_id};
 use crate::membership::Members;
 use crate::startup::contested::CONTESTED;
 use crate::startup::fork::Fork;
-use crate::startup::{marker, sync};
+use crate::startup::{lost_entries, marker, sync};
 
 /// The name of the marker file.
 pub(super) const NAME: &str = "alone";
@@ -100,7 +100,9 @@ fn force_new_cluster<D: Disk>(
         }
     };
 
+    // Until the fork is durable, these markers must keep the member out of its old cluster.
     marker::remove(disk, SUPERSEDED)?;
+    marker::remove(disk, lost_entries::NAME)?;
     marker::remove(disk, CONTESTED)?;
     marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
     Ok(Notice::NewClusterForced { removed, last: log.last(), cluster: fork.cluster })

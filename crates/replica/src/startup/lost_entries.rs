@@ -1,38 +1,42 @@
 //! The marker of a data directory whose log has lost acknowledged entries.
 //!
 //! Such a log is valid, so only the leader's heartbeats or its member list reveal the loss. The
-//! member then stops, and the marker makes every later start treat the log as damaged
-//! (`replace_log.rs`).
+//! member then stops, and the operator must give it an empty directory. Replacing only the log
+//! would be unsafe: a copy that has served alone has checkpoints and value files of other writes.
+//! A copy may also be a clone, which must not replace the real member.
 //!
 //! **Invariants**
 //! - The member sends nothing once it has proof, and the marker is durable before it stops.
-//! - The marker's name has the id of the data directory. A quarantine changes that id, so a crash
-//!   cannot leave the new log marked, or the old one unmarked.
+//! - A marked directory keeps its data, and starts only to force a new cluster.
 
-use quorate_log::{Disk, DiskFile, Identity, identity};
+use quorate_log::Disk;
 use quorate_raft::{Event, Index, NodeId};
 
-use crate::effects::Fatal;
+use crate::effects::{Fatal, OpenError};
 use crate::membership::Members;
 use crate::replica::Replica;
-use crate::startup::marker;
+use crate::startup::{force_new_cluster, marker};
 use crate::state_machine::RawStateMachine;
 
-/// An upper bound on the size of a marker, which holds the encoded members.
-const MARKER_BYTES_MAX: usize = 1 << 20;
+/// The name of the marker file.
+pub(super) const NAME: &str = "lost-entries";
 
-pub(crate) fn marker_name(identity: Identity) -> String {
-    format!("lost-entries-{:016x}", identity.directory)
-}
+/// Fails if the directory is marked, unless this start forces a new cluster.
+pub(super) fn check_marker<D: Disk>(disk: &D, has_force_flag: bool) -> Result<(), OpenError> {
+    if !marker::exists(disk, NAME)? {
+        return Ok(());
+    }
 
-/// Returns the last known members if the log on `disk` is marked as having lost entries. They are
-/// the peers to ask before a rejoin. The list is empty if the marker is unreadable.
-#[must_use]
-pub fn members_before_loss<D: Disk>(disk: &D) -> Option<Members> {
-    let file = disk.open(&marker_name(identity(disk).ok()??)).ok()?;
-    let mut bytes = vec![0; MARKER_BYTES_MAX];
-    let count = file.read_at(&mut bytes, 0).unwrap_or(0);
-    Some(Members::decode(&bytes[..count]).unwrap_or_default())
+    // A flag that is left from an earlier recovery forces nothing, so the copy would vote again.
+    if has_force_flag && !marker::exists(disk, force_new_cluster::NAME)? {
+        return Ok(());
+    }
+
+    // This counts as a start without the flag. Otherwise the flag could never take effect again.
+    if !has_force_flag {
+        marker::remove(disk, force_new_cluster::NAME)?;
+    }
+    Err(OpenError::EntriesLost { path: disk.path_of(NAME) })
 }
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
@@ -40,7 +44,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn check_lost_entries(&self) -> Result<(), Fatal> {
         for event in &self.effects.events {
             if let Event::AcknowledgedEntryMissing { entry, is_proven: true } = event {
-                return Err(self.mark_lost_entries(entry.index, self.members()));
+                return Err(self.mark_lost_entries(entry.index));
             }
         }
         Ok(())
@@ -64,7 +68,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
 
         if self.authenticates_peers() {
-            return Err(self.mark_lost_entries(self.log.last().index.next(), current));
+            return Err(self.mark_lost_entries(self.log.last().index.next()));
         }
 
         let statement = "the cluster has other voters, and this data directory is an old copy";
@@ -78,10 +82,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.members().membership.is_quorum(|id| id == self.raft.id())
     }
 
-    fn mark_lost_entries(&self, index: Index, members: &Members) -> Fatal {
+    fn mark_lost_entries(&self, index: Index) -> Fatal {
         let fatal = Fatal::EntriesLost { index };
-        let name = marker_name(self.snapshots.identity);
-        match marker::write(&self.snapshots.disk, &name, members.encode()) {
+        match marker::write(&self.snapshots.disk, NAME, format!("{fatal}\n")) {
             Ok(()) => fatal,
             Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
         }

@@ -13,7 +13,7 @@
 pub(crate) mod contested;
 mod force_new_cluster;
 pub(crate) mod fork;
-pub(crate) mod lost_entries;
+mod lost_entries;
 pub(crate) mod marker;
 mod replace_log;
 pub(crate) mod salvage;
@@ -74,8 +74,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     ///
     /// # Errors
     /// Fails if the log belongs to another member, has a newer format, is damaged, or starts after
-    /// every snapshot. Also fails if the settings are inconsistent or the state is marked as
-    /// diverged.
+    /// every snapshot. Also fails if the settings are inconsistent, or if the directory is marked
+    /// as diverged, superseded or an old copy.
     pub fn open(
         setup: Setup,
         disk: D,
@@ -104,6 +104,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
     ) -> Result<(Self, Vec<Notice>), OpenError> {
         let is_cleared = check_marker(&disk)?;
+        lost_entries::check_marker(&disk, setup.force_new_cluster)?;
         if !setup.force_new_cluster && marker::exists(&disk, SUPERSEDED)? {
             return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
         }

@@ -16,7 +16,6 @@ use quorate_raft::{EntryId, Index, Term};
 use crate::effects::{Notice, OpenError, Setup};
 use crate::membership::Members;
 use crate::snapshot::meta::Meta;
-use crate::startup::lost_entries::marker_name;
 use crate::startup::marker;
 
 /// The context for opening or replacing a log.
@@ -30,9 +29,9 @@ pub(crate) struct LogOpener<'a, D> {
 }
 
 impl<D: Disk> LogOpener<'_, D> {
-    /// Opens the log, or replaces it if it is damaged or has lost acknowledged entries.
+    /// Opens the log, or replaces it if it is damaged.
     pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
-        let mut opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
+        let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
         if let Err(LogError::Damaged { file, offset, what }) = &opened {
             let reason = format!("{file} is damaged at offset {offset} ({what})");
             if let Some(next) = self.next_directory(&reason) {
@@ -40,24 +39,11 @@ impl<D: Disk> LogOpener<'_, D> {
             }
             if let Some(covered) = self.open_covered()? {
                 self.notices.push(Notice::DamageCovered { reason });
-                opened = Ok(covered);
+                return Ok(covered);
             }
         }
 
-        let opened = opened?;
-        let name = marker_name(self.setup.identity);
-        if !marker::exists(self.disk, &name)? {
-            return Ok(opened);
-        }
-
-        let reason = "the log has lost acknowledged entries".to_owned();
-        let Some(next) = self.next_directory(&reason) else {
-            return Err(OpenError::EntriesLost { path: self.disk.path_of(&name) });
-        };
-
-        // The open log holds the directory lock.
-        drop(opened);
-        self.quarantine(reason, next)
+        Ok(opened?)
     }
 
     /// Opens a damaged log after a snapshot that covers the damage, if this is the only voter.
@@ -136,8 +122,6 @@ impl<D: Disk> LogOpener<'_, D> {
     ) -> Result<(Log<D>, Recovered), OpenError> {
         let Setup { identity, log, .. } = *self.setup;
         let begun = Log::quarantine_and_recreate(self.disk.clone(), identity, directory, log)?;
-        // A marker that remains is harmless, because it names the former directory id.
-        drop(self.disk.remove(&marker_name(identity)));
 
         self.setup.identity.directory = directory;
         self.setup.raft.id = self.setup.identity.node();

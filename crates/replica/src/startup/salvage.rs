@@ -13,7 +13,7 @@ use crate::proposals::Awaited;
 use crate::replica::apply_job::apply;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::startup::lost_entries::members_before_loss;
+use crate::startup::lost_entries;
 use crate::state_machine::RawStateMachine;
 
 /// The result of [`salvage`].
@@ -164,8 +164,10 @@ impl Salvaged {
             Some("the log ends before the checkpoint, so its end may be lost".to_owned())
         } else if !self.skipped.is_empty() && self.last.index < self.last_index_seen {
             Some("only an unusable checkpoint has the later entries".to_owned())
+        } else if disk.open(lost_entries::NAME).is_ok() {
+            Some("the directory is an old copy".to_owned())
         } else {
-            members_before_loss(disk).map(|_| "the directory is an old copy".to_owned())
+            None
         }
     }
 }

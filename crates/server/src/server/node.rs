@@ -58,7 +58,6 @@ pub(super) async fn node_config(
     let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
     let peers = initial_peers(config, id);
     let data_dir = files(&config.data_dir);
-    let listens_without_peers = listens_without_peers(config);
     let upgrades = UpgradePolicy { delay: config.upgrade_delay, release: quorate_state::RELEASE };
 
     Ok(NodeConfig {
@@ -73,7 +72,7 @@ pub(super) async fn node_config(
         accept_data_loss: config.accept_data_loss,
         listeners: mem::take(&mut config.peer_listeners),
         tls_listeners: mem::take(&mut config.peer_tls_listeners),
-        listens_without_peers,
+        listens_without_peers: config.listens_without_peers,
         shared_port: None,
         tls: config.peer_tls.clone(),
         local_address: config.peer_local_address,
@@ -89,19 +88,13 @@ pub(super) async fn node_config(
     })
 }
 
-/// Returns whether the peer port stays open, even if the log lists no other member.
-fn listens_without_peers(config: &ServerConfig) -> bool {
-    // A log that has lost entries is replaced by an empty one, which does not list the peers yet.
-    config.listens_without_peers || quorate_node::has_lost_entries(&files(&config.data_dir))
-}
-
 /// Returns whether this member founds a cluster by itself, and its node could answer no peer.
 fn is_unreachable_sole_founder(config: &ServerConfig) -> bool {
     let advertises_tls = config.advertise_peer_urls.iter().any(|url| is_tls_url(url));
     let lacks_certificate = advertises_tls && config.peer_tls.is_none();
 
     let is_sole_founder = config.cluster.members.len() == 1;
-    is_sole_founder && (lacks_certificate || !listens_without_peers(config))
+    is_sole_founder && (lacks_certificate || !config.listens_without_peers)
 }
 
 /// Returns the other members of `--initial-cluster`.

@@ -5,8 +5,8 @@
 //! proof reaches the copy first.
 //!
 //! The copy runs apart from the cluster while its member is down. It receives the member's
-//! messages, and its own messages are only checked. If it stops with proof, its disk replaces the
-//! member's disk. Otherwise the member restarts from its real disk.
+//! messages, and its own messages are only checked. If it stops with proof, the operator empties
+//! the directory. Otherwise the member restarts from its real disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -122,35 +122,26 @@ impl<W: Workload> World<W> {
         self.old_copies.running.insert(member, copy);
     }
 
-    /// Makes a copy that has stopped the member's data directory, if the cluster survives that.
+    /// Checks that a stopped copy stays down. Empties its directory, if the cluster survives that.
     fn on_old_copy_stopped(&mut self, member: usize, copy: OldCopy<W::Machine>, fatal: &Fatal) {
         assert!(matches!(fatal, Fatal::EntriesLost { .. }), "an old copy stops: {fatal}");
 
         let disk = copy.disk.crash(&mut Choices::first());
         ensure!(
-            matches!(self.open_old_copy(member, &disk.fork()), Err(OpenError::EntriesLost { .. })),
+            matches!(self.open_old_copy(member, &disk), Err(OpenError::EntriesLost { .. })),
             Durability,
             "member {} starts under its old id, although it knows that it has lost entries",
             member + 1
         );
 
         let is_healthy = self.members[member].health == Health::Healthy;
-        if self.healing.is_some() || !is_healthy || !self.may_damage(member) {
+        if self.healing.is_some() || !is_healthy || !self.may_lose(member) {
             return;
         }
 
         self.marks.hit(Mark::OldCopyStopped);
         self.trace.append(format_args!(" its old copy stopped: {fatal}"));
-
-        let broken = self.incomplete_checkpoints(member, &disk);
-        let here = &mut self.members[member];
-        here.disk = disk;
-        here.broken_checkpoints = broken;
-        here.needs_older_snapshot = false;
-        here.health = Health::Damaged;
-        here.damages = 1;
-        here.lacks_only_a_file = false;
-        here.has_only_given_way = false;
+        self.lose_disk(member);
     }
 }
 

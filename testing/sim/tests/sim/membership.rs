@@ -80,11 +80,11 @@ fn damaged_logs_are_quarantined_and_replaced() {
 }
 
 #[test]
-fn old_copies_are_quarantined_and_replaced() {
+fn old_copies_stop_and_return_with_empty_directories() {
     let copy = |member| vec![Action::OldCopy { member, lasting: SECOND / 2, salt: 1 }];
     let marks = run_all((1..=4).map(|seed| one_after_the_other(seed, copy)));
     let stopped = marks.count(Mark::OldCopyStopped);
-    assert!(3 < stopped && marks.count(Mark::Quarantined) == stopped, "{stopped} copies stopped");
+    assert!(3 < stopped, "{stopped} copies stopped");
     ensure(&marks, &[Mark::DirectoryReplaced]);
 }
 

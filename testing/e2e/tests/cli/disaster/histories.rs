@@ -10,6 +10,9 @@ use super::*;
 /// A part of the notice of a contested member.
 const WAITS: &str = "serves again after";
 
+/// A part of the last line of a member that finds its directory to be an old copy.
+const OLD_COPY: &str = "the data directory is an old copy";
+
 fn write(member: &Member, value: &str) {
     member.wait_until_ready();
     runtime().block_on(async { put(&member.client(WAIT_MAX), "key", value).await });
@@ -320,29 +323,6 @@ fn a_restored_member_can_continue_without_the_others() {
     }
 }
 
-/// The settings of the sole founder list no peer, so it must find them in its log.
-#[test]
-fn a_member_that_starts_from_an_old_copy_rejoins_by_itself() {
-    for mut cluster in [Cluster::start(3), grown()] {
-        let directory = cluster.members[0].data_dir.clone();
-        let copy = stop_and_copy(&mut cluster.members[0]);
-        // Another member leads from now on, and receives the acknowledgements.
-        read(&cluster.members[1]);
-        cluster.members[0].start();
-        ["a", "b", "c"].iter().for_each(|value| write(&cluster.members[0], value));
-        cluster.members[0].kill();
-        fs::remove_dir_all(&directory).unwrap();
-        fs::rename(copy, &directory).unwrap();
-
-        cluster.members[0].start();
-        cluster.members[0].process().stderr.wait_for("the log was quarantined");
-        assert_eq!(read(&cluster.members[0]), "c");
-        runtime().block_on(cluster.members[0].votes());
-        cluster.members[1].kill();
-        write(&cluster.members[0], "d");
-    }
-}
-
 /// Starts the first member from a copy that is older than the growth of its cluster. Such a copy
 /// elects itself, so no leader's heartbeat reaches it.
 fn mount_copy_of_only_voter(cluster: &mut Cluster) {
@@ -370,18 +350,30 @@ fn without_certificates_an_old_copy_of_the_only_voter_keeps_its_log_and_waits() 
     assert_eq!(read(&cluster.members[0]), "old");
 }
 
+/// Waits until a member has failed with this reason.
+fn expect_exit(member: &mut Member, reason: &str) {
+    member.process().stderr.wait_for(reason);
+    assert_eq!(member.ended().code(), Some(1));
+}
+
 #[test]
-fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
+fn an_old_copy_exits_until_its_directory_is_empty() {
     let mut cluster = Cluster::new_tls(3);
     mount_copy_of_only_voter(&mut cluster);
-    cluster.members[0].process().stderr.wait_for("the log was quarantined");
-    runtime().block_on(cluster.members[0].votes());
-    assert_eq!(read(&cluster.members[0]), "new");
+    let first = &mut cluster.members[0];
+    expect_exit(first, OLD_COPY);
+    first.start();
+    expect_exit(first, "records that the log has lost acknowledged entries");
+
+    fs::remove_dir_all(&first.data_dir).unwrap();
+    first.start_slow();
+    runtime().block_on(first.votes());
+    assert_eq!(read(first), "new");
 }
 
 /// The learners know only the directory that has since replaced the copy's, so they reject it.
 #[test]
-fn an_old_copy_whose_learners_have_become_voters_rejoins_or_stops() {
+fn an_old_copy_whose_learners_have_become_voters_stops() {
     let mut cluster = Cluster::new_tls(3);
     let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
     first.initial_cluster = format!("n1={}", first.peer_url());
@@ -404,11 +396,6 @@ fn an_old_copy_whose_learners_have_become_voters_rejoins_or_stops() {
     unmount(first, "current");
     mount(first, "copy");
     // If the leader's entries arrive before the rejection, the copy learns of its replacement.
-    let rejoins = "the log was quarantined";
-    let stops = "replaced by a newer one";
-    if first.process().stderr.wait_for_any(&[rejoins, stops]).contains(stops) {
-        assert!(!first.ended().success());
-    } else {
-        assert_eq!(read(first), "new");
-    }
+    first.process().stderr.wait_for_any(&[OLD_COPY, "replaced by a newer one"]);
+    assert!(!first.ended().success());
 }

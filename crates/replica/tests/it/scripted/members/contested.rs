@@ -4,7 +4,6 @@ use quorate_log::{Choices, Disk, MemDisk};
 use quorate_raft::{Membership, Message, Term};
 use quorate_replica::{
     Body, CONTESTED, Fatal, HistoryId, Members, Notice, OpenError, PeerMessage, Replica, Setup,
-    members_before_loss,
 };
 
 use crate::scripted::{Journal, Member, node};
@@ -76,7 +75,6 @@ fn after_one_unauthenticated_call_a_member_serves_its_data_again() {
         let last = member.replica.raft().last();
         member.call(call);
         assert!(matches!(member.fatal, Some(Fatal::Contested { .. })), "{call:?}");
-        assert_eq!(members_before_loss(&member.disk), None, "{call:?}");
 
         let mut member = member.after_crash();
         let is_contested = |notice: &Notice| matches!(notice, Notice::Contested { .. });

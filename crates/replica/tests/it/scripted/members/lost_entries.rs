@@ -1,8 +1,8 @@
 //! Tests of a member that starts from an old copy of its data directory.
 
-use quorate_log::{Choices, Fault, MemDisk, OperationKind, identity};
-use quorate_raft::{EntryId, Instant, Message, NodeId, Term};
-use quorate_replica::{Body, Fatal, Notice, OpenError, Replica, members_before_loss};
+use quorate_log::{Choices, Disk, DiskFile, Fault, MemDisk, OperationKind};
+use quorate_raft::{EntryId, Instant, Message, Term};
+use quorate_replica::{Body, Fatal, OpenError, Release, Replica, Setup, salvage};
 
 use crate::scripted::{Journal, Member, millis, node, three};
 
@@ -31,7 +31,7 @@ fn marked_disk() -> MemDisk {
     for _ in 0..2 {
         member.hear_acknowledged(lost);
         member.settle();
-        assert!(member.fatal.is_none() && members_before_loss(&member.disk).is_none());
+        assert!(member.fatal.is_none() && member.disk.open("lost-entries").is_err());
     }
     member.messages.clear();
     member.hear_acknowledged(lost);
@@ -42,42 +42,75 @@ fn marked_disk() -> MemDisk {
     member.disk.crash(&mut Choices::first())
 }
 
-fn open(disk: &MemDisk, next: Option<u64>) -> Result<(NodeId, Vec<Notice>), OpenError> {
-    let mut setup = three();
-    setup.identity = identity(disk)?.expect("the directory has a log");
-    setup.raft.id = setup.identity.node();
+fn forcing() -> Setup {
+    Setup { force_new_cluster: true, ..three() }
+}
+
+/// Starts a member whose peers would allow it to replace its log.
+fn open(setup: Setup, disk: &MemDisk) -> Result<Replica<MemDisk, Journal>, OpenError> {
     let machine = Journal::default();
     let now = Instant::default();
-    let opened = Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| next);
-    opened.map(|(replica, notices)| (replica.raft().id(), notices))
+    let opened = Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| Some(5));
+    opened.map(|(replica, _)| replica)
+}
+
+fn is_refused(setup: Setup, disk: &MemDisk) -> bool {
+    matches!(open(setup, disk), Err(OpenError::EntriesLost { .. }))
 }
 
 #[test]
-fn a_log_that_lost_entries_is_quarantined_only_if_the_peers_agree() {
-    let disk = marked_disk();
-    assert_eq!(members_before_loss(&disk), Some(three().bootstrap));
-    for _ in 0..2 {
-        assert!(matches!(open(&disk, None), Err(OpenError::EntriesLost { .. })));
-        assert!(disk.files().iter().all(|(name, _)| !name.contains("damaged")));
+fn a_proven_copy_refuses_each_start_unchanged_even_with_a_damaged_log() {
+    for is_damaged in [false, true] {
+        let disk = marked_disk();
+        if is_damaged {
+            disk.open("log-0000000000000001.seg").unwrap().write_at(b"damage", 20).unwrap();
+        }
+
+        let before = disk.files();
+        assert!(is_refused(three(), &disk));
+        assert!(before == disk.files());
     }
-    let (id, notices) = open(&disk, Some(5)).unwrap();
-    assert_eq!(id, node(1).in_directory(5));
-    assert!(matches!(notices.last(), Some(Notice::Quarantined { .. })), "{notices:?}");
-    assert!(disk.files().iter().all(|(name, _)| !name.starts_with("lost-entries")));
-    assert_eq!(open(&disk, None).unwrap().0, id);
 }
 
 #[test]
-fn a_crash_during_the_rejoin_never_revives_the_old_id() {
+fn the_last_copy_can_be_salvaged() {
+    let salvaged = salvage(&marked_disk(), &mut Journal::default(), Release::CURRENT).unwrap();
+    assert_eq!(salvaged.last, old_copy().0.replica.raft().last());
+    assert_eq!(salvaged.loss.as_deref(), Some("the directory is an old copy"));
+}
+
+#[test]
+fn the_last_copy_can_be_forced_and_no_crash_returns_it_to_its_old_cluster() {
     let marked = marked_disk();
-    for (cut, seed) in (0..60).flat_map(|cut| (0..4).map(move |seed| (cut, seed))) {
-        let disk = marked.fork();
-        disk.cut_power_after(cut);
-        drop(open(&disk, Some(5)));
-        let disk = disk.crash(&mut Choices::seeded(seed));
-        let (id, _) = open(&disk, Some(6)).unwrap_or_else(|error| panic!("cut {cut}: {error}"));
-        assert_ne!(id, node(1), "cut {cut}, seed {seed}");
+    for cut in 0.. {
+        let interrupted = marked.fork();
+        interrupted.cut_power_after(cut);
+        let is_complete = open(forcing(), &interrupted).is_ok();
+
+        for seed in 0..4 {
+            let disk = interrupted.crash(&mut Choices::seeded(seed));
+            if is_refused(three(), &disk) {
+                assert!(!is_complete, "cut {cut}, seed {seed}");
+                open(forcing(), &disk).unwrap();
+            }
+            assert!(open(three(), &disk).unwrap().is_only_voter(), "cut {cut}, seed {seed}");
+        }
+
+        if is_complete {
+            break;
+        }
     }
+}
+
+#[test]
+fn a_flag_from_an_earlier_recovery_starts_no_copy_until_it_is_set_again() {
+    let disk = marked_disk();
+    disk.create("alone").unwrap();
+
+    for setup in [forcing(), forcing(), three()] {
+        assert!(is_refused(setup, &disk));
+    }
+    assert!(open(forcing(), &disk).unwrap().is_only_voter());
 }
 
 #[test]
