@@ -14,7 +14,7 @@ use quorate_tls::Tls;
 
 use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
 use crate::error::StartError;
-use crate::membership::join::{Joined, StoredIdentity, abandon_rejoin, rejoin_urls};
+use crate::membership::join::{Joined, StoredIdentity, rejoin_urls};
 use crate::node::backup::{self, BackupError};
 use crate::transport::Dialer;
 use crate::{Node, RawNode, SharedPort, new_directory_id};
@@ -436,18 +436,10 @@ async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(
         return Ok(());
     }
 
-    match Joined::find_with(&Dialer::of(config), &contacts, &config.urls).await {
-        Ok(joined) => {
-            config.cluster = joined.cluster;
-            config.token = joined.cluster;
-            config.joined = Some(joined);
-        }
-        Err(error) if addresses.is_empty() => {
-            abandon_rejoin(&config.data_dir, error)?;
-            config.founds = true;
-        }
-        Err(error) => return Err(error.into()),
-    }
+    let joined = Joined::find_with(&Dialer::of(config), &contacts, &config.urls).await?;
+    config.cluster = joined.cluster;
+    config.token = joined.cluster;
+    config.joined = Some(joined);
     Ok(())
 }
 

@@ -164,16 +164,16 @@ pub enum Halted {
     )]
     NotAFounder,
     /// The node started as an empty founder, but a running cluster lists it under other ids, for
-    /// example after a restore. It joins that cluster at its next start.
+    /// example after a restore. With TLS or a shared port, it joins that cluster at its next start.
+    /// Otherwise nothing is stored, so start it with [`crate::NodeBuilder::join`].
     #[error(
         "the data directory is empty, but this member belongs to a running cluster; start \
-         it again to rejoin that cluster"
+         it again as a member that joins that cluster"
     )]
-    MustRejoin,
-    /// An unauthenticated caller reports that this only voter's cluster runs elsewhere. Start the
-    /// node again: it serves its data once such calls have ended. The text contains the details.
-    #[error("{0}")]
-    Contested(String),
+    MustRejoin {
+        /// The peer URLs of the member that has called.
+        urls: Vec<String>,
+    },
     /// The node hit a fatal error. The text contains the cause and the fix.
     #[error("{0}")]
     Failed(String),

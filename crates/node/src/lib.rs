@@ -47,9 +47,7 @@ pub use driver::new_directory_id;
 pub use driver::timeline::Stages;
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
-pub use membership::join::{
-    JoinError, Joined, StoredIdentity, abandon_rejoin, is_vacant, rejoin_urls,
-};
+pub use membership::join::{JoinError, Joined, StoredIdentity, is_vacant, rejoin_urls};
 pub use membership::survivors::ForceError;
 pub use node::backup::BackupError;
 pub use node::client::Client;

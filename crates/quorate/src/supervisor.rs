@@ -36,9 +36,9 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs this program again with the same arguments. The process keeps its id, so a supervisor sees
-/// no exit. Returns only after a failure.
-pub(crate) fn restart() -> io::Error {
+/// Runs this program again with the same arguments, and with `variable` set to `value`. The process
+/// keeps its id, so a supervisor sees no exit. Returns only after a failure.
+pub(crate) fn restart(variable: &str, value: &str) -> io::Error {
     quorate_config::log::output::flush();
 
     // The new program must get the same name, because the name selects etcd's defaults.
@@ -46,7 +46,7 @@ pub(crate) fn restart() -> io::Error {
     let name = arguments.next().unwrap_or_default();
 
     match env::current_exe() {
-        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Ok(program) => Command::new(program).arg0(name).args(arguments).env(variable, value).exec(),
         Err(error) => error,
     }
 }

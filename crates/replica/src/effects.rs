@@ -58,7 +58,7 @@ pub struct Setup {
     /// amount from all members together.
     pub proposal_bytes_max: u64,
     /// True if only the cluster's members can call this member, for example because callers need a
-    /// certificate. Otherwise a caller that is not listed as a member never prevents a start.
+    /// certificate. Otherwise a caller can stop an only voter, but never prevents its next start.
     pub authenticates_peers: bool,
     /// The sizes of batches and tables.
     pub limits: Limits,
@@ -158,11 +158,6 @@ pub enum Notice {
         peer: NodeId,
         /// Both histories.
         conflict: HistoryConflict,
-    },
-    /// This member does not elect itself yet, because of a call that caused [`Fatal::Contested`].
-    Contested {
-        /// The time without such calls after which the member elects itself.
-        wait: Duration,
     },
     /// [`Setup::force_new_cluster`] was ignored because it took effect at an earlier start.
     NewClusterAlreadyForced,
@@ -309,7 +304,6 @@ impl Notice {
             | Self::NewClusterAlreadyForced
             | Self::Rejoining { .. }
             | Self::OtherHistory { .. }
-            | Self::Contested { .. }
             | Self::Replaced { .. }
             | Self::DeltaReplaced { .. }
             | Self::NotTaken { .. }
@@ -358,12 +352,6 @@ impl fmt::Display for Notice {
                 conflict.peer,
                 conflict.own,
                 conflict.advice()
-            ),
-            Self::Contested { wait } => write!(
-                f,
-                "an unauthenticated caller reports that this member's cluster runs elsewhere. This \
-                 member keeps its data, and serves again after {wait:?} without such a call. \
-                 {CONTESTED_ADVICE}"
             ),
             Self::SnapshotUnusable { error } => write!(f, "a snapshot is unusable: {error}"),
             Self::StateMissing { base } => write!(
@@ -521,10 +509,6 @@ pub enum EnqueueError {
 const SUPERSEDED_ADVICE: &str = "Check which of the two has the data that you need. To keep this \
     data as a separate cluster, start this member with --force-new-cluster. To rejoin the other \
     cluster, start its members, move the data directory away, and start this member again";
-
-/// The advice for a member that cannot know whether a caller is its real cluster.
-const CONTESTED_ADVICE: &str = "The log names the caller's address. If it is no member of yours, \
-    block it or require peer certificates. Otherwise see docs/recovering/contested-member.md";
 
 /// The ways out for a member whose log has lost acknowledged entries.
 const OLD_COPY_ADVICE: &str = "The data is kept. If the other members serve, move the directory \
@@ -718,14 +702,15 @@ pub enum Fatal {
         /// The peer URLs of the caller.
         urls: String,
     },
-    /// An unauthenticated caller reports that this member's cluster exists elsewhere. A marker file
-    /// makes the next start wait until such calls have ended.
+    /// An unauthenticated caller reports that this only voter's cluster exists elsewhere. Nothing
+    /// is stored, so the member can start again.
     #[error(
-        "an unauthenticated caller reports that {statement}. This member has stopped serving, so \
-         that clients do not see two stores. It keeps its data. After a restart, it serves again \
-         once such calls have ended. {CONTESTED_ADVICE}"
+        "an unauthenticated caller reports that {statement}. This member has stopped, so that \
+         clients do not see two stores. It keeps its data. If the caller is no member of yours, \
+         block it or require peer certificates, and start this member again. Otherwise keep this \
+         member stopped, and see docs/recovering/separate-clusters.md"
     )]
-    Contested {
+    Contradicted {
         /// The caller's statement, as a clause.
         statement: String,
     },

@@ -10,7 +10,7 @@
 //! - Restored members found a history only with members that restored the same state.
 //! - Only a sole founder that never added a member stops because of a peer. After a restore or a
 //!   fork, it does not stop.
-//! - Only an authenticated peer prevents its restart. See `startup/contested.rs` for the others.
+//! - Only an authenticated peer prevents its restart. Any other caller ends just this incarnation.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -172,6 +172,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
+    /// Returns [`crate::Setup::authenticates_peers`].
+    #[must_use]
+    pub const fn authenticates_peers(&self) -> bool {
+        self.authenticates_peers
+    }
+
     /// Handles a call from `peer`, and returns whether the two may exchange messages. The peer must
     /// have passed this member's checks of certificates, if any, but need not be a member.
     ///
@@ -215,8 +221,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
-    /// Fails if this member founded a cluster alone, although its cluster exists elsewhere. If the
-    /// caller is not authenticated, the member is only contested.
+    /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
         if self.raft.is_blank() {
             return Ok(());
@@ -233,9 +238,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(());
         }
 
-        if !self.authenticates_peers() {
-            self.contest.statement = Some(rival.statement());
-            return Ok(());
+        // Anyone may have made this call, so a marker would let anyone prevent all later starts.
+        if !self.authenticates_peers {
+            return Err(Fatal::Contradicted { statement: rival.statement() });
         }
 
         let fatal = match rival {
@@ -256,7 +261,7 @@ enum Rival {
 }
 
 impl Rival {
-    /// Returns the caller's statement, for [`Fatal::Contested`].
+    /// Returns the caller's statement, for [`Fatal::Contradicted`].
     fn statement(&self) -> String {
         match self {
             Self::Member { peer, theirs } => {

@@ -156,7 +156,6 @@ pub use snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 pub use snapshot::job::{SnapshotDone, SnapshotJob};
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
-pub use startup::contested::{CONTESTED, CONTESTED_TIMEOUTS};
 pub use startup::fork::Fork;
 pub use startup::salvage::{Salvaged, salvage};
 pub use startup::survivor::{Precedence, Survivor};

@@ -242,6 +242,7 @@ fn server_config(
         advertise_client_urls: urls.advertised_client.clone(),
         joins: settings.join.is_some()
             || settings.initial_cluster_state == Some(ClusterState::Existing),
+        rejoin_urls: Vec::new(),
         force_new_cluster: settings.force_new_cluster.unwrap_or(false),
         accept_data_loss: settings.accept_data_loss.unwrap_or(false),
         keep_restored_members: settings.keep_restored_members.unwrap_or(false),

@@ -57,10 +57,8 @@ pub(crate) enum Event<M: RawStateMachine> {
     Flush(oneshot::Sender<()>),
     /// A message from a peer arrived.
     Message(PeerMessage),
-    /// A peer with these URLs called, and its history differs from this member's.
-    Contacted(NodeId, HistoryId, Vec<String>),
-    /// The cluster that has contested this member still runs.
-    Contradicted,
+    /// A peer called, and its history differs from this member's.
+    Contacted(NodeId, HistoryId),
     /// A peer with these URLs expects this member under another id or cluster id.
     Expected(NodeId, HistoryId, Vec<String>),
     /// A peer with these URLs has this history, but is no known member.

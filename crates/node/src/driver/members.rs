@@ -2,7 +2,6 @@
 //! and stops a removed member.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use crate::error::Halted;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::join::save_rejoin_urls;
-use crate::membership::{MemberMetadata, PeerUrls, contest, peer_urls, removal, urls};
+use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
 use crate::transport::{self, Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
@@ -417,31 +416,6 @@ impl<M: Machine> Driver<M> {
         targets
     }
 
-    /// Stores the URLs of a caller that may contest this member, for [`Self::survey_callers`].
-    pub(super) fn remember_caller(&self, urls: &[String]) {
-        let has_other_voters = !self.peers.is_empty() && !self.replica.is_only_voter();
-        let can_be_contested = !self.replica.authenticates_peers() && !has_other_voters;
-        if can_be_contested && !urls.is_empty() && !self.transport.is_in_memory() {
-            contest::save_caller(&self.data_dir, urls);
-        }
-    }
-
-    /// Starts the task that extends the wait of a contested member.
-    pub(super) fn survey_callers(&self) {
-        contest::forget_past_callers(&self.data_dir);
-
-        // Closing the peer port must end the influence of an earlier caller.
-        if self.shared.peers.has_closed_listeners.load(Ordering::Relaxed) {
-            return;
-        }
-
-        let local = self.transport.local().clone();
-        let data_dir = self.data_dir.clone();
-        let inbox = self.shared.inbox.clone();
-        let election_timeout = self.membership.election_timeout;
-        tokio::spawn(contest::survey_callers(local, data_dir, election_timeout, inbox));
-    }
-
     /// Handles a call from a cluster that lists this member under other ids than the settings
     /// yield. An empty member must join that cluster, and a sole founder must stop serving.
     pub(super) fn on_expected(
@@ -449,11 +423,10 @@ impl<M: Machine> Driver<M> {
         now: Instant,
         peer: NodeId,
         history: HistoryId,
-        urls: &[String],
+        urls: Vec<String>,
     ) {
         // If this member has founded a cluster by itself, the replica's next poll fails.
         if self.peers.is_empty() {
-            self.remember_caller(urls);
             self.replica.contacted(now, peer, history);
         }
 
@@ -464,10 +437,15 @@ impl<M: Machine> Driver<M> {
             return;
         }
 
-        // The next start finds these URLs, and joins the cluster through them.
-        let is_authenticated = self.replica.authenticates_peers();
-        self.reason = match save_rejoin_urls(&self.data_dir, urls, is_authenticated) {
-            Ok(()) => Halted::MustRejoin,
+        // Stored URLs make every later start join through them, so not just anyone may name them.
+        let saved = if self.replica.authenticates_peers() {
+            save_rejoin_urls(&self.data_dir, &urls)
+        } else {
+            Ok(())
+        };
+
+        self.reason = match saved {
+            Ok(()) => Halted::MustRejoin { urls },
             Err(error) => Halted::Failed(format!(
                 "cannot prepare to rejoin the cluster ({error}); check the disk"
             )),
@@ -503,11 +481,6 @@ impl<M: Machine> Driver<M> {
     /// Asks `peers` for the current members, because one of them contradicts this member's log. An
     /// old copy of the only voter follows no leader, so no heartbeat reveals it.
     pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
-        self.replica.contradicted(self.clock.now());
-        if let Some(peer) = peers.first() {
-            self.remember_caller(&peer.urls);
-        }
-
         if !self.is_only_voter_with_data() || !self.can_check() {
             return;
         }

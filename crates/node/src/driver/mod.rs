@@ -25,7 +25,7 @@ use futures_util::FutureExt;
 use quorate_log::{DiskSpace, SyncFailure, Synced};
 use quorate_raft::{Event as CoreEvent, Instant, Message, NodeId, ReadTicket, Status};
 use quorate_replica::{
-    AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Fatal, Notice, PeerMessage,
+    AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Notice, PeerMessage,
     PriorityStatus, Pulled, RawStateMachine, Replica,
 };
 use rustix::time::{ClockId, clock_gettime};
@@ -143,7 +143,7 @@ impl<M: Machine> Driver<M> {
                 Ok(NextRound::Now) => yield_now().await,
                 Ok(NextRound::Later) => self.wait(timer.as_mut()).await,
                 Ok(NextRound::Never) => break self.reason.clone(),
-                Err(failure) => break halted_by(&failure),
+                Err(failure) => break Halted::Failed(failure.to_string()),
             }
         };
 
@@ -283,12 +283,8 @@ impl<M: Machine> Driver<M> {
             // Signs that this member's settings or log contradict the cluster.
             Event::Rejected => self.on_rejected(),
             Event::Removed(reason) => self.on_removed(now, reason),
-            Event::Contacted(peer, history, urls) => {
-                self.remember_caller(&urls);
-                _ = self.replica.contacted(now, peer, history);
-            }
-            Event::Contradicted => self.replica.contradicted(now),
-            Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
+            Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
+            Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, urls),
             Event::Unlisted(id, urls) => self.check_only_voter(vec![Peer { id, urls }]),
             Event::EtcdCalled(urls) => self.replica.contacted_by_etcd(urls),
             Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
@@ -789,13 +785,6 @@ impl Clock {
 pub(crate) trait Machine: RawStateMachine<Reply: Send + 'static> + Send + 'static {}
 
 impl<M: RawStateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
-
-/// Returns the stop reason for the failure of a round.
-fn halted_by(failure: &Failure) -> Halted {
-    let text = failure.to_string();
-    let is_contested = matches!(failure.downcast_ref(), Some(Fatal::Contested { .. }));
-    if is_contested { Halted::Contested(text) } else { Halted::Failed(text) }
-}
 
 /// An empty state machine for tests.
 #[cfg(test)]

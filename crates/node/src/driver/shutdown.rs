@@ -18,7 +18,7 @@ impl<M: Machine> Driver<M> {
             self.on_late_event(event, &mut reason);
         }
 
-        if let Halted::Failed(reason) | Halted::Contested(reason) = &reason {
+        if let Halted::Failed(reason) = &reason {
             tracing::error!(reason, "stopping after a fatal error");
             // Reads from the failed round may have seen a wrong state, so discard their results.
             self.answers.fail_reads();
@@ -43,7 +43,7 @@ impl<M: Machine> Driver<M> {
             tracing::warn!(%error, "cannot save the upgrade's delay; the next start resets it");
         }
 
-        if !matches!(reason, Halted::Failed(_) | Halted::Contested(_)) {
+        if !matches!(reason, Halted::Failed(_)) {
             close_log(self.replica.into_log(), &self.data_dir, &reason);
         }
         reason
@@ -86,7 +86,6 @@ impl<M: Machine> Driver<M> {
             | Event::Contacted(..)
             | Event::Expected(..)
             | Event::Unlisted(..)
-            | Event::Contradicted
             | Event::EtcdCalled(_)
             | Event::Failed(_)
             | Event::Listed(..)
@@ -112,7 +111,7 @@ fn close_log(log: Log<Storage>, data_dir: &Path, reason: &Halted) {
     }
 
     // These members wrongly started as founders. They need an empty directory to join the cluster.
-    if !matches!(reason, Halted::NotAFounder | Halted::MustRejoin) {
+    if !matches!(reason, Halted::NotAFounder | Halted::MustRejoin { .. }) {
         return;
     }
 

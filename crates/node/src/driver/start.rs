@@ -226,7 +226,6 @@ impl<M: Machine> Driver<M> {
         // A new directory has its identity file only now that the log is open.
         let identity = IdentityFile::open(&data_dir).map_err(unusable)?;
         tokio::spawn(identity.watch(driver.shared.inbox.clone(), check_interval));
-        driver.survey_callers();
         Ok(driver)
     }
 
@@ -248,7 +247,7 @@ impl<M: Machine> Driver<M> {
         } else if !config.listens_without_peers {
             tracing::warn!(
                 "this member has peers, but its settings name no peer URL. After the loss of its \
-                 disk, it could not rejoin them; set --initial-advertise-peer-urls"
+                 disk, it would found an empty cluster; set --initial-advertise-peer-urls"
             );
         }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{CONTESTED, Members, Survivor};
+use quorate_replica::{Members, Survivor};
 use quorate_tls::Tls;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,9 +32,6 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The file with the peer URLs through which a vacant directory must rejoin its cluster.
 const REJOIN_FILE: &str = "rejoin";
-
-/// The file that replaces [`REJOIN_FILE`] if anyone may have named the URLs.
-const UNVERIFIED_REJOIN_FILE: &str = "rejoin-unverified";
 
 /// The identity stored in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,41 +130,13 @@ pub fn is_vacant(data_dir: &Path) -> bool {
 /// [`Halted::MustRejoin`]: crate::Halted::MustRejoin
 #[must_use]
 pub fn rejoin_urls(data_dir: &Path) -> Vec<String> {
-    let read = |name| std::fs::read_to_string(data_dir.join(name));
-    let text = read(REJOIN_FILE).or_else(|_| read(UNVERIFIED_REJOIN_FILE)).unwrap_or_default();
+    let text = std::fs::read_to_string(data_dir.join(REJOIN_FILE)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Stores the result of [`rejoin_urls`]. If a crash loses it, the peers call again.
-pub(crate) fn save_rejoin_urls(
-    data_dir: &Path,
-    urls: &[String],
-    is_authenticated: bool,
-) -> std::io::Result<()> {
-    let name = if is_authenticated { REJOIN_FILE } else { UNVERIFIED_REJOIN_FILE };
-    std::fs::write(data_dir.join(name), urls.join("\n"))
-}
-
-/// Handles a founder's failure to join through [`rejoin_urls`]. If an unauthenticated caller named
-/// those URLs, forgets them, so that the member can start as a founder.
-///
-/// # Errors
-/// Returns `error` if the caller was authenticated.
-pub fn abandon_rejoin(data_dir: &Path, error: JoinError) -> Result<(), JoinError> {
-    if data_dir.join(REJOIN_FILE).exists() {
-        return Err(error);
-    }
-
-    tracing::warn!(
-        reason = %error,
-        "cannot join the cluster that an unauthenticated caller named; starting as a founder"
-    );
-
-    // A sole founder must leave that cluster the time to call again. If the file remains, the next
-    // start only tries its URLs again.
-    super::contest::save_caller(data_dir, &rejoin_urls(data_dir));
-    std::fs::rename(data_dir.join(UNVERIFIED_REJOIN_FILE), data_dir.join(CONTESTED)).ok();
-    Ok(())
+pub(crate) fn save_rejoin_urls(data_dir: &Path, urls: &[String]) -> std::io::Result<()> {
+    std::fs::write(data_dir.join(REJOIN_FILE), urls.join("\n"))
 }
 
 /// The initial state of a member that joins a running cluster.
@@ -431,21 +400,6 @@ mod tests {
 
         let follower = Survivor { leader: Some(NodeId::new(5)), ..leader };
         assert!(!is_refused(&follower, 8, 3, "http://h:2"), "a follower may lag");
-    }
-
-    #[test]
-    fn only_an_authenticated_caller_binds_later_starts() {
-        for is_authenticated in [false, true] {
-            let dir = tempfile::tempdir().unwrap();
-            let urls = ["http://h:1".to_owned()];
-            save_rejoin_urls(dir.path(), &urls, is_authenticated).unwrap();
-            assert_eq!(rejoin_urls(dir.path()), urls);
-
-            let error = JoinError::Unreachable { reason: String::new() };
-            assert_eq!(abandon_rejoin(dir.path(), error).is_err(), is_authenticated);
-            assert_eq!(rejoin_urls(dir.path()) == urls, is_authenticated);
-            assert_eq!(dir.path().join(CONTESTED).exists(), !is_authenticated);
-        }
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Membership changes, joining and rejoining a cluster, and the metadata of members.
 
 pub(crate) mod change;
-pub(crate) mod contest;
 pub(crate) mod join;
 pub(crate) mod removal;
 pub(crate) mod survivors;

@@ -207,7 +207,7 @@ impl<M: Machine> Gate<M> {
         if is_founded && own_history != history {
             let authenticated = self.authenticate(caller, route.from, &urls).await;
             authenticated.map_err(Status::permission_denied)?;
-            self.inbox.push(Event::Contacted(route.from, history, urls.clone()));
+            self.inbox.push(Event::Contacted(route.from, history));
         }
 
         if let Some(conflict) = conflict {

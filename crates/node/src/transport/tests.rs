@@ -1,5 +1,6 @@
 //! Tests of the transport over a link that stalls partway through a large append.
 
+mod callers;
 mod certificates;
 
 use std::collections::BTreeMap;

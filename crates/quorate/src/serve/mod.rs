@@ -3,10 +3,10 @@
 mod preparation;
 
 use std::cell::Cell;
-use std::fs;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::{env, fs};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -21,6 +21,10 @@ use crate::supervisor::{self, ShutdownSignals};
 
 /// The file from which a later start learns that the cluster has removed this member.
 const REMOVED_FILE: &str = "removed";
+
+/// The variable that carries [`ServerConfig::rejoin_urls`] across a [`restart`]. Unlike a file, it
+/// ends with the process, so a forged URL affects no later start.
+const REJOIN_VARIABLE: &str = "_QUORATE_REJOIN_URLS";
 
 /// Run one member of a cluster.
 #[derive(Args, Debug)]
@@ -97,7 +101,8 @@ impl Planned {
         let Self { mut plan, preparation, has_etcd_defaults } = self;
         check_writable(&plan.config.data_dir)?;
         plan.bind()?;
-        let config = plan.load()?;
+        let mut config = plan.load()?;
+        config.rejoin_urls = inherited_rejoin_urls();
         warn_of_risky_settings(&config);
 
         let files_dir = data_dir::files(&config.data_dir);
@@ -144,7 +149,7 @@ impl Planned {
             () = preparation.until_restore_is_obsolete(&server, &files_dir, &peers) => {
                 server.stop().await;
                 discard(&files_dir)?;
-                restart("the cluster runs without the restored data; restarting to join it");
+                restart("the cluster runs without the restored data; restarting to join it", &[]);
                 bail!("the member must start again");
             }
         }
@@ -266,19 +271,23 @@ async fn stop(server: Server) -> Result<()> {
 }
 
 /// Logs `message`, and replaces the process by a new one. Returns only if that fails.
-fn restart(message: &str) {
+fn restart(message: &str, rejoin_urls: &[String]) {
     tracing::warn!("{message}");
-    let error = supervisor::restart();
+    let error = supervisor::restart(REJOIN_VARIABLE, &rejoin_urls.join(","));
     tracing::error!(%error, "cannot restart; start this member again");
+}
+
+/// Returns the URLs that this process has passed to [`restart`], if any.
+fn inherited_rejoin_urls() -> Vec<String> {
+    let urls = env::var(REJOIN_VARIABLE).unwrap_or_default();
+    urls.split_terminator(',').map(str::to_owned).collect()
 }
 
 /// Returns the command's result for a member that stopped without a signal. If the member can
 /// recover at its next start, this restarts the program instead.
 fn on_halted(halted: &Halted, files: &Path, was_ready: bool) -> Result<()> {
-    if *halted == Halted::MustRejoin {
-        restart("restarting to rejoin the cluster");
-    } else if matches!(halted, Halted::Contested(_)) {
-        restart("restarting to wait until the calls have ended");
+    if let Halted::MustRejoin { urls } = halted {
+        restart("restarting to rejoin the cluster", urls);
     }
 
     let is_removed = *halted == Halted::Removed;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_config::{Settings, address_of};
-use quorate_node::{Joined, StoredIdentity, Timing, rejoin_urls};
+use quorate_node::{Joined, StoredIdentity, Timing};
 use quorate_server::data_dir::{files, is_vacant};
 use quorate_server::{Cluster, Host, Server, ServerConfig};
 use quorate_tls::Tls;
@@ -130,7 +130,7 @@ impl Preparation {
         // A directory without an identity can still hold a damaged log.
         let directory = files(&config.data_dir);
         let is_empty = lacks_identity(&config.data_dir)? && is_vacant(&config.data_dir);
-        if !is_empty || config.joins || !rejoin_urls(&directory).is_empty() {
+        if !is_empty || config.joins || !config.known_rejoin_urls().is_empty() {
             tracing::info!("--initial-restore is ignored, because the cluster already exists");
             return Ok(());
         }

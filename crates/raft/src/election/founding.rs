@@ -23,7 +23,6 @@ use core::time::Duration;
 
 use crate::core::Core;
 use crate::membership::quorum;
-use crate::roles::Role;
 use crate::{Config, Event, Instant, Membership, NodeId, Raft, Source};
 
 impl Config {
@@ -32,13 +31,6 @@ impl Config {
     pub fn reconnect_time_max(election_timeout_min: Duration) -> Duration {
         election_timeout_min.min(Duration::from_secs(1))
     }
-
-    /// Returns the time for which the only voter waits for members of an existing cluster.
-    #[must_use]
-    pub fn only_voter_wait(election_timeout_min: Duration) -> Duration {
-        let time = Self::reconnect_time_max(election_timeout_min);
-        time + time / 4
-    }
 }
 
 impl Raft {
@@ -46,18 +38,6 @@ impl Raft {
     /// a blank log stops founding and waits for that cluster's leader.
     pub fn on_founded_peer(&mut self, peer: NodeId) {
         self.core.maybe_abort_founding(peer);
-    }
-
-    /// Makes a sole founder or the only voter wait at least until `due` before it elects itself.
-    /// Returns false if this member needs other votes, or is no follower.
-    pub fn postpone_election(&mut self, due: Instant) -> bool {
-        let Role::Follower(follower) = &mut self.role else { return false };
-        if !self.core.is_only_voter() {
-            return false;
-        }
-
-        follower.election_due = follower.election_due.max(due);
-        true
     }
 }
 
@@ -78,7 +58,8 @@ impl Core {
 
     /// Returns the time until which the only voter waits for members of an existing cluster.
     pub(crate) fn only_voter_deadline(&self) -> Instant {
-        self.now.after(Config::only_voter_wait(self.config.election_timeout_min))
+        let reconnect_time = Config::reconnect_time_max(self.config.election_timeout_min);
+        self.now.after(reconnect_time + reconnect_time / 4)
     }
 
     /// Returns the members that vote in this member's elections: the founders if the log is blank,

@@ -43,7 +43,6 @@ use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::Install;
 use crate::snapshot::serve::PartRequest;
-use crate::startup::contested::Contest;
 use crate::state_machine::RawStateMachine;
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
@@ -64,7 +63,8 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     /// The cluster id, which is constant within an incarnation.
     pub(crate) cluster: u64,
     pub(crate) history: HistoryState,
-    pub(crate) contest: Contest,
+    /// See [`crate::Setup::authenticates_peers`].
+    pub(crate) authenticates_peers: bool,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     /// The state machine, or `None` while a job or `install` owns it.
@@ -150,7 +150,7 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
 pub(crate) struct Parts<D: Disk, M> {
     pub(crate) cluster: u64,
     pub(crate) history: HistoryState,
-    pub(crate) contest: Contest,
+    pub(crate) authenticates_peers: bool,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     pub(crate) machine: M,
@@ -175,7 +175,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Self {
             cluster: parts.cluster,
             history: parts.history,
-            contest: parts.contest,
+            authenticates_peers: parts.authenticates_peers,
             raft: parts.raft,
             log: parts.log,
             machine: Some(Box::new(parts.machine)),

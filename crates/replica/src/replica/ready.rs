@@ -37,7 +37,6 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.process_ready();
         self.check_version()?;
         self.check_superseded()?;
-        self.check_contested(now)?;
         self.check_lost_entries()?;
 
         self.maybe_install(now)?;

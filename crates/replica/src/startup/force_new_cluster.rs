@@ -24,7 +24,6 @@ use quorate_raft::{HardState, Index, Membership, NodeId, Run};
 use crate::effects::{Notice, OpenError};
 use crate::history::{SUPERSEDED, derive_id};
 use crate::membership::Members;
-use crate::startup::contested::CONTESTED;
 use crate::startup::fork::Fork;
 use crate::startup::{lost_entries, marker, sync};
 
@@ -103,7 +102,6 @@ fn force_new_cluster<D: Disk>(
     // Until the fork is durable, these markers must keep the member out of its old cluster.
     marker::remove(disk, SUPERSEDED)?;
     marker::remove(disk, lost_entries::NAME)?;
-    marker::remove(disk, CONTESTED)?;
     marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
     Ok(Notice::NewClusterForced { removed, last: log.last(), cluster: fork.cluster })
 }

@@ -8,6 +8,7 @@
 //! **Invariants**
 //! - The member sends nothing once it has proof, and the marker is durable before it stops.
 //! - A marked directory keeps its data, and starts only to force a new cluster.
+//! - Without peer authentication, no caller marks the directory of an only voter. It just stops.
 
 use quorate_log::Disk;
 use quorate_raft::{Event, Index, NodeId};
@@ -40,11 +41,11 @@ pub(super) fn check_marker<D: Disk>(disk: &D, has_force_flag: bool) -> Result<()
 }
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Marks the data directory and fails if the core has proof that entries were lost.
+    /// Fails if the core has proof that entries were lost.
     pub(crate) fn check_lost_entries(&self) -> Result<(), Fatal> {
         for event in &self.effects.events {
             if let Event::AcknowledgedEntryMissing { entry, is_proven: true } = event {
-                return Err(self.mark_lost_entries(entry.index));
+                return Err(self.on_lost_entries(entry.index));
             }
         }
         Ok(())
@@ -55,24 +56,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     ///
     /// # Errors
     /// If this member has been the only voter since then, no other voter can exist. If one does,
-    /// the log is an old copy, and the data directory is marked. Without
-    /// [`crate::Setup::authenticates_peers`], anyone may have sent the list, so the member is only
-    /// contested at the next poll.
-    pub fn check_only_voter(&mut self, since: Index, current: &Members) -> Result<(), Fatal> {
+    /// the log is an old copy, and the member must stop.
+    pub fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
         let is_settled = since == self.raft.membership_index();
         let is_other = |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
         let has_other_voter = current.membership.incoming.iter().any(is_other);
         let is_old_copy = is_settled && self.is_only_voter() && has_other_voter;
-        if !is_old_copy {
-            return Ok(());
+        if is_old_copy {
+            return Err(self.on_lost_entries(self.log.last().index.next()));
         }
-
-        if self.authenticates_peers() {
-            return Err(self.mark_lost_entries(self.log.last().index.next()));
-        }
-
-        let statement = "the cluster has other voters, and this data directory is an old copy";
-        self.contest.statement = Some(statement.to_owned());
         Ok(())
     }
 
@@ -82,7 +74,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.members().membership.is_quorum(|id| id == self.raft.id())
     }
 
-    fn mark_lost_entries(&self, index: Index) -> Fatal {
+    /// Records the loss of the entry at `index` if it is proven, and returns the reason to stop.
+    fn on_lost_entries(&self, index: Index) -> Fatal {
+        // Anyone may have forged the report, and no other voter could refill an empty directory.
+        if self.is_only_voter() && !self.authenticates_peers {
+            let statement = "the cluster has other voters, and this data directory is an old copy";
+            return Fatal::Contradicted { statement: statement.to_owned() };
+        }
+
         let fatal = Fatal::EntriesLost { index };
         match marker::write(&self.snapshots.disk, NAME, format!("{fatal}\n")) {
             Ok(()) => fatal,

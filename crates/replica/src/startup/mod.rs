@@ -10,7 +10,6 @@
 //!   peer. This requires that one of those snapshots still has a readable membership.
 //! - With any worse damage, the log is replaced (`replace_log.rs`) or the replica does not start.
 
-pub(crate) mod contested;
 mod force_new_cluster;
 pub(crate) mod fork;
 mod lost_entries;
@@ -39,7 +38,6 @@ use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::{Chains, StoredCheckpoint};
 use crate::snapshot::write::{CheckpointWrite, Destination};
 use crate::snapshot::{SnapshotPolicy, Snapshots};
-use crate::startup::contested::{CONTESTED, Contest};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
 use crate::startup::upgrade_delay::Run;
@@ -163,7 +161,6 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let run = Run { directory, incarnation: recovered.incarnation, supported };
         let earlier_time = run.take_running_time(&disk);
 
-        let is_contested = marker::exists(&disk, CONTESTED)?;
         let cluster = cluster_ids.persist(&disk, &history)?;
         let memberships = history.iter().map(|(at, entry)| (*at, entry.membership.clone()));
         let restored = Restored {
@@ -195,7 +192,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let parts = Parts {
             cluster,
             history: HistoryState::new(fork, backup, election_timeout),
-            contest: Contest::new(setup.authenticates_peers, election_timeout),
+            authenticates_peers: setup.authenticates_peers,
             raft,
             log,
             machine,
@@ -214,11 +211,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             limits: setup.limits,
         };
 
-        let mut replica = Self::new(parts);
-        if is_contested {
-            replica.wait_for_callers(now);
-        }
-        Ok((replica, notices))
+        Ok((Self::new(parts), notices))
     }
 }
 

@@ -152,7 +152,7 @@ fn remove_durably(file: &Path) -> io::Result<()> {
 /// Fails if the member would found an empty cluster, although other files show that data exists.
 fn check_remains(config: &ServerConfig) -> Result<(), FirstStartError> {
     let data_dir = &config.data_dir;
-    let joins = config.joins || !quorate_node::rejoin_urls(&files(data_dir)).is_empty();
+    let joins = config.joins || !config.known_rejoin_urls().is_empty();
     if joins || !is_vacant(data_dir) {
         return Ok(());
     }

@@ -7,7 +7,6 @@ mod health;
 pub(crate) mod host;
 mod node;
 mod probes;
-mod sole_founder;
 mod watchdog;
 
 use std::io;
@@ -65,6 +64,9 @@ pub struct ServerConfig {
     /// True if this member was added to a running cluster, and must request its id from the other
     /// members. Ignored once the member has data.
     pub joins: bool,
+    /// The URLs in [`Halted::MustRejoin`], if the previous run ended with that. A member without
+    /// data then joins through them.
+    pub rejoin_urls: Vec<String>,
     /// True to continue as a single-member cluster with the local data, after all other members
     /// were permanently lost.
     pub force_new_cluster: bool,
@@ -141,6 +143,15 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
+    /// Returns [`Self::rejoin_urls`], or else the URLs that an earlier run has stored.
+    #[must_use]
+    pub fn known_rejoin_urls(&self) -> Vec<String> {
+        if self.rejoin_urls.is_empty() {
+            return quorate_node::rejoin_urls(&files(&self.data_dir));
+        }
+        self.rejoin_urls.clone()
+    }
+
     /// The default threshold for slow requests, as in etcd.
     pub const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
     /// The default interval between progress notifications, as in etcd.
@@ -185,9 +196,6 @@ pub enum ServerError {
     /// The member's name is not in the initial cluster.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The peer port fails before the node has started.
-    #[error("the peer URL cannot be served: {0}")]
-    PeerPort(io::Error),
     /// The variable for the memory limit is invalid.
     #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; {form}", form = crate::Memory::FORM)]
     MemoryLimit(String),

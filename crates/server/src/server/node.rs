@@ -2,15 +2,12 @@
 
 use std::{fs, io, mem};
 
-use quorate_net::is_tls_url;
 use quorate_node::{
     JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
-    abandon_rejoin,
 };
 use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
 
-use super::sole_founder::wait_until_uncalled;
 use super::{ServerConfig, ServerError};
 use crate::backup::etcd::import_directory;
 use crate::common::data_dir::{self, files};
@@ -88,15 +85,6 @@ pub(super) async fn node_config(
     })
 }
 
-/// Returns whether this member founds a cluster by itself, and its node could answer no peer.
-fn is_unreachable_sole_founder(config: &ServerConfig) -> bool {
-    let advertises_tls = config.advertise_peer_urls.iter().any(|url| is_tls_url(url));
-    let lacks_certificate = advertises_tls && config.peer_tls.is_none();
-
-    let is_sole_founder = config.cluster.members.len() == 1;
-    is_sole_founder && (lacks_certificate || !config.listens_without_peers)
-}
-
 /// Returns the other members of `--initial-cluster`.
 fn initial_peers(config: &ServerConfig, own_id: NodeId) -> Vec<Peer> {
     // A member that has joined has another id than the settings yield, so names are compared too.
@@ -140,19 +128,9 @@ impl Identity {
         let initial = config.cluster.require(&config.name)?;
 
         // A founder joins instead if an existing cluster has called it during an earlier start.
-        let rejoin_urls = quorate_node::rejoin_urls(&directory);
+        let rejoin_urls = config.known_rejoin_urls();
         if config.joins || !rejoin_urls.is_empty() {
-            match Self::join(config, rejoin_urls).await {
-                Ok(joined) => return Ok(joined),
-                Err(error) if config.joins => return Err(StartError::Join(error).into()),
-                Err(error) => abandon_rejoin(&directory, error).map_err(StartError::Join)?,
-            }
-        }
-
-        if is_unreachable_sole_founder(config) {
-            let listeners = config.peer_listeners.iter().chain(&config.peer_tls_listeners).cloned();
-            let uncalled = wait_until_uncalled(listeners, config.timing.election_timeout).await;
-            uncalled.map_err(ServerError::PeerPort)?;
+            return Ok(Self::join(config, rejoin_urls).await.map_err(StartError::Join)?);
         }
 
         let member = NodeId::new(initial.id);

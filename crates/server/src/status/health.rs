@@ -221,12 +221,11 @@ pub(super) fn public_reason(halted: &Halted) -> String {
     match halted {
         // The cause can quote paths, keys and the messages of peers.
         Halted::Failed(_) => "the member has failed; its log has the cause".to_owned(),
-        Halted::Contested(_) => "the member is contested; its log has the cause".to_owned(),
         Halted::Requested
         | Halted::Removed
         | Halted::Replaced
         | Halted::NotAFounder
-        | Halted::MustRejoin => halted.to_string(),
+        | Halted::MustRejoin { .. } => halted.to_string(),
     }
 }
 

@@ -96,7 +96,7 @@ fn a_member_founds_no_cluster_beside_the_remains_of_data() {
 }
 
 #[tokio::test]
-async fn a_sole_founder_pauses_when_an_unauthenticated_etcd_member_of_its_cluster_calls() {
+async fn a_sole_founder_exits_when_an_unauthenticated_etcd_member_of_its_cluster_calls() {
     let mut cluster = Cluster::start(1);
     let member = &mut cluster.members[0];
     let id = member.status().await.unwrap().header.unwrap().cluster_id;
@@ -111,10 +111,10 @@ async fn a_sole_founder_pauses_when_an_unauthenticated_etcd_member_of_its_cluste
 
     drop(call(id).send(member.peer_port));
     member.process().stderr.wait_for("still runs a cluster with the same id");
-    member.process().stderr.wait_for("serves again after");
+    assert_eq!(member.ended().code(), Some(1));
 
-    // The process has restarted itself.
-    member.process().stderr.wait_for_times(READY, 2);
+    member.start();
+    member.process().stderr.wait_for(READY);
     let found = member.client(WAIT_MAX).get("key/a", RangeOptions::new()).await.unwrap();
     assert_eq!(found.kvs.len(), 1);
 }

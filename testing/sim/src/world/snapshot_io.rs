@@ -297,7 +297,6 @@ impl<W: Workload> World<W> {
             | Notice::Quarantined { .. }
             | Notice::DamageCovered { .. }
             | Notice::NewClusterForced { .. }
-            | Notice::Contested { .. }
             | Notice::NewClusterAlreadyForced => return,
             Notice::OtherHistory { .. } => return self.on_other_history(member, note),
             Notice::StatesDiffer { .. } => violated(

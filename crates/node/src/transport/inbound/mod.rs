@@ -492,7 +492,7 @@ mod tests {
 
         let mut events = Vec::new();
         inbox.take(&mut events);
-        assert!(matches!(events[..], [Event::Contacted(PEER, theirs, _)] if theirs == history));
+        assert!(matches!(events[..], [Event::Contacted(PEER, theirs)] if theirs == history));
     }
 
     #[tokio::test]

@@ -1,22 +1,18 @@
-//! Tests of members that require certificates, and of callers that have none.
+//! Tests of members that require certificates.
 
 use std::path::Path;
 
-use futures_util::stream;
 use quorate_tls::pki::{Directory, LIFETIME};
 use quorate_tls::{HANDSHAKE_RECORD, Tls, TlsConfig};
 use tokio::time::timeout;
-use tonic::Request;
-use tonic::transport::Endpoint;
 
 use super::*;
-use crate::transport::services::raft_client::RaftClient;
-use crate::{Halted, NodeBuilder, RawNode, Timing, rejoin_urls};
+use crate::{NodeBuilder, Timing};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the TLS settings of two members.
-fn two_certificates(dir: &Path) -> [Tls; 2] {
+pub(super) fn two_certificates(dir: &Path) -> [Tls; 2] {
     let pki = Directory::create(dir.join("pki"), &[], LIFETIME).unwrap();
     ["n1", "n2"].map(|name| {
         pki.add_member(name, &[], LIFETIME).unwrap();
@@ -25,69 +21,9 @@ fn two_certificates(dir: &Path) -> [Tls; 2] {
 }
 
 /// Returns the settings of a single member at `address`.
-fn single(dir: &Path, address: &str) -> NodeBuilder {
+pub(super) fn single(dir: &Path, address: &str) -> NodeBuilder {
     let timing = Timing::new(Duration::from_millis(10), Duration::from_millis(100));
     NodeBuilder::new(ME.value(), dir.join("data")).members([(ME.value(), address)]).timing(timing)
-}
-
-async fn start_single(dir: &Path, address: &str) -> RawNode<EmptyMachine> {
-    single(dir, address).start_raw(EmptyMachine).await.unwrap()
-}
-
-/// Opens a leader's stream without a certificate, as a member with the given cluster and history.
-async fn call(address: &str, cluster: u64, history: u64) -> Result<(), Status> {
-    let caller = LocalIdentity::for_test(cluster, PEER);
-    caller.publish_history(HistoryId::from_numbers([history, 0, 0]));
-
-    let mut request = Request::new(stream::pending());
-    identity::introduce(&mut request, &caller, ME);
-    identity::advertise_urls(&mut request, &["http://127.0.0.1:1".to_owned()]);
-
-    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
-    RaftClient::new(channel).append_entries(request).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_caller_without_a_certificate_neither_locks_nor_leads_a_single_member() {
-    let dir = tempfile::tempdir().unwrap();
-    let address = quorate_cluster::ports::free_address();
-    let node = start_single(dir.path(), &address).await;
-    node.linearize().await.unwrap();
-    let history = node.history_id().unwrap();
-
-    call(&address, node.cluster(), history ^ 1).await.unwrap_err();
-    let halted = timeout(TIMEOUT, node.stopped()).await.unwrap();
-    assert!(matches!(halted, Halted::Contested(_)), "{halted}");
-
-    // A member without a leader usually admits an unknown caller as its leader.
-    let node = start_single(dir.path(), &address).await;
-    let refusal = call(&address, node.cluster(), history).await.unwrap_err();
-    assert!(refusal.message().contains("is not a member"), "{refusal}");
-
-    timeout(TIMEOUT, node.linearize()).await.unwrap().unwrap();
-    assert_eq!(node.history_id(), Some(history));
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_founder_starts_although_a_caller_has_named_a_cluster_that_does_not_exist() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let address = quorate_cluster::ports::free_address();
-
-    // This member cannot found its cluster before the call, because the other founder is missing.
-    let founders = [(ME.value(), &*address), (3, "127.0.0.1:2")];
-    let builder = || NodeBuilder::new(ME.value(), &data).members(founders);
-    let node = builder().start_raw(EmptyMachine).await.unwrap();
-    let cluster = node.cluster();
-
-    call(&address, cluster ^ 1, 7).await.unwrap_err();
-    assert_eq!(timeout(TIMEOUT, node.stopped()).await.unwrap(), Halted::MustRejoin);
-
-    let node = builder().start_raw(EmptyMachine).await.unwrap();
-    assert_eq!(node.cluster(), cluster);
-    assert!(rejoin_urls(&data).is_empty());
-    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

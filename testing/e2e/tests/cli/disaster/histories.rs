@@ -7,9 +7,6 @@ use quorate_cluster::{READY, ports};
 
 use super::*;
 
-/// A part of the notice of a contested member.
-const WAITS: &str = "serves again after";
-
 /// A part of the last line of a member that finds its directory to be an old copy.
 const OLD_COPY: &str = "the data directory is an old copy";
 
@@ -211,59 +208,11 @@ fn found_again(cluster: &mut Cluster) {
 }
 
 #[test]
-fn without_certificates_a_sole_founder_waits_while_its_cluster_calls() {
-    let mut cluster = grown();
-    found_again(&mut cluster);
-    cluster.members[0].process().stderr.wait_for(WAITS);
-
-    // The notice repeats every ten election timeouts, so six of them outlast the wait.
-    cluster.members[0].kill();
-    cluster.members[0].start();
-    let log = cluster.members[0].process().stderr.clone();
-    log.wait_for_times(WAITS, 6);
-    assert!(!log.text().contains(READY), "{}", log.text());
-    assert_eq!(read(&cluster.members[1]), "kept");
-
-    unmount(&mut cluster.members[0], "alone");
-    cluster.members[0].start_slow();
-    assert_eq!(read(&cluster.members[0]), "kept");
-}
-
-#[test]
-fn without_certificates_a_sole_founder_waits_after_its_cluster_has_removed_it() {
-    const ANSWERS: &str = "contests this member still answers";
-
-    let mut cluster = grown();
-    found_again(&mut cluster);
-    cluster.members[0].process().stderr.wait_for(WAITS);
-    cluster.members[0].kill();
-
-    write(&cluster.members[1], "kept");
-    let endpoint = format!("--endpoints={}", cluster.members[1].client_url());
-    succeeds(&["member", "remove", "n1", &endpoint]);
-
-    // A survey follows every five election timeouts, so eleven of them outlast the wait.
-    cluster.members[0].start();
-    let log = cluster.members[0].process().stderr.clone();
-    log.wait_for_times(ANSWERS, 11);
-    assert!(!log.text().contains(READY), "{}", log.text());
-
-    // Either of the two voters keeps it waiting, whichever has called last.
-    for stopped in [1, 2] {
-        cluster.members[stopped].kill();
-        log.wait_for_times(ANSWERS, log.text().matches(ANSWERS).count() + 2);
-        cluster.members[stopped].start();
-    }
-}
-
-#[test]
 fn a_sole_founder_stops_if_its_cluster_appears_later() {
     let mut cluster = grow(Cluster::new_tls(3));
     found_again(&mut cluster);
     for reason in ["It has stopped serving", "superseded records"] {
-        let output = cluster.members[0].process().stderr.clone();
-        assert!(!cluster.members[0].ended().success());
-        output.wait_for(reason);
+        expect_exit(&mut cluster.members[0], reason);
         cluster.members[0].start();
     }
     cluster.members[0].ended();
@@ -338,16 +287,6 @@ fn mount_copy_of_only_voter(cluster: &mut Cluster) {
 
     unmount(&mut cluster.members[0], "current");
     mount(&mut cluster.members[0], "copy");
-}
-
-#[test]
-fn without_certificates_an_old_copy_of_the_only_voter_keeps_its_log_and_waits() {
-    let mut cluster = Cluster::new(3);
-    mount_copy_of_only_voter(&mut cluster);
-    cluster.members[0].process().stderr.wait_for(WAITS);
-
-    cluster.members[1..].iter_mut().for_each(Member::kill);
-    assert_eq!(read(&cluster.members[0]), "old");
 }
 
 /// Waits until a member has failed with this reason.

@@ -205,20 +205,9 @@ fn a_single_member_has_no_peer_port_until_it_grows() {
     assert!(has_peer_port());
     site.assert_one_store(&["n1", "n2", "n3"]);
 
-    // Without its disk and without peer settings, it must not found a second cluster.
+    // After the loss of its disk, it needs a peer setting to hear its cluster.
     first.kill();
     let new_disk = ("QUORATE_DATA_DIR", site.home("n1").join("new-disk"));
-    let empty = Process::spawn(container(&site, "n1", "").envs([new_disk.clone()]));
-    empty.stderr.wait_for("calls its peer port");
-    drop(empty);
-
-    // The same holds if it names an https URL, but lacks the certificate.
-    let tls_url = ("QUORATE_INITIAL_ADVERTISE_PEER_URLS", url("n1").replace("http:", "https:"));
-    let empty = Process::spawn(container(&site, "n1", "").envs([new_disk.clone()]).envs([tls_url]));
-    empty.stderr.wait_for("calls its peer port");
-    drop(empty);
-
-    // The setting that the error names lets it rejoin.
     let mut command = container(&site, "n1", "");
     command.envs([new_disk]).env("QUORATE_INITIAL_ADVERTISE_PEER_URLS", url("n1"));
     let _first = start_ready(&mut command);

@@ -293,8 +293,8 @@ async fn a_second_import_does_not_serve_beside_the_cluster_that_grew_from_the_fi
     fs::remove_dir_all(first.files()).unwrap();
     fs::rename(first.files().with_extension("etcd"), first.files()).unwrap();
     first.start();
-    first.process().stderr.wait_for("has stopped serving");
-    first.process().stderr.wait_for("serves again after");
+    first.process().stderr.wait_for("do not see two stores");
+    assert_eq!(first.ended().code(), Some(1));
 }
 
 #[tokio::test]

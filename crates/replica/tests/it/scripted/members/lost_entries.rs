@@ -1,7 +1,7 @@
 //! Tests of a member that starts from an old copy of its data directory.
 
 use quorate_log::{Choices, Disk, DiskFile, Fault, MemDisk, OperationKind};
-use quorate_raft::{EntryId, Instant, Message, Term};
+use quorate_raft::{EntryId, Instant, Membership, Message, Term};
 use quorate_replica::{Body, Fatal, OpenError, Release, Replica, Setup, salvage};
 
 use crate::scripted::{Journal, Member, millis, node, three};
@@ -120,4 +120,22 @@ fn a_member_that_lost_entries_stops_even_if_it_cannot_write_the_marker() {
     (0..3).for_each(|_| member.hear_acknowledged(lost));
     member.settle();
     assert!(matches!(member.fatal, Some(Fatal::Unmarked { .. })), "{:?}", member.fatal);
+}
+
+#[test]
+fn a_list_with_other_voters_marks_an_only_voter_only_if_peers_are_authenticated() {
+    for authenticates_peers in [false, true] {
+        let setup = Setup { authenticates_peers, ..crate::setup([1]) };
+        let disk = MemDisk::new();
+        let replica = open(setup.clone(), &disk).unwrap();
+        let before = disk.files();
+
+        let since = replica.raft().membership_index();
+        replica.check_only_voter(since, replica.members()).unwrap();
+        let grown = Membership::of_voters([1, 2, 3].map(node)).into();
+        replica.check_only_voter(since, &grown).unwrap_err();
+
+        assert_eq!(before != disk.files(), authenticates_peers);
+        assert_eq!(is_refused(setup, &disk.crash(&mut Choices::first())), authenticates_peers);
+    }
 }

@@ -1,6 +1,5 @@
 //! Tests of the contexts and outcomes of membership changes, and of replaced data directories.
 
-mod contested;
 mod lost_entries;
 mod versions;
 

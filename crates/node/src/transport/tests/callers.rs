@@ -1,0 +1,263 @@
+//! The effect of each kind of caller on a member that no other voter protects.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+
+use futures_util::stream;
+use hyper_util::client::legacy::connect::HttpConnector;
+use quorate_net::Url;
+use quorate_replica::OpenError;
+use tempfile::TempDir;
+use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
+use tonic::Request;
+use tonic::codegen::http;
+use tower::ServiceExt;
+
+use super::certificates::{TIMEOUT, single, two_certificates};
+use super::*;
+use crate::transport::services::raft_client::RaftClient;
+use crate::{Halted, NodeBuilder, RawNode, StartError, rejoin_urls};
+
+/// The address that each caller advertises. Nothing listens there.
+const CALLER_ADDRESS: &str = "127.0.0.1:1";
+
+#[derive(Clone, Copy, Debug)]
+enum Caller {
+    Bytes(&'static [u8]),
+    EtcdOfThisCluster,
+    EtcdOfAnotherCluster,
+    /// A member with the cluster id and the history that the receiver has founded.
+    SameHistory,
+    OtherHistory,
+    /// A member whose cluster lists the receiver, but has another id.
+    OtherClusterId,
+}
+
+/// The event between the receiver's founding and the call.
+#[derive(Clone, Copy, Debug)]
+enum After {
+    Nothing,
+    RemovalOfCaller,
+    Restore,
+    ForcedCluster,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Certificate {
+    NotRequired,
+    Presented,
+    Missing,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_that_last() {
+    let table = [
+        (Caller::Bytes(b"PRI"), After::Nothing, false),
+        (Caller::Bytes(b"\x16\x03\x01"), After::Nothing, false),
+        (Caller::EtcdOfAnotherCluster, After::Nothing, false),
+        (Caller::EtcdOfThisCluster, After::Nothing, true),
+        (Caller::EtcdOfThisCluster, After::Restore, false),
+        (Caller::OtherHistory, After::Nothing, true),
+        (Caller::OtherClusterId, After::Nothing, true),
+        // No quorum confirms this caller, so it proves no old copy.
+        (Caller::SameHistory, After::Nothing, false),
+        (Caller::SameHistory, After::RemovalOfCaller, false),
+        (Caller::SameHistory, After::Restore, false),
+        (Caller::SameHistory, After::ForcedCluster, false),
+    ];
+
+    for (caller, after, contradicts) in table {
+        for certificate in [Certificate::NotRequired, Certificate::Presented, Certificate::Missing]
+        {
+            let case = format!("{caller:?} after {after:?}, certificate {certificate:?}");
+            let host = Host::new(certificate);
+            let founder = serve(host.builder()).await;
+            let cluster = founder.cluster();
+            let history = founder.history_id().unwrap();
+            let node = host.advance(founder, after).await;
+            let files_before = host.file_names();
+
+            // The driver learns of a call before its rejection, so the read comes after its effect.
+            host.call(caller, cluster, history).await;
+            let has_stopped = timeout(TIMEOUT, node.linearize()).await.unwrap().is_err();
+            assert_eq!(has_stopped, contradicts && certificate != Certificate::Missing, "{case}");
+
+            let is_stored = host.file_names() != files_before;
+            assert_eq!(is_stored, has_stopped && certificate == Certificate::Presented, "{case}");
+
+            node.stop().await;
+            if is_stored {
+                let refusal = host.builder().start_raw(EmptyMachine).await.err().expect(&case);
+                assert!(
+                    matches!(refusal, StartError::Open(OpenError::Superseded { .. })),
+                    "{case}"
+                );
+                serve(host.builder().force_new_cluster().accept_data_loss()).await.stop().await;
+            } else if has_stopped {
+                let node = serve(host.builder()).await;
+                assert_eq!(node.history_id(), Some(history), "{case}");
+                node.stop().await;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_founder() {
+    for certificate in [Certificate::NotRequired, Certificate::Presented] {
+        // This member cannot found its cluster before the call, because a founder is missing.
+        let host = Host::new(certificate);
+        let builder = host.builder().members([(3, "127.0.0.1:2")]);
+        let node = builder.start_raw(EmptyMachine).await.unwrap();
+
+        host.call(Caller::OtherClusterId, node.cluster(), 7).await;
+        let urls = vec![host.url(CALLER_ADDRESS)];
+        let halted = timeout(TIMEOUT, node.stopped()).await.unwrap();
+        assert_eq!(halted, Halted::MustRejoin { urls: urls.clone() });
+
+        let stored = if certificate == Certificate::Presented { urls } else { Vec::new() };
+        assert_eq!(rejoin_urls(&host.dir.path().join("data")), stored);
+    }
+}
+
+/// A member without a leader usually admits an unknown caller, which may be its leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_caller_does_not_lead_an_only_voter_that_starts() {
+    let host = Host::new(Certificate::NotRequired);
+    let founder = serve(host.builder()).await;
+    let history = founder.history_id().unwrap();
+    founder.stop().await;
+
+    let node = host.builder().start_raw(EmptyMachine).await.unwrap();
+    let refusal = host.call_as_member(node.cluster(), history).await.unwrap_err();
+    assert!(refusal.message().contains("is not a member"), "{refusal}");
+    node.stop().await;
+}
+
+async fn serve(builder: NodeBuilder) -> RawNode<EmptyMachine> {
+    let node = builder.start_raw(EmptyMachine).await.unwrap();
+    timeout(TIMEOUT, node.linearize()).await.unwrap().unwrap();
+    node
+}
+
+/// The host of the member that receives the calls.
+struct Host {
+    dir: TempDir,
+    address: String,
+    own_tls: Option<Tls>,
+    caller_tls: Option<Tls>,
+}
+
+impl Host {
+    fn new(certificate: Certificate) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let [own_tls, caller_tls] = two_certificates(dir.path());
+
+        Self {
+            dir,
+            address: quorate_cluster::ports::free_address(),
+            own_tls: (certificate != Certificate::NotRequired).then_some(own_tls),
+            caller_tls: (certificate == Certificate::Presented).then_some(caller_tls),
+        }
+    }
+
+    fn builder(&self) -> NodeBuilder {
+        let builder = single(self.dir.path(), &self.address);
+        match &self.own_tls {
+            Some(tls) => builder.tls(tls.clone()),
+            None => builder,
+        }
+    }
+
+    fn file_names(&self) -> BTreeSet<OsString> {
+        let entries = fs::read_dir(self.dir.path().join("data")).unwrap();
+        entries.map(|entry| entry.unwrap().file_name()).collect()
+    }
+
+    /// Returns the member that serves after the event.
+    async fn advance(&self, founder: RawNode<EmptyMachine>, after: After) -> RawNode<EmptyMachine> {
+        match after {
+            After::Nothing => founder,
+            After::RemovalOfCaller => {
+                founder.add_learner(PEER.value(), CALLER_ADDRESS).await.unwrap();
+                founder.remove(PEER.value()).await.unwrap();
+                founder
+            }
+            After::Restore => {
+                let backup = self.dir.path().join("backup");
+                founder.backup(&backup).await.unwrap();
+                founder.stop().await;
+
+                fs::remove_dir_all(self.dir.path().join("data")).unwrap();
+                self.builder().restore(&backup).unwrap();
+                serve(self.builder()).await
+            }
+            After::ForcedCluster => {
+                founder.stop().await;
+                serve(self.builder().force_new_cluster().accept_data_loss()).await
+            }
+        }
+    }
+
+    /// Calls the member that has founded `cluster` and `history`, and waits for the rejection.
+    async fn call(&self, caller: Caller, cluster: u64, history: u64) {
+        let result = match caller {
+            Caller::Bytes(bytes) => return self.send_bytes(bytes).await,
+            Caller::EtcdOfThisCluster => return self.call_as_etcd(cluster).await,
+            Caller::EtcdOfAnotherCluster => return self.call_as_etcd(!cluster).await,
+            Caller::SameHistory => self.call_as_member(cluster, history).await,
+            Caller::OtherHistory => self.call_as_member(cluster, !history).await,
+            Caller::OtherClusterId => self.call_as_member(!cluster, !history).await,
+        };
+        assert!(result.is_err(), "{caller:?} is admitted");
+    }
+
+    async fn send_bytes(&self, bytes: &[u8]) {
+        let mut stream = TcpStream::connect(&self.address).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+
+        // The member may reset the connection.
+        stream.shutdown().await.ok();
+        stream.read_to_end(&mut Vec::new()).await.ok();
+    }
+
+    async fn call_as_etcd(&self, cluster: u64) {
+        let request = http::Request::get("/raft/stream/message/2")
+            .header("x-etcd-cluster-id", format!("{cluster:x}"))
+            .header("x-peerurls", self.url(CALLER_ADDRESS))
+            .body(tonic::body::Body::empty())
+            .unwrap();
+
+        // The call fails if it lacks a certificate, or if the member stops before it responds.
+        if let Ok(channel) = self.connect().await {
+            channel.oneshot(request).await.ok();
+        }
+    }
+
+    /// Opens a leader's stream.
+    async fn call_as_member(&self, cluster: u64, history: u64) -> Result<(), Status> {
+        let caller = LocalIdentity::for_test(cluster, PEER);
+        caller.publish_history(HistoryId::from_numbers([history, 0, 0]));
+
+        let mut request = Request::new(stream::pending());
+        identity::introduce(&mut request, &caller, ME);
+        identity::advertise_urls(&mut request, &[self.url(CALLER_ADDRESS)]);
+
+        RaftClient::new(self.connect().await?).append_entries(request).await.map(drop)
+    }
+
+    async fn connect(&self) -> Result<Channel, Status> {
+        let url = self.url(&self.address);
+        let url = Url::parse(&url).unwrap();
+        let dial = dialer(TIMEOUTS, self.caller_tls.as_ref()).dial(None, url, HttpConnector::new());
+        dial.connect(outbound::endpoint(url, TIMEOUTS).unwrap()).await
+    }
+
+    /// Returns the URL that the caller uses for `address`.
+    fn url(&self, address: &str) -> String {
+        let scheme = if self.caller_tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{address}")
+    }
+}
