@@ -8,8 +8,8 @@
 //! **Invariants**
 //! - Every message carries its sender's [`HistoryId`]. A message of another history has no effect.
 //! - Restored members found a history only with members that restored the same state.
-//! - Only a sole founder that never added a member stops because of a peer. After a restore or a
-//!   fork, it does not stop.
+//! - Only a sole founder that is still the only member stops because of a peer. After a restore or
+//!   a fork, it does not stop.
 //! - Only an authenticated peer prevents its restart. Any other caller ends just this incarnation.
 
 use std::fmt;
@@ -204,10 +204,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         false
     }
 
-    /// Handles a call from a member of etcd with this cluster's id, and these URLs.
+    /// Handles a call from `peer`, a member of etcd with this cluster's id, and these URLs.
     /// If this member founds or has founded its cluster alone, [`Self::poll`] fails.
-    pub fn contacted_by_etcd(&mut self, urls: String) {
-        self.history.etcd_peer = Some(urls);
+    pub fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {
+        // A member that etcd removed before the import may never have learned of that.
+        if !self.members().removed.contains(&peer) {
+            self.history.etcd_peer = Some(urls);
+        }
     }
 
     /// Binds an empty member to the history of its first leader, before that leader sends any data.

@@ -64,7 +64,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A peer with these URLs has this history, but is no known member.
     Unlisted(NodeId, Vec<String>),
     /// A member of etcd with these URLs called, and has this member's cluster id.
-    EtcdCalled(String),
+    EtcdCalled(NodeId, String),
     /// The member cannot continue, for this reason.
     Failed(String),
     /// A quorum confirmed these members, after the local membership entry at this index.

@@ -286,7 +286,7 @@ impl<M: Machine> Driver<M> {
             Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
             Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, urls),
             Event::Unlisted(id, urls) => self.check_only_voter(vec![Peer { id, urls }]),
-            Event::EtcdCalled(urls) => self.replica.contacted_by_etcd(urls),
+            Event::EtcdCalled(peer, urls) => self.replica.contacted_by_etcd(peer, urls),
             Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
 
             // The results of background jobs.

@@ -86,7 +86,7 @@ impl<M: Machine> Driver<M> {
             | Event::Contacted(..)
             | Event::Expected(..)
             | Event::Unlisted(..)
-            | Event::EtcdCalled(_)
+            | Event::EtcdCalled(..)
             | Event::Failed(_)
             | Event::Listed(..)
             | Event::Connected(..)

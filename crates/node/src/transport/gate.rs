@@ -258,8 +258,8 @@ impl<M: Machine> Gate<M> {
     /// Handles a request that is no gRPC call. One of etcd's may prove that the cluster exists.
     async fn on_foreign_request(&self, headers: &HeaderMap, caller: &Caller) {
         let header = |name| headers.get(name)?.to_str().ok();
-        let cluster = header("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id, 16).ok());
-        if cluster != Some(self.local.cluster) {
+        let id = |name| u64::from_str_radix(header(name)?, 16).ok();
+        if id("x-etcd-cluster-id") != Some(self.local.cluster) {
             return;
         }
 
@@ -273,7 +273,9 @@ impl<M: Machine> Gate<M> {
         let reason = "the caller is a member of etcd with this cluster's id, but etcd and quorate \
                       cannot form one cluster; see docs/deploying/migration.md";
         self.rejections.log(Some(caller.address), reason);
-        self.inbox.push(Event::EtcdCalled(joined_urls.to_owned()));
+
+        let peer = id("x-server-from").map_or(NodeId::ZERO, NodeId::new);
+        self.inbox.push(Event::EtcdCalled(peer, joined_urls.to_owned()));
     }
 
     /// Returns true if the caller is the member `from`, and false if it is unconfirmed. Fails with

@@ -104,9 +104,11 @@ impl Members {
 
     /// Marks the only member as the founder of a cluster that continues an existing single member.
     /// That member's cluster may have grown since, so the founder yields to it like an empty one.
+    /// It ignores the members that were `removed` before.
     #[must_use]
-    pub fn continued(self) -> Self {
-        Self { backup: Some(CONTINUED), ..self }
+    pub fn continued(self, removed: &[NodeId]) -> Self {
+        let removed = removed.iter().copied().take(REMOVED_MAX).collect();
+        Self { backup: Some(CONTINUED), removed, ..self }
     }
 
     /// Returns whether these are the founders from a restore, which have no history yet.
@@ -115,13 +117,17 @@ impl Members {
         self.backup.is_some() && self.history.is_none() && self.fork.is_none()
     }
 
-    /// Returns whether `member` founded a cluster alone and never added a member. A restore or a
-    /// fork is excluded, because the operator meant it to replace the old cluster.
+    /// Returns whether `member` founded a cluster alone and never added a member, or continues a
+    /// single member. A restore or a fork is excluded, because it must replace the old cluster.
     pub(crate) fn is_only_founder(&self, member: NodeId) -> bool {
-        let is_meant = self.backup.is_some_and(|it| it != CONTINUED) || self.fork.is_some();
-        self.history.is_some()
-            && !is_meant
-            && self.removed.is_empty()
+        let may_be_mistaken = match self.backup {
+            Some(backup) => backup == CONTINUED,
+            None => self.removed.is_empty(),
+        };
+
+        may_be_mistaken
+            && self.history.is_some()
+            && self.fork.is_none()
             && self.membership.members().eq([member])
     }
 

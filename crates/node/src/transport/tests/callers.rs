@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
+use std::path::PathBuf;
 
 use futures_util::stream;
 use hyper_util::client::legacy::connect::HttpConnector;
+use quorate_log::{Identity, Options, RealDisk};
 use quorate_net::Url;
-use quorate_replica::OpenError;
+use quorate_raft::Membership;
+use quorate_replica::{Members, OpenError, bootstrap};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
@@ -41,6 +44,8 @@ enum After {
     Nothing,
     RemovalOfCaller,
     Restore,
+    /// The import of a single etcd, which had removed this member.
+    Import(NodeId),
     ForcedCluster,
 }
 
@@ -59,6 +64,8 @@ async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_
         (Caller::EtcdOfAnotherCluster, After::Nothing, false),
         (Caller::EtcdOfThisCluster, After::Nothing, true),
         (Caller::EtcdOfThisCluster, After::Restore, false),
+        (Caller::EtcdOfThisCluster, After::Import(PEER), false),
+        (Caller::EtcdOfThisCluster, After::Import(NodeId::new(3)), true),
         (Caller::OtherHistory, After::Nothing, true),
         (Caller::OtherClusterId, After::Nothing, true),
         // No quorum confirms this caller, so it proves no old copy.
@@ -77,6 +84,7 @@ async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_
             let cluster = founder.cluster();
             let history = founder.history_id().unwrap();
             let node = host.advance(founder, after).await;
+            let served_history = node.history_id();
             let files_before = host.file_names();
 
             // The driver learns of a call before its rejection, so the read comes after its effect.
@@ -97,7 +105,7 @@ async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_
                 serve(host.builder().force_new_cluster().accept_data_loss()).await.stop().await;
             } else if has_stopped {
                 let node = serve(host.builder()).await;
-                assert_eq!(node.history_id(), Some(history), "{case}");
+                assert_eq!(node.history_id(), served_history, "{case}");
                 node.stop().await;
             }
         }
@@ -118,7 +126,7 @@ async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_fou
         assert_eq!(halted, Halted::MustRejoin { urls: urls.clone() });
 
         let stored = if certificate == Certificate::Presented { urls } else { Vec::new() };
-        assert_eq!(rejoin_urls(&host.dir.path().join("data")), stored);
+        assert_eq!(rejoin_urls(&host.data_dir()), stored);
     }
 }
 
@@ -171,8 +179,12 @@ impl Host {
         }
     }
 
+    fn data_dir(&self) -> PathBuf {
+        self.dir.path().join("data")
+    }
+
     fn file_names(&self) -> BTreeSet<OsString> {
-        let entries = fs::read_dir(self.dir.path().join("data")).unwrap();
+        let entries = fs::read_dir(self.data_dir()).unwrap();
         entries.map(|entry| entry.unwrap().file_name()).collect()
     }
 
@@ -190,8 +202,13 @@ impl Host {
                 founder.backup(&backup).await.unwrap();
                 founder.stop().await;
 
-                fs::remove_dir_all(self.dir.path().join("data")).unwrap();
+                fs::remove_dir_all(self.data_dir()).unwrap();
                 self.builder().restore(&backup).unwrap();
+                serve(self.builder()).await
+            }
+            After::Import(removed) => {
+                founder.stop().await;
+                self.import(founder.cluster(), removed);
                 serve(self.builder()).await
             }
             After::ForcedCluster => {
@@ -199,6 +216,18 @@ impl Host {
                 serve(self.builder().force_new_cluster().accept_data_loss()).await
             }
         }
+    }
+
+    /// Replaces the data directory, as the server does when it imports that of a single etcd.
+    fn import(&self, cluster: u64, removed: NodeId) {
+        fs::remove_dir_all(self.data_dir()).unwrap();
+        let disk = RealDisk::at(&self.data_dir()).unwrap();
+
+        let identity = Identity { cluster, member: ME.value(), directory: 1 };
+        let members = Members::from(Membership::of_voters([ME])).continued(&[removed]);
+        let last = EntryId::new(Term::new(1), Index::new(1));
+        bootstrap(&disk, identity, Options::default(), members, last, EmptyMachine.snapshot())
+            .unwrap();
     }
 
     /// Calls the member that has founded `cluster` and `history`, and waits for the rejection.
@@ -226,6 +255,7 @@ impl Host {
     async fn call_as_etcd(&self, cluster: u64) {
         let request = http::Request::get("/raft/stream/message/2")
             .header("x-etcd-cluster-id", format!("{cluster:x}"))
+            .header("x-server-from", PEER.value())
             .header("x-peerurls", self.url(CALLER_ADDRESS))
             .body(tonic::body::Body::empty())
             .unwrap();

@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_node::NodeId;
 use serde::Deserialize;
 
 use super::bolt::Reader;
@@ -106,7 +107,8 @@ pub(crate) fn import_directory(
     let status =
         write_member(backup, &options, checks_settings, |disk, identity, members, state| {
             // The cluster of a member that has run may have grown since, and then takes precedence.
-            let members = if wal.has_run() { members.continued() } else { members };
+            let members =
+                if wal.has_run() { members.continued(&metadata.removed) } else { members };
             bootstrap(disk, identity, members, state)
         })?;
 
@@ -160,6 +162,8 @@ struct Metadata {
     applied_index: u64,
     /// Those members of the log that have a description, sorted by name.
     members: Vec<InitialMember>,
+    /// The former members, which may still run and call.
+    removed: Vec<NodeId>,
 }
 
 impl Metadata {
@@ -189,8 +193,17 @@ impl Metadata {
         }
         members.sort_by(|one, other| one.name.cmp(&other.name));
 
-        Ok(Self { applied_index, members })
+        let removals = reader.pairs(bucket::REMOVED)?;
+        let removed = removals.keys().filter_map(|key| parse_member_id(key)).collect();
+
+        Ok(Self { applied_index, members, removed })
     }
+}
+
+/// Parses a key of the buckets of members, which is an id in hexadecimal digits.
+fn parse_member_id(key: &[u8]) -> Option<NodeId> {
+    let digits = str::from_utf8(key).ok()?;
+    u64::from_str_radix(digits, 16).ok().map(NodeId::new)
 }
 
 /// etcd's description of a member.
