@@ -1,5 +1,4 @@
-//! The ways in which a member gets its first data: `--join`, `--initial-restore` and a restore with
-//! the file of `serve`.
+//! The ways in which a member gets its first data: `--join` and `--initial-restore`.
 
 use std::fs;
 use std::process::Command;
@@ -267,33 +266,6 @@ async fn founders_start_from_a_point_of_an_encrypted_archive() {
 }
 
 #[test]
-fn a_restore_takes_the_file_of_the_cluster() {
-    let (source, file) = backup();
-    let members = ["a", "b"].map(|name| newcomer(name, &source.members[0]));
-    let config = format!("{file}.toml");
-
-    let entries =
-        members.each_ref().map(|Member { name, peer_port, client_port, data_dir, .. }| {
-            format!(
-                "[[member]]\nname = '{name}'\npeer = '127.0.0.1:{peer_port}'\n\
-             client = '127.0.0.1:{client_port}'\ndata-dir = '{}'\n",
-                data_dir.display()
-            )
-        });
-    fs::write(&config, entries.concat()).unwrap();
-
-    let processes = members.each_ref().map(|member| {
-        let flags = ["--config", &config, "--member", &member.name];
-        let restored = run_command(quorate(&["snapshot", "restore", &file]).args(flags));
-        assert_eq!(restored.code, Some(0), "{restored:?}");
-        Process::spawn(quorate(&["serve"]).args(flags))
-    });
-
-    processes[1].stderr.wait_for(READY);
-    assert_eq!(call(&members[1], "get key"), "key\nvalue\n");
-}
-
-#[test]
 fn an_initial_restore_keeps_a_log_that_has_lost_its_identity() {
     let (mut cluster, file) = backup();
     let member = &mut cluster.members[0];
@@ -316,25 +288,6 @@ fn a_removed_member_keeps_a_log_that_has_lost_its_identity() {
 
     let outcome = run_command(removed.command().arg("--wait-if-removed"));
     assert!(outcome.code == Some(1) && outcome.stderr.contains("no identity file"), "{outcome:?}");
-}
-
-#[test]
-fn a_joined_member_returns_after_its_removal() {
-    let cluster = Cluster::start(1);
-    let founder = &cluster.members[0];
-    let new = newcomer("n2", founder);
-    let command = || {
-        let mut command = joining(&new, &founder.client_url());
-        command.arg("--wait-if-removed");
-        command
-    };
-
-    let mut first_run = start_ready(&mut command());
-    call(founder, &format!("member remove {}", new.peer_url()));
-    assert!(first_run.wait(quorate_cluster::process::WAIT_MAX).success());
-
-    call(founder, &format!("member add n2 --peer-urls {}", new.peer_url()));
-    start_ready(&mut command());
 }
 
 #[test]

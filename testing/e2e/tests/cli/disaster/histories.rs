@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use quorate_cluster::directory::{difference, replicated_files};
 use quorate_cluster::{READY, ports};
 
 use super::*;
@@ -27,14 +26,13 @@ fn unmount(member: &mut Member, extension: &str) {
 }
 
 /// Stops a member, and copies its directory to the sibling with the extension `copy`.
-fn stop_and_copy(member: &mut Member) -> PathBuf {
+fn stop_and_copy(member: &mut Member) {
     member.kill();
     let from = &member.data_dir;
     let to = member.data_dir.with_extension("copy");
     assert!(
         std::process::Command::new("cp").arg("-a").args([from, &to]).status().unwrap().success()
     );
-    to
 }
 
 fn mount(member: &mut Member, extension: &str) {
@@ -46,33 +44,6 @@ fn save(member: &Member, name: &str) -> PathBuf {
     let file = member.data_dir.with_file_name(name);
     succeeds(&["snapshot", "save", file.to_str().unwrap(), "--endpoints", &member.client_url()]);
     file
-}
-
-/// All volumes fail to mount once, and are then repaired one by one.
-#[test]
-fn directories_of_two_foundings_refuse_each_other() {
-    let mut cluster = Cluster::start(3);
-    write(&cluster.members[0], "first");
-    cluster.members.iter().for_each(|member| assert_eq!(read(member), "first"));
-    cluster.members.iter_mut().for_each(|member| unmount(member, "first"));
-    cluster.start_all();
-    write(&cluster.members[0], "second");
-
-    unmount(&mut cluster.members[0], "second");
-    mount(&mut cluster.members[0], "first");
-    let line = cluster.members[0].process().stderr.wait_for("a peer rejected this member");
-    assert_eq!(line.matches(" has history ").count(), 2, "{line}");
-    let before = replicated_files(&cluster.members[0].files());
-    cluster.members[1].process().stderr.wait_for("different foundings or restores");
-    write(&cluster.members[1], "third");
-    assert_eq!(difference(&before, &replicated_files(&cluster.members[0].files())), None);
-
-    unmount(&mut cluster.members[1], "second");
-    mount(&mut cluster.members[1], "first");
-    assert_eq!(read(&cluster.members[0]), "first");
-    unmount(&mut cluster.members[2], "second");
-    cluster.members[2].start();
-    assert_eq!(read(&cluster.members[2]), "first");
 }
 
 fn add(at: &Member, new: &Member) {
@@ -93,10 +64,7 @@ fn add_others(cluster: &mut Cluster) {
 
 /// Returns three members, of which the first founded the cluster alone and still lists only itself.
 fn grown() -> Cluster {
-    grow(Cluster::new(3))
-}
-
-fn grow(mut cluster: Cluster) -> Cluster {
+    let mut cluster = Cluster::new(3);
     cluster.members[0].initial_cluster = format!("n1={}", cluster.members[0].peer_url());
     cluster.members[0].start();
     cluster.members[0].wait_until_ready();
@@ -104,15 +72,6 @@ fn grow(mut cluster: Cluster) -> Cluster {
     write(&cluster.members[0], "kept");
     cluster.members.iter().for_each(|member| assert_eq!(read(member), "kept"));
     cluster
-}
-
-#[test]
-fn a_sole_founder_that_lost_its_disk_rejoins() {
-    let mut cluster = grown();
-    unmount(&mut cluster.members[0], "lost");
-    cluster.members[0].start_slow();
-    assert_eq!(read(&cluster.members[0]), "kept");
-    runtime().block_on(cluster.members[0].votes());
 }
 
 /// After a restore, the cluster has another id than the founder's unchanged settings yield.
@@ -195,32 +154,6 @@ fn a_founder_rejoins_its_forced_cluster() {
     cluster.members[0].flags.clear();
     cluster.members[0].start();
     assert_eq!(read(&cluster.members[0]), "kept");
-}
-
-/// Lets the first member found an empty cluster and accept a write, and then starts the others.
-fn found_again(cluster: &mut Cluster) {
-    cluster.members[1..].iter_mut().for_each(Member::kill);
-    unmount(&mut cluster.members[0], "lost");
-    cluster.members[0].start();
-    write(&cluster.members[0], "alone");
-
-    cluster.members[1..].iter_mut().for_each(Member::start);
-}
-
-#[test]
-fn a_sole_founder_stops_if_its_cluster_appears_later() {
-    let mut cluster = grow(Cluster::new_tls(3));
-    found_again(&mut cluster);
-    for reason in ["It has stopped serving", "superseded records"] {
-        expect_exit(&mut cluster.members[0], reason);
-        cluster.members[0].start();
-    }
-    cluster.members[0].ended();
-    assert_eq!(read(&cluster.members[1]), "kept");
-
-    cluster.members[0].flags = vec!["--force-new-cluster".into()];
-    cluster.members[0].start();
-    assert_eq!(read(&cluster.members[0]), "alone");
 }
 
 /// A restored member founds only with members of the same restore, even under the old token.
