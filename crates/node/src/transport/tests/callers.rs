@@ -221,7 +221,7 @@ impl Host {
     /// Replaces the data directory, as the server does when it imports that of a single etcd.
     fn import(&self, cluster: u64, removed: NodeId) {
         fs::remove_dir_all(self.data_dir()).unwrap();
-        let disk = RealDisk::at(&self.data_dir()).unwrap();
+        let disk = RealDisk::at(self.data_dir()).unwrap();
 
         let identity = Identity { cluster, member: ME.value(), directory: 1 };
         let members = Members::from(Membership::of_voters([ME])).continued(&[removed]);
