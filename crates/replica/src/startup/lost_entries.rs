@@ -33,7 +33,7 @@ pub(super) fn check_marker<D: Disk>(disk: &D, has_force_flag: bool) -> Result<()
         return Ok(());
     }
 
-    // This counts as a start without the flag. Otherwise the flag could never take effect again.
+    // Without this step of a normal start, the flag could never take effect again.
     if !has_force_flag {
         marker::remove(disk, force_new_cluster::NAME)?;
     }
