@@ -36,6 +36,8 @@ enum Caller {
     OtherHistory,
     /// A member whose cluster lists the receiver, but has another id.
     OtherClusterId,
+    /// A member of quorate 0.3 that otherwise equals [`Self::OtherHistory`].
+    EarlierRelease,
 }
 
 /// The event between the receiver's founding and the call.
@@ -68,6 +70,7 @@ async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_
         (Caller::EtcdOfThisCluster, After::Import(NodeId::new(3)), true),
         (Caller::OtherHistory, After::Nothing, true),
         (Caller::OtherClusterId, After::Nothing, true),
+        (Caller::EarlierRelease, After::Nothing, false),
         // No quorum confirms this caller, so it proves no old copy.
         (Caller::SameHistory, After::Nothing, false),
         (Caller::SameHistory, After::RemovalOfCaller, false),
@@ -236,6 +239,7 @@ impl Host {
             Caller::Bytes(bytes) => return self.send_bytes(bytes).await,
             Caller::EtcdOfThisCluster => return self.call_as_etcd(cluster).await,
             Caller::EtcdOfAnotherCluster => return self.call_as_etcd(!cluster).await,
+            Caller::EarlierRelease => return self.call_as_earlier_release(cluster, !history).await,
             Caller::SameHistory => self.call_as_member(cluster, history).await,
             Caller::OtherHistory => self.call_as_member(cluster, !history).await,
             Caller::OtherClusterId => self.call_as_member(!cluster, !history).await,
@@ -266,16 +270,35 @@ impl Host {
         }
     }
 
+    async fn call_as_earlier_release(&self, cluster: u64, history: u64) {
+        let request = http::Request::post("/quorate.peer.v1.Raft/AppendEntries");
+        let mut request = request.body(tonic::body::Body::empty()).unwrap();
+        *request.headers_mut() = self.introduce((), cluster, history).into_parts().0.into_headers();
+
+        // Without a certificate, the call does not reach the gate.
+        let Ok(channel) = self.connect().await else { return };
+        let response = channel.oneshot(request).await;
+        if self.own_tls.is_some() == self.caller_tls.is_some() {
+            let refusal = Status::from_header_map(response.unwrap().headers()).unwrap();
+            assert!(refusal.message().contains("quorate 0.3 or earlier"), "{refusal}");
+        }
+    }
+
     /// Opens a leader's stream.
     async fn call_as_member(&self, cluster: u64, history: u64) -> Result<(), Status> {
+        let request = self.introduce(stream::pending(), cluster, history);
+        RaftClient::new(self.connect().await?).append_entries(request).await.map(drop)
+    }
+
+    /// Returns a request with the metadata of a member.
+    fn introduce<T>(&self, message: T, cluster: u64, history: u64) -> Request<T> {
         let caller = LocalIdentity::for_test(cluster, PEER);
         caller.publish_history(HistoryId::from_numbers([history, 0, 0]));
 
-        let mut request = Request::new(stream::pending());
+        let mut request = Request::new(message);
         identity::introduce(&mut request, &caller, ME);
         identity::advertise_urls(&mut request, &[self.url(CALLER_ADDRESS)]);
-
-        RaftClient::new(self.connect().await?).append_entries(request).await.map(drop)
+        request
     }
 
     async fn connect(&self) -> Result<Channel, Status> {
