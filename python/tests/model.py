@@ -8,7 +8,7 @@ import contextlib
 import itertools
 import threading
 import time
-from typing import Any, Dict, Iterator, List, Optional, Set, Tuple
+from typing import Any, Dict, Iterator, List, Set, Tuple
 
 from aiohttp import web
 
@@ -27,7 +27,6 @@ class Model:
         self.held: Set[str] = set()
         #: The routes that fail, with their status and error.
         self.failing: Dict[str, Tuple[int, str]] = {}
-        self.is_upgraded = True
         self.polls = 0
         self.endpoint = ""
         self._numbers = itertools.count(1)
@@ -67,11 +66,11 @@ class Model:
             return {"succeeded": True, "revision": 2}
 
         if route in ("POST /ack", "POST /nack"):
-            for number in body.get("deliveries") or [body["delivery"]]:
+            for number in body["deliveries"]:
                 taken = self.running.pop(number, None)
                 if taken and route == "POST /nack" and not body["delay_ms"]:
                     self.waiting[taken[0]] = taken[1]
-        return {"role": "Leader", "term": 1, "usage_max": int(self.is_upgraded)}
+        return {"role": "Leader", "term": 1}
 
     async def _wait(self, body: Body) -> None:
         end = time.monotonic() + body.get("wait_ms", 0) / 1000
@@ -93,8 +92,7 @@ class Model:
 
     def _deliver(self, id_: int, body: Body) -> Body:
         data = self.waiting.pop(id_)
-        sent_at: Optional[int] = 1 if self.is_upgraded else None
-        fields = {"id": id_, "message": base64.b64encode(data).decode(), "sent_at": sent_at}
+        fields = {"id": id_, "message": base64.b64encode(data).decode(), "sent_at": 1}
         if "ack_within_ms" not in body:
             return fields
 

@@ -23,7 +23,6 @@ from quorate import (
     Refused,
     Timeout,
     Unavailable,
-    Unsupported,
     aio,
 )
 from quorate._session import Sessions
@@ -125,21 +124,6 @@ def test_a_transaction_is_retried_in_its_session() -> None:
         assert numbers[1] == numbers[2]
         with pytest.raises(Refused, match="space exceeded"):
             d.transact(set={"a": "1"})
-
-
-def test_a_member_without_a_route_is_skipped() -> None:
-    no_route: Response = (404, {}, {"error": "no such route"})
-    done: Response = (200, {}, {"revision": 7, "succeeded": True})
-    with fakes([no_route], [done]) as (_, d):
-        assert d.transact(set={"a": "1"}) == 7
-    with fakes([no_route], [no_route]) as (_, d), pytest.raises(Unsupported, match="upgrade"):
-        d.transact(set={"a": "1"})
-
-
-def test_a_member_that_ignores_a_revision_is_detected() -> None:
-    found: Response = (200, {"etag": '"7"'}, {"success": True, "key": "a", "value": "1"})
-    with fakes([found]) as (_, d), pytest.raises(Unsupported, match="past revision"):
-        d.get("a", revision=6)
 
 
 def test_asyncio_counts_each_attempt() -> None:

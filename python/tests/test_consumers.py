@@ -14,10 +14,8 @@ from loops import cancel, in_loop, until
 from members import TIMEOUT, wait_for
 from model import Model, serving
 
-from quorate import Codec, CodecError, Delivery, DistDict, Queue, QuorateError, Unsupported, aio
+from quorate import Codec, CodecError, Delivery, DistDict, Queue, QuorateError, aio
 from quorate._queue.worker import backoff_seconds
-
-NOT_FINALIZED = 409, "the request needs cluster version 0.3; run 'quorate upgrade finalize'"
 
 
 @pytest.fixture
@@ -51,22 +49,6 @@ def test_only_the_first_transmission_is_a_first_attempt(model: Model, q: Queue[A
     assert first["first_attempt"] and not any("first_attempt" in retry for retry in retries)
 
 
-def test_quoted_messages_of_old_clients(model: Model) -> None:
-    model.is_upgraded = False
-    with Queue(model.endpoint, "jobs", codec="bytes") as binary:
-        with Queue(binary._cluster, "jobs", codec="text") as text:
-            model.add(b'"aGVsbG8="', b'"hello"', b"test")
-            assert (binary.get(), text.get(), binary.get()) == (b"hello", "hello", b"test")
-
-        for model.is_upgraded in False, True:
-            binary.put(b'"aGVsbG8="')
-            assert binary.get() == b'"aGVsbG8="'
-
-        quoting = Queue(binary._cluster, "jobs", codec="bytes", quoted=True)
-        quoting.put_many([b"hello", b"hello"])
-        assert (quoting.get(), binary.get()) == (b"hello", b'"aGVsbG8="')
-
-
 def test_a_codec_error_has_the_bytes(model: Model) -> None:
     def load(data: bytes) -> bytes:
         raise EOFError
@@ -76,15 +58,6 @@ def test_a_codec_error_has_the_bytes(model: Model) -> None:
         with pytest.raises(CodecError) as error:
             q.get()
     assert error.value.data == b"kept"
-
-
-def test_new_operations_name_the_upgrade(model: Model, q: Queue[Any]) -> None:
-    model.failing["POST /nack"] = NOT_FINALIZED
-    q.put(1)
-    job = q.take(ack_within=1)
-    with pytest.raises(Unsupported, match="finalize"):
-        q.nack(job)
-    assert q.ack(job)
 
 
 @in_loop
@@ -159,7 +132,7 @@ async def test_a_cancelled_wait_leaves_no_take_behind(model: Model) -> None:
 async def test_a_refused_release_leaves_the_message_to_expire(
     model: Model, caplog: pytest.LogCaptureFixture
 ) -> None:
-    model.failing["POST /nack"] = NOT_FINALIZED
+    model.failing["POST /nack"] = 400, "the request is refused"
     model.held.add("POST /take")
     model.add(b"1")
     async with aio.Queue(model.endpoint, "jobs") as q:

@@ -29,7 +29,6 @@ from .errors import (
     TopicFull,
     TopicNotFound,
     Unavailable,
-    Unsupported,
 )
 
 __version__ = "0.4.0"
@@ -66,6 +65,5 @@ __all__ = [
     "TopicSettings",
     "TopicStats",
     "Unavailable",
-    "Unsupported",
     "Watch",
 ]

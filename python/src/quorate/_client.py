@@ -23,7 +23,6 @@ from .errors import (
     Timeout,
     TlsError,
     Unavailable,
-    Unsupported,
 )
 
 #: The timeout of one attempt on one member.
@@ -51,7 +50,7 @@ class Answer:
         """The revision in the entity tag."""
         tag = self.headers.get("etag", "").strip('"')
         if not tag.isdigit():
-            raise QuorateError("the response has no revision; the member may run an older version")
+            raise QuorateError("the response has no revision; a proxy may have removed its ETag")
         return int(tag)
 
     @property
@@ -127,13 +126,12 @@ class Client:
         waits: float = 0.0,
         timeout: Optional[float] = None,
         attempt_timeout: Optional[float] = None,
-        is_new: bool = False,
     ) -> Call:
         """Returns a call. If ``changes`` is true, it is applied at most once.
 
         ``waits`` is the time in seconds that the member may block. It extends the timeouts.
         ``attempt_timeout`` makes a call urgent: it leaves a silent member after that many seconds,
-        and does not look up the leader. ``is_new`` marks a route that version 0.2 lacks.
+        and does not look up the leader.
         """
         return Call(
             method=method,
@@ -143,7 +141,6 @@ class Client:
             ticket=self._sessions.ticket() if changes else None,
             seconds=waits + min(attempt_timeout or _ATTEMPT_SECONDS, _ATTEMPT_SECONDS),
             is_urgent=attempt_timeout is not None,
-            is_new=is_new,
             deadline=Deadline((self.timeout if timeout is None else timeout) + waits),
         )
 
@@ -182,7 +179,6 @@ class Client:
         pause = _PAUSE_SECONDS[0]
         while True:
             call.refusals = 0
-            call.old_members = 0
             for endpoint in await self.order(call.is_urgent):
                 if call.deadline.left() <= 0:
                     raise call.timeout_error()
@@ -211,10 +207,6 @@ class Client:
             raise
 
         self._sessions.learn(response.headers.get(INDEX))
-        if call.is_new and response.status in (404, 405) and KIND not in response.headers:
-            self._skip_old_member(call, endpoint, response.status)
-            return None
-
         answer = Answer(response.status, response.headers, _body(response, endpoint), sent_at)
         outcome = response.headers.get(OUTCOME)
         if outcome == "expired" and call.ticket is not None:
@@ -236,14 +228,6 @@ class Client:
         if answer.status >= 500:
             self.fail(endpoint)
         return None
-
-    def _skip_old_member(self, call: Call, endpoint: Endpoint, status: int) -> None:
-        """Records that a member lacks the route. During an upgrade, another one may have it."""
-        call.sent -= 1
-        call.old_members += 1
-        call.problem = f"{endpoint.text} runs a version before 0.3; upgrade the members"
-        if call.old_members == len(self._endpoints) and call.sent == 0:
-            raise Unsupported(call.problem, status=status)
 
     def _is_lookup_due(self) -> bool:
         """Returns whether the leader is unknown and the last lookup is old enough."""
@@ -296,7 +280,6 @@ class Call:
     ticket: Optional[Ticket]
     seconds: float
     is_urgent: bool
-    is_new: bool
     deadline: Deadline
     #: True for a take that the member holds while the topic is empty.
     is_waiting_take: bool = False
@@ -304,8 +287,6 @@ class Call:
     sent: int = 0
     #: The refused TLS handshakes in the current pass over the members.
     refusals: int = 0
-    #: The members that lacked the route in the current pass.
-    old_members: int = 0
     problem: str = "no member was contacted"
 
     def __enter__(self) -> Call:

@@ -7,7 +7,7 @@ import binascii
 from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
 
 from ._client import Answer, Client
-from .errors import Compacted, QuorateError, Unsupported
+from .errors import Compacted, QuorateError
 
 #: The number of pairs requested per page. A member returns fewer if they are large.
 PAGE = 1000
@@ -89,7 +89,6 @@ class Listing:
         """Returns the next page."""
         answer = await self._client.call("GET", "/kv", query=self._query)
         page = _page(answer, self._has_values)
-        check_past(page.revision, self._revision)
 
         self.has_more = page.next is not None
         if page.next is not None:
@@ -106,12 +105,6 @@ def past(revision: Optional[int]) -> Dict[str, str]:
     if revision < 1:
         raise ValueError(f"revision {revision}: must be at least 1")
     return {"revision": str(revision)}
-
-
-def check_past(found: int, requested: Optional[int]) -> None:
-    """Rejects the answer of an old member, which ignores the requested revision."""
-    if requested is not None and found > requested:
-        raise Unsupported("the member cannot read a past revision; upgrade it to 0.3", status=200)
 
 
 def _page(answer: Answer, values: bool) -> Page:

@@ -50,10 +50,6 @@ class Refused(QuorateError, ValueError):
         self.kind = kind
 
 
-class Unsupported(Refused):
-    """The request needs a newer member, or an upgrade that is not finalized yet."""
-
-
 class TopicFull(Refused, queue.Full):
     """The topic or the cluster has no space for the messages, so none was sent."""
 

@@ -189,7 +189,6 @@ class Store(Generic[V]):
             raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
         body = {"if": self._conditions(txn), "then": self._operations(txn)}
 
-        # Without these two fields, the request also works in cluster version 0.2.
         deliveries = list(txn.ack)
         if deliveries:
             body["ack"] = [{"topic": job.topic, "delivery": job.number} for job in deliveries]
@@ -201,7 +200,7 @@ class Store(Generic[V]):
             if message._open is not None:
                 await message._open()
 
-        answer = await self._write("POST", "/txn", {"encoding": "base64"}, body, is_new=True)
+        answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
         if answer.status != 200:
             is_about_topics = sends or (deliveries and answer.status != 507)
             raise refusal(answer) if is_about_topics else answer.refusal()
@@ -279,8 +278,6 @@ class Store(Generic[V]):
             self._expect(answer)
             answer.body["value_base64"] = answer.body.pop("value")
         self._expect(answer)
-        if revision is not None:
-            _pairs.check_past(answer.revision, revision)
         return answer
 
     async def _write(

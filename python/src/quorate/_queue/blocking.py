@@ -41,9 +41,6 @@ class Queue(Generic[V]):
 
     - ``topic``: the queue's name, 1 to 255 bytes. A missing topic is created.
     - ``codec``: the message encoding. The topic stores exactly the codec's bytes.
-    - ``quoted``: ``True`` shares a topic with version 0.2 of this package, which stored text and
-      bytes in a JSON string. By default, only messages from before cluster version 0.3 are
-      unquoted. ``False`` never unquotes.
 
     This class is thread-safe.
     """
@@ -56,7 +53,6 @@ class Queue(Generic[V]):
         *,
         codec: Literal["json"] = ...,
         timeout: float = ...,
-        quoted: Optional[bool] = ...,
     ) -> None: ...
     @overload
     def __init__(
@@ -66,7 +62,6 @@ class Queue(Generic[V]):
         *,
         codec: Literal["text"],
         timeout: float = ...,
-        quoted: Optional[bool] = ...,
     ) -> None: ...
     @overload
     def __init__(
@@ -76,7 +71,6 @@ class Queue(Generic[V]):
         *,
         codec: Literal["bytes"],
         timeout: float = ...,
-        quoted: Optional[bool] = ...,
     ) -> None: ...
     @overload
     def __init__(
@@ -86,7 +80,6 @@ class Queue(Generic[V]):
         *,
         codec: Codec[V],
         timeout: float = ...,
-        quoted: Optional[bool] = ...,
     ) -> None: ...
 
     def __init__(
@@ -96,11 +89,10 @@ class Queue(Generic[V]):
         *,
         codec: Union[str, Codec[Any]] = "json",
         timeout: float = 15.0,
-        quoted: Optional[bool] = None,
     ) -> None:
         self._is_owner = not isinstance(endpoints, Cluster)
         self._cluster = connect(endpoints, timeout)
-        self._topic: Topic[V] = Topic(self._cluster._client, topic, codec, quoted)
+        self._topic: Topic[V] = Topic(self._cluster._client, topic, codec)
         run(self._topic.open())
 
     def __repr__(self) -> str:

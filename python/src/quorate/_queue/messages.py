@@ -110,37 +110,17 @@ class TopicStats:
 
 
 class Format(Generic[V]):
-    """A codec for messages.
+    """A codec for messages."""
 
-    Version 0.2 of this package *quoted* each message that was not JSON. It stored text as a JSON
-    string, and bytes as a JSON string in base64. Those bytes are also a valid unquoted message.
-    Only ``sent_at`` tells them apart, because it is absent before cluster version 0.3.
-    """
-
-    def __init__(self, codec: Union[str, Codec[Any]], is_quoted: Optional[bool]) -> None:
+    def __init__(self, codec: Union[str, Codec[Any]]) -> None:
         self._codec: Codec[V] = named(codec)
-        self._is_text = codec == "text"
         self._is_json = self._codec is JSON
-        self._is_quoted = False if self._is_json else is_quoted
 
     def dump(self, item: V) -> bytes:
-        data = self._codec.dump(item)
-        return self.quote(data) if self._is_quoted else data
-
-    def is_ambiguous(self, data: bytes) -> bool:
-        """Returns whether a consumer would unquote these bytes before cluster version 0.3."""
-        return self._is_quoted is None and self._unquote(data) is not None
-
-    def quote(self, data: bytes) -> bytes:
-        text = data.decode() if self._is_text else base64.b64encode(data).decode()
-        return json.dumps(text).encode()
+        return self._codec.dump(item)
 
     def load(self, message: Message[V]) -> V:
         data = message.data
-        may_be_quoted = message.sent_at is None if self._is_quoted is None else self._is_quoted
-        if may_be_quoted and (unquoted := self._unquote(data)) is not None:
-            data = unquoted
-
         try:
             return self._load_json(data) if self._is_json else self._codec.load(data)
         except Exception as error:
@@ -159,15 +139,6 @@ class Format(Generic[V]):
             return json.loads(text)
         except ValueError:
             return text
-
-    def _unquote(self, data: bytes) -> Optional[bytes]:
-        if not (data.startswith(b'"') and data.endswith(b'"')):
-            return None
-        try:
-            text: str = json.loads(data)
-            return text.encode() if self._is_text else base64.b64decode(text, validate=True)
-        except ValueError:
-            return None
 
 
 def milliseconds(name: str, seconds: float) -> int:

@@ -34,7 +34,6 @@ from ..errors import (
     QuorateError,
     TopicFull,
     TopicNotFound,
-    Unsupported,
 )
 from .messages import (
     Delivery,
@@ -78,16 +77,13 @@ class Take:
 class Topic(Generic[V]):
     """The logic of both queue classes, which document it."""
 
-    def __init__(
-        self, client: Client, name: str, codec: Union[str, Codec[Any]], is_quoted: Optional[bool]
-    ) -> None:
+    def __init__(self, client: Client, name: str, codec: Union[str, Codec[Any]]) -> None:
         self.client = client
         self.name = name
         #: The function that runs one take. For asyncio, it must survive a cancellation.
         self.poll: Callable[[Take, float], Awaitable[Received]] = self._poll
-        self._format: Format[V] = Format(codec, is_quoted)
+        self._format: Format[V] = Format(codec)
         self._is_open = False
-        self._is_upgraded = False
 
     # The topic.
 
@@ -102,8 +98,6 @@ class Topic(Generic[V]):
 
     async def stats(self) -> TopicStats:
         body = await self._request("GET", path("topic", self.name), query={"details": "true"})
-        if "waiting" not in body:
-            raise _too_old()
         return stats_of(body)
 
     async def configure(self, changes: TopicSettings) -> TopicSettings:
@@ -118,7 +112,7 @@ class Topic(Generic[V]):
 
         await self.open()
         target = path("topic", self.name)
-        update = functools.partial(self.client.call, "PATCH", target, changes=True, is_new=True)
+        update = functools.partial(self.client.call, "PATCH", target, changes=True)
         answer = await update(body=body)
 
         # The default must not replace a dead-letter topic that the topic already has.
@@ -153,7 +147,7 @@ class Topic(Generic[V]):
         elif after_id:
             raise ValueError("'after_id' needs all_states=True")
 
-        body = await self._request("GET", path("messages", self.name), query=query, is_new=True)
+        body = await self._request("GET", path("messages", self.name), query=query)
         return self.messages(body["messages"])
 
     # Producers.
@@ -169,9 +163,6 @@ class Topic(Generic[V]):
         messages = [self._format.dump(item) for item in items]
         if not messages:
             return []
-
-        if any(map(self._format.is_ambiguous, messages)) and not await self._has_version_0_3():
-            messages = [self._format.quote(data) for data in messages]
 
         encoded = [base64.b64encode(data).decode() for data in messages]
         request: Dict[str, Any] = {"topic": self.name, "messages": encoded}
@@ -204,7 +195,7 @@ class Topic(Generic[V]):
             body["wait_ms"] = milliseconds("timeout", wait)
 
         call = self.client.prepare(
-            "POST", "/take", query=_BASE64, body=body, changes=True, waits=wait, is_new=True
+            "POST", "/take", query=_BASE64, body=body, changes=True, waits=wait
         )
         call.is_waiting_take = wait > 0
         return call
@@ -212,7 +203,7 @@ class Topic(Generic[V]):
     async def wait(self, seconds: float) -> bool:
         """Waits for a message without taking it. Returns ``False`` if the topic stays empty."""
         body = {"topic": self.name, "wait_ms": milliseconds("timeout", seconds)}
-        answer = await self.client.call("POST", "/wait", body=body, waits=seconds, is_new=True)
+        answer = await self.client.call("POST", "/wait", body=body, waits=seconds)
         return bool(self._expect(answer)["ready"])
 
     async def receive(self, call: Call) -> Received:
@@ -253,7 +244,7 @@ class Topic(Generic[V]):
         self, taken: List[int], delay: float = 0.0, is_unprocessed: bool = False
     ) -> List[int]:
         fields = {"delay_ms": milliseconds("delay", delay), "unprocessed": is_unprocessed}
-        return await self._change("/nack", taken, fields, changes=True, is_new=True)
+        return await self._change("/nack", taken, fields, changes=True)
 
     async def extend(
         self,
@@ -266,8 +257,7 @@ class Topic(Generic[V]):
 
         # In a session, a retry would return the first reply instead of restarting the time.
         taken = numbers(listed, self.name)
-        options = {"is_new": True, "attempt_timeout": attempt_timeout}
-        unknown = set(await self._change("/extend", taken, fields, **options))
+        unknown = set(await self._change("/extend", taken, fields, attempt_timeout=attempt_timeout))
         return [delivery for delivery in listed if delivery.number in unknown]
 
     # Helpers.
@@ -294,12 +284,6 @@ class Topic(Generic[V]):
         if not (answer.status == 200 or is_present or may_be_present):
             raise answer.refusal()
 
-    async def _has_version_0_3(self) -> bool:
-        if not self._is_upgraded:
-            answer = await self.client.call("GET", "/topic", query={"details": "true"})
-            self._is_upgraded = bool(answer.body.get("usage_max"))
-        return self._is_upgraded
-
     async def _poll(self, take: Take, wait: float) -> Received:
         with self.take_call(take, wait) as call:
             return await self.receive(call)
@@ -310,10 +294,7 @@ class Topic(Generic[V]):
         if not taken:
             return []
 
-        # A member of version 0.2 accepts only this form of an acknowledgement.
-        is_single_ack = target == "/ack" and len(taken) == 1
-        which = {"delivery": taken[0]} if is_single_ack else {"deliveries": taken}
-        body = {"topic": self.name, **which, **fields}
+        body = {"topic": self.name, "deliveries": taken, **fields}
 
         answer = await self.client.call("POST", target, body=body, **options)
         if answer.status == 404:
@@ -321,7 +302,7 @@ class Topic(Generic[V]):
         return list(self._expect(answer).get("unknown", []))
 
     async def _write(self, method: str, target: str, **options: Any) -> Dict[str, Any]:
-        return await self._request(method, target, changes=True, is_new=True, **options)
+        return await self._request(method, target, changes=True, **options)
 
     async def _request(self, method: str, target: str, **options: Any) -> Dict[str, Any]:
         await self.open()
@@ -340,8 +321,6 @@ async def list_topics(client: Client) -> List[TopicStats]:
     answer = await client.call("GET", "/topic", query={"details": "true"})
     if answer.status != 200:
         raise answer.refusal()
-    if not all(isinstance(topic, dict) for topic in answer.body["topics"]):
-        raise _too_old()
     return [stats_of(topic) for topic in answer.body["topics"]]
 
 
@@ -354,10 +333,6 @@ def refusal(answer: Answer) -> QuorateError:
         return TopicNotFound(text)
     if answer.kind == "DeliveryLost":
         return DeliveryLost(text)
-
-    # Among the conflicts, only that of the cluster version has neither a kind nor an outcome.
-    if answer.status == 409 and answer.kind is None and "quorate-session" not in answer.headers:
-        return Unsupported(text, status=409)
     return answer.refusal()
 
 
@@ -369,10 +344,6 @@ def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> List[int]:
             raise ValueError(f"the delivery belongs to topic {delivery.topic!r}; use its queue")
         found.append(delivery.number)
     return found
-
-
-def _too_old() -> Unsupported:
-    return Unsupported("the member runs a version before 0.3; upgrade it", status=200)
 
 
 def _check_count(count: int) -> None:

@@ -31,30 +31,28 @@ class Queue(ClusterUser, Generic[V]):
     @overload
     def __init__(
         self: Queue[Any], endpoints: Endpoints, topic: str, *, codec: Literal["json"] = ...,
-        timeout: float = ..., quoted: bool | None = ...,
+        timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
         self: Queue[str], endpoints: Endpoints, topic: str, *, codec: Literal["text"],
-        timeout: float = ..., quoted: bool | None = ...,
+        timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
         self: Queue[bytes], endpoints: Endpoints, topic: str, *, codec: Literal["bytes"],
-        timeout: float = ..., quoted: bool | None = ...,
+        timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
         self, endpoints: Endpoints, topic: str, *, codec: Codec[V], timeout: float = ...,
-        quoted: bool | None = ...,
     ) -> None: ...
 
     def __init__(
         self, endpoints: Endpoints, topic: str, *, codec: Any = "json", timeout: float = 15.0,
-        quoted: bool | None = None,
     ) -> None:
         super().__init__(endpoints, timeout)
-        self._topic: Topic[V] = Topic(self._client, topic, codec, quoted)
+        self._topic: Topic[V] = Topic(self._client, topic, codec)
         self._topic.poll = Polls(self._runtime, self._topic).take
 
     @property
