@@ -121,6 +121,15 @@ fn the_time_of_a_mistake_selects_the_state_before_it_even_after_a_restart() {
     store.cluster.members[0].stop();
     store.cluster.start_all();
     assert_eq!(store.succeeds(&format!("get k --at {time}")), "k\ngood\n");
+
+    let written_at = history.split(' ').nth(1).unwrap();
+    for command in ["get k", "revert k --dry-run"] {
+        let outcome = store.run(&format!("{command} --at {time} -w json"));
+        assert_eq!(outcome.stderr, format!("That time selects revision 2 ({written_at}).\n"));
+        let json: Value = serde_json::from_str(&outcome.stdout).unwrap();
+        assert_eq!(json["point"], json!({"revision": 2, "time": written_at}));
+    }
+
     store.fails("get k --at 2020-01-01T00:00:00Z", 1, "the cluster had no write before");
     store.fails("revert k --at 2020-01-01T00:00:00Z --yes", 1, "the cluster had no write before");
     store.succeeds(&format!("revert k --to {time} --yes"));

@@ -10,7 +10,7 @@ use quorate_client::{RangeOptions, SortBy, SortOrder};
 use quorate_config::duration;
 use serde::Serialize;
 
-use super::moment::Moment;
+use super::moment::{DatedRevision, Moment};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, Object};
 use crate::cli::output::{Report, Style, Table, line, pair, pairs_table, text};
@@ -137,8 +137,11 @@ enum Consistency {
 
 impl Get {
     pub(in crate::cli) async fn run(mut self, session: &Session) -> Result<(), Failure> {
+        let mut point = None;
         if let Some(moment) = self.at {
-            self.rev = moment.revision(&session.client).await?;
+            let selected = moment.select(&session.client).await?;
+            self.rev = selected.revision;
+            point = selected.point;
         }
 
         let options = self.range_options();
@@ -152,7 +155,7 @@ impl Get {
             note(if is_range { "no keys found" } else { "key not found" });
         }
 
-        session.print(&Found { response, show })
+        session.print(&Found { response, show, point })
     }
 
     fn show(&self) -> Show {
@@ -228,11 +231,13 @@ enum Show {
 pub(super) struct Found {
     response: RangeResponse,
     show: Show,
+    /// The revision that a time has selected.
+    point: Option<DatedRevision>,
 }
 
 impl Found {
     pub(super) fn pairs(response: RangeResponse) -> Self {
-        Self { response, show: Show::Pairs }
+        Self { response, show: Show::Pairs, point: None }
     }
 }
 
@@ -258,6 +263,7 @@ impl Report for Found {
             .optional("kvs", json::pairs(&self.response.kvs))
             .optional("more", self.response.more)
             .optional("count", self.response.count)
+            .optional("point", self.point.as_ref())
     }
 
     fn table(&self, style: Style) -> Option<Table> {
@@ -294,7 +300,7 @@ mod tests {
         };
 
         let response = RangeResponse { header: Some(header), kvs: vec![kv], more: true, count: 2 };
-        Found { response, show }
+        Found { response, show, point: None }
     }
 
     fn rendered(show: Show, format: Format, style: Style) -> String {

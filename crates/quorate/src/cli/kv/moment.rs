@@ -1,5 +1,6 @@
 //! A point in the past, as a revision or as a time.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
@@ -7,11 +8,13 @@ use quorate_client::Client;
 use quorate_client::message::TimesResponse;
 use quorate_config::duration;
 use quorate_server::CLOCK_TOLERANCE;
-use quorate_server::backup::archive::{self, format_time};
+use quorate_server::backup::archive::{self, Point, format_time};
+use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::cli::failure::Failure;
+use crate::output::note;
 
 /// The error for a text that is no moment.
 const FORM: &str = "use a revision such as 41, an age such as '10m ago' or '2d ago', or a time \
@@ -26,6 +29,42 @@ pub(in crate::cli) enum Moment {
     Revision(i64),
     /// The start of a second since 1970.
     Time(u64),
+}
+
+/// A revision with its recorded time. Commands print it, so that a user can notice a wrong clock.
+#[derive(Clone, Debug, Serialize)]
+pub(in crate::cli) struct DatedRevision {
+    revision: i64,
+    time: Option<String>,
+}
+
+impl DatedRevision {
+    /// Asks a running cluster for the time of a revision.
+    async fn read(client: &Client, revision: i64) -> Result<Self, Failure> {
+        let found = client.times(vec![revision], 0).await?;
+        let unix_ms = found.unix_ms.first().filter(|unix_ms| **unix_ms != 0);
+        Ok(Self { revision, time: unix_ms.map(|unix_ms| format_time(unix_ms / 1000)) })
+    }
+}
+
+impl From<Point> for DatedRevision {
+    fn from(point: Point) -> Self {
+        Self { revision: point.revision, time: point.time.map(format_time) }
+    }
+}
+
+impl fmt::Display for DatedRevision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} ({})", self.revision, self.time.as_deref().unwrap_or("time unknown"))
+    }
+}
+
+/// The revision of a moment in a running cluster.
+#[derive(Debug, Default)]
+pub(in crate::cli) struct Selected {
+    pub(in crate::cli) revision: i64,
+    /// The same revision with its time, if the moment is a time.
+    pub(in crate::cli) point: Option<DatedRevision>,
 }
 
 impl FromStr for Moment {
@@ -51,19 +90,19 @@ impl Moment {
         }
     }
 
-    /// Returns the revision of this moment in a running cluster. Fails if a time is ambiguous, or
-    /// lies before the cluster's history.
-    pub(in crate::cli) async fn revision(self, client: &Client) -> Result<i64, Failure> {
+    /// Returns the revision of this moment in a running cluster, and prints the choice for a time.
+    /// Fails if a time is ambiguous, or lies before the cluster's history.
+    pub(in crate::cli) async fn select(self, client: &Client) -> Result<Selected, Failure> {
         let time = match self {
-            Self::Revision(revision) => return Ok(revision),
+            Self::Revision(revision) => return Ok(Selected { revision, point: None }),
             Self::Time(time) => time,
         };
 
         let requested_at = unix_seconds();
         let found = client.times(Vec::new(), time * 1000).await?;
         if let [lowest, highest] = found.candidates[..] {
-            let cause = "the clock jumped, or the recorded times are too coarse there";
-            return Err(ambiguous(time, cause, lowest..=highest));
+            let cause = "the recorded time has gone back or is too coarse there";
+            return Err(ambiguous(client, time, cause, lowest..=highest).await?);
         }
 
         // If this host and the cluster disagree about the time, either of them may be right.
@@ -83,7 +122,11 @@ impl Moment {
                  store",
                 format_time(time)
             ))),
-            revision => Ok(revision),
+            revision => {
+                let point = DatedRevision::read(client, revision).await?;
+                note(&format!("That time selects {point}."));
+                Ok(Selected { revision, point: Some(point) })
+            }
         }
     }
 
@@ -155,17 +198,24 @@ async fn check_skewed_time(
     };
 
     let cause = format!("this host's clock and the cluster's differ by {} s", skew.abs());
-    Err(ambiguous(time, &cause, candidates))
+    Err(ambiguous(client, time, &cause, candidates).await?)
 }
 
 /// Returns the failure for a time at which the store may have had any of these revisions.
-fn ambiguous(time: u64, cause: &str, candidates: RangeInclusive<i64>) -> Failure {
-    let (lowest, highest) = candidates.into_inner();
-    Failure::new(format!(
-        "the state at {} is ambiguous, because {cause}. It lies between revision {lowest} and \
-         revision {highest}; compare them with 'quorate history', and pass a revision",
+async fn ambiguous(
+    client: &Client,
+    time: u64,
+    cause: &str,
+    candidates: RangeInclusive<i64>,
+) -> Result<Failure, Failure> {
+    let lowest = DatedRevision::read(client, *candidates.start()).await?;
+    let highest = DatedRevision::read(client, *candidates.end()).await?;
+
+    Ok(Failure::new(format!(
+        "the state at {} is ambiguous, because {cause}. It lies between {lowest} and {highest}; \
+         pass a revision instead. 'quorate history KEY' lists those of a key",
         format_time(time)
-    ))
+    )))
 }
 
 #[cfg(test)]

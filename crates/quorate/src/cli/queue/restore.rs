@@ -14,10 +14,11 @@ use quorate_server::backup::{Backup, HashCheck, Scratch};
 use super::{MESSAGES_MAX, in_words, progress, settings};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::kv::moment::Moment;
+use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::Outcome;
 use crate::cli::snapshot::archive::{KeyFile, is_archive};
 use crate::cli::snapshot::load_file;
+use crate::cli::snapshot::restore::Loaded;
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -67,7 +68,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let backup = self.load().await?;
+        let Loaded { backup, point } = self.load().await?;
         for warning in &backup.warnings {
             note(&format!("Warning: {warning}."));
         }
@@ -96,26 +97,27 @@ impl Restore {
 
         let line = format!("Restored {} to '{target}'", in_words(restored));
         let outcome = Outcome::new(None, [line]).field("topic", target).field("restored", restored);
-        session.print(&outcome)
+        session.print(&outcome.optional("point", point.map(DatedRevision::from)))
     }
 
     fn target(&self) -> &str {
         self.new_name.as_deref().unwrap_or(&self.topic)
     }
 
-    async fn load(&self) -> Result<Backup, Failure> {
+    async fn load(&self) -> Result<Loaded, Failure> {
         if is_archive(&self.from) {
             let Restored { backup, point } =
                 self.key_file.restore(&self.from, self.at, Scratch::default()).await?;
             note(&format!("Reading {point} in the archive."));
-            return Ok(backup);
+            return Ok(Loaded { backup, point: Some(point) });
         }
 
         if self.at.is_some() {
             return Err(Failure::usage("a backup file has no history of its topics; omit --at"));
         }
         let path = Path::new(&self.from);
-        load_file(path, HashCheck::Verify, &Scratch::near(path))
+        let backup = load_file(path, HashCheck::Verify, &Scratch::near(path))?;
+        Ok(Loaded { backup, point: None })
     }
 
     /// Returns the failure for a backup without the topic.

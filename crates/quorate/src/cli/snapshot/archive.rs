@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 use super::progress_bar;
 use crate::cli::failure::Failure;
-use crate::cli::kv::moment::Moment;
+use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Printer};
 
@@ -103,7 +103,8 @@ fn outcome(verified: &Verified) -> Outcome {
 
     let periods: Vec<Object> = periods
         .iter()
-        .map(|[from, to]| Object::new().field("from", json(from)).field("to", json(to)))
+        .map(|period| period.map(DatedRevision::from))
+        .map(|[from, to]| Object::new().field("from", from).field("to", to))
         .collect();
 
     Outcome::new(None, lines)
@@ -127,12 +128,6 @@ fn check_age(last: &Point, now: u64, max_age: Duration) -> Result<(), String> {
         // A time far in the future must fail, or it would hide a stopped backup until then.
         Some(_) | None => Err(format!("the age of {last} is unknown; check the members' clocks")),
     }
-}
-
-/// Returns the JSON of a point in an archive.
-pub(super) fn json(point: &Point) -> Object {
-    let time = point.time.map(archive::format_time);
-    Object::new().field("revision", point.revision).field("time", time)
 }
 
 #[cfg(test)]

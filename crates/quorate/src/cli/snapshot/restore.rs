@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use super::archive::{self, KeyFile};
 use super::{BACKUP_HELP, ReadOptions, Source, load_file, with_spinner};
 use crate::cli::failure::Failure;
-use crate::cli::kv::moment::Moment;
+use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
@@ -276,7 +276,9 @@ async fn load_initial(
 
     if archive::is_archive(source) {
         let key = KeyFile { key_file: settings.backup_key_file.clone() };
-        return Ok(key.restore(source, at, scratch).await?.backup);
+        let restored = key.restore(source, at, scratch).await?;
+        tracing::info!("restoring {} from the archive", restored.point);
+        return Ok(restored.backup);
     }
 
     if at.is_some() {
@@ -300,10 +302,10 @@ fn options_of(config: &ServerConfig, revision_bump: Option<i64>) -> RestoreOptio
 }
 
 /// The state to restore.
-struct Loaded {
-    backup: Backup,
+pub(in crate::cli) struct Loaded {
+    pub(in crate::cli) backup: Backup,
     /// The state's point in its archive. A file has none.
-    point: Option<Point>,
+    pub(in crate::cli) point: Option<Point>,
 }
 
 /// The result of a restore.
@@ -345,7 +347,7 @@ impl Summary {
             .field("revision", revision)
             .field("raisesRevision", defers_bump)
             .field("totalKey", keys)
-            .optional("point", point.as_ref().map(archive::json))
+            .optional("point", point.map(DatedRevision::from))
             .field("warnings", warnings)
     }
 }

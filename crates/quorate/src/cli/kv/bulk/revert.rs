@@ -24,7 +24,7 @@ use super::stash::Stash;
 use super::write::{LISTED_MAX, Skipped, Write, Writer};
 use super::{keys, progress};
 use crate::cli::failure::Failure;
-use crate::cli::kv::moment::Moment;
+use crate::cli::kv::moment::{DatedRevision, Moment, Selected};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, cell, confirm};
 use crate::cli::snapshot::archive::{KeyFile, is_archive};
@@ -113,6 +113,8 @@ struct Plan {
     stash: Stash,
     /// The keys that differ, but stay unchanged because of a lease.
     ignored: Vec<Bytes>,
+    /// The revision of the old state, if a time or an archive has selected it.
+    point: Option<DatedRevision>,
 }
 
 impl Plan {
@@ -168,7 +170,7 @@ impl Plan {
             outcome = outcome.field(action.name(), self.count(action));
         }
 
-        outcome.field("ignored", self.ignored.len())
+        outcome.field("ignored", self.ignored.len()).optional("point", self.point.as_ref())
     }
 
     /// Returns the result of `--dry-run`, which lists every write.
@@ -330,8 +332,10 @@ impl Revert {
 
     /// Compares the old state with the current one, and returns the writes that undo the changes.
     async fn plan(&self, client: &Client) -> Result<Plan, Failure> {
-        let revision = self.history_revision(client).await?;
+        let Selected { revision, point } = self.history_revision(client).await?;
         let mut backup = self.read_backup().await?;
+        let point = backup.as_ref().map_or(point, |backup| backup.point.clone());
+
         let mut comparison = self.start_comparison(client, revision).await?;
         let to_failure = |error| match error {
             ReadError::Source(error) => explain(error, revision),
@@ -339,7 +343,7 @@ impl Revert {
         };
 
         let bar = progress("compared");
-        let mut plan = Plan::default();
+        let mut plan = Plan { point, ..Plan::default() };
         let mut known_leases = BTreeMap::new();
         loop {
             if let Some(backup) = &mut backup {
@@ -372,18 +376,11 @@ impl Revert {
     }
 
     /// Returns the cluster's revision that has the old state, or 0 if a backup has that state.
-    async fn history_revision(&self, client: &Client) -> Result<i64, Failure> {
-        if self.from.is_some() {
-            return Ok(0);
+    async fn history_revision(&self, client: &Client) -> Result<Selected, Failure> {
+        match self.to {
+            Some(moment) if self.from.is_none() => moment.select(client).await,
+            Some(_) | None => Ok(Selected::default()),
         }
-        let Some(moment) = self.to else { return Ok(0) };
-
-        let revision = moment.revision(client).await?;
-        if revision > 0 && matches!(moment, Moment::Time(_)) {
-            note(&format!("That time has revision {revision}."));
-        }
-
-        Ok(revision)
     }
 
     /// Returns a comparison whose source is the old state, and whose target is the current one.
@@ -449,8 +446,9 @@ impl Revert {
 
         if is_archive(from) {
             // The restore ends at the requested moment, so its latest revision has the old state.
-            let backup = self.restore_archive(from).await?;
-            return Ok(Some(BackupRange::new(backup, from, self.range_request(key, 0))));
+            let Restored { backup, point } = self.restore_archive(from).await?;
+            let range = BackupRange::new(backup, from, self.range_request(key, 0));
+            return Ok(Some(BackupRange { point: Some(point.into()), ..range }));
         }
 
         let revision = match self.to {
@@ -469,7 +467,7 @@ impl Revert {
     }
 
     /// Restores an archive, up to the moment of `--to`.
-    async fn restore_archive(&self, url: &str) -> Result<Backup, Failure> {
+    async fn restore_archive(&self, url: &str) -> Result<Restored, Failure> {
         let Restored { backup, point } =
             self.key_file.restore(url, self.to, Scratch::default()).await?;
         for warning in &backup.warnings {
@@ -486,7 +484,7 @@ impl Revert {
         }
 
         note(&format!("Comparing with {point} in the archive."));
-        Ok(backup)
+        Ok(Restored { backup, point })
     }
 
     /// Returns the request for the selected keys of a backup.
@@ -503,6 +501,8 @@ impl Revert {
 struct BackupRange {
     backup: Backup,
     name: String,
+    /// The state's point in its archive. A file has none.
+    point: Option<DatedRevision>,
     /// The unread keys, if there are any.
     cursor: Option<RangeCursor>,
 }
@@ -513,7 +513,7 @@ impl BackupRange {
 
     fn new(backup: Backup, name: &str, request: RangeRequest) -> Self {
         let cursor = Some(RangeCursor::new(&backup.store.reader(), request));
-        Self { backup, name: name.to_owned(), cursor }
+        Self { backup, name: name.to_owned(), point: None, cursor }
     }
 
     /// Returns the next keys, or none at the end. An error states the backup's revisions.
