@@ -76,7 +76,6 @@ impl Entry {
             | Operation::ClearAlarm(_)
             | Operation::ActivateAlarm(_)
             | Operation::DeactivateAlarm(_)
-            | Operation::ClockJump(_)
             | Operation::BackupSettings(_)
             | Operation::BackupProgress(_)
             | Operation::BumpRevision(_)

@@ -10,7 +10,7 @@ use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
 use quorate_proto::etcdserverpb::TxnResponse;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
 use quorate_queue::{Proposal, Topics};
-use quorate_raft::{EntryId, Term};
+use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
     Base, Checkpoint, Command, DeltaReader, Failure, History, RawStateMachine, ReplyMode,
@@ -285,17 +285,9 @@ impl ServerState {
 
     /// Runs an entry, and records its time.
     fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
-        if let Operation::ClockJump(jump) = entry.operation {
-            let revision = self.store().status().revision;
-            self.times.on_jump(command.index.value(), revision, jump);
-            return self.run_entry(command, entry);
-        }
-
         // A mark records the time of a run of revisions. Most entries share the mark of their
         // second, and need not read the store's status.
-        let id = EntryId::new(command.term, command.index);
-        let read_revision = || self.data.store.status().revision;
-        let needs_mark = self.times.on_command(id, entry.time, read_revision);
+        let needs_mark = self.times.on_command(command.index, entry.time);
         if !needs_mark {
             return self.run_entry(command, entry);
         }
@@ -526,7 +518,7 @@ impl Data {
             Operation::BumpRevision(bump) => self.bump_revision(bump),
 
             // `ServerState` has handled these, because their state is not part of the data.
-            Operation::TrimSessions(_) | Operation::ClockJump(_) => DONE,
+            Operation::TrimSessions(_) => DONE,
         };
         Ok(response)
     }

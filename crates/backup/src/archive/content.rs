@@ -6,7 +6,6 @@ use quorate_log::Block;
 use quorate_raft::{Index, Term};
 use quorate_replica::Version;
 use quorate_state::Lineage;
-use quorate_state::time::ClockSteps;
 
 use super::names::{Folder, Kind, LogObject};
 use crate::View;
@@ -118,7 +117,8 @@ pub(crate) struct Summary {
     pub(crate) digest: u64,
     /// The time of that command, in seconds since 1970.
     pub(crate) time: Option<u64>,
-    pub(crate) steps: ClockSteps,
+    /// The index of the last command at which the recorded time went back, or 0.
+    pub(crate) last_regression: u64,
 }
 
 /// The content of a log object.
@@ -136,13 +136,13 @@ impl Summary {
             revision: view.revision,
             digest: view.digest,
             time: view.time,
-            steps: view.steps.clone(),
+            last_regression: view.last_regression,
         }
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         put(out, [self.index, self.revision.cast_unsigned(), self.digest, self.time.unwrap_or(0)]);
-        self.steps.encode(out);
+        put(out, [self.last_regression]);
     }
 
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
@@ -151,7 +151,7 @@ impl Summary {
             revision: take_varint(bytes)?.cast_signed(),
             digest: take_varint(bytes)?,
             time: Some(take_varint(bytes)?).filter(|time| *time != 0),
-            steps: ClockSteps::decode(bytes)?,
+            last_regression: take_varint(bytes)?,
         })
     }
 }

@@ -341,7 +341,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let manifest = checkpoints.iter().rev().find_map(|it| it.manifest.as_ref());
         let checkpoint = manifest.map(|manifest| manifest.state.clone()).unwrap_or_default();
 
-        // The search continues past any damaged tail: an earlier summary lacks later jumps.
+        // If the tail is damaged, the checkpoint alone could hide that the time went back after it.
         for &object in logs.iter().rev() {
             if let Some(log) = self.executor.block_on(self.get_log(archive, object))? {
                 let time = log.state.time.or(checkpoint.time);

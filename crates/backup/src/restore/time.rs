@@ -2,7 +2,7 @@
 
 use quorate_log::{Block, EntryKind};
 use quorate_state::Entry;
-use quorate_state::time::{Candidates, ClockSteps, Scale, Search, Timeline};
+use quorate_state::time::{Bounds, Timeline};
 
 use super::branch::{Branch, StoredCheckpoint};
 use super::download::Logs;
@@ -11,44 +11,34 @@ use super::{Executor, Reader, format_time, too_early, unreachable_point};
 use crate::archive::content::Log;
 use crate::{Error, Target};
 
+/// The causes of an ambiguous time, and the way to find a revision instead.
+const AMBIGUITY: &str = "the recorded time has gone back or is missing there";
+const ADVICE: &str = "To compare a revision with a running cluster, use 'quorate revert --dry-run'";
+
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Reproduces the state at the start of the second `time`.
     pub(super) fn replay_time(&self, branch: &Branch<'a, T>, time: u64) -> Result<Replay, Error> {
-        let replay = self.replay_recorded_time(branch, time)?;
-
-        // A later correction of the clock would put this result in doubt.
-        if branch.end.index < branch.last_index() {
-            return Err(Error::new(format!(
-                "its end is damaged, and may have recorded a jump of the clock. If the clock was \
-                 right, {} selects {}; pass that revision",
-                format_time(time),
-                replay.point()
-            )));
-        }
-        Ok(replay)
-    }
-
-    /// Reproduces the state at `time`, by the times and the jumps in the intact objects.
-    fn replay_recorded_time(&self, branch: &Branch<'a, T>, time: u64) -> Result<Replay, Error> {
         let Some(first) = branch.checkpoints.first() else {
             return Err(Error::new("no point can be restored"));
         };
-        let Found { candidates: Candidates { lowest, highest }, last } =
-            self.search(branch, first, time)?;
+
+        let Scan { bounds, last_command, .. } = self.scan(branch, first, time)?;
+        let lowest = bounds.lower().unwrap_or(0);
+        let highest = bounds.upper().unwrap_or(last_command);
         if highest < first.folder.index {
             return Err(Error::new(too_early(first.point())));
         }
         if lowest < first.folder.index {
             return Err(Error::new(format!(
-                "the state at {} is ambiguous, because the clock jumped. It may precede {}, the \
-                 first point that can be restored; pass a revision",
+                "the state at {} is ambiguous, because {AMBIGUITY}. It may precede {}, the first \
+                 point that can be restored; pass that revision or a later one. {ADVICE}",
                 format_time(time),
                 first.point()
             )));
         }
 
         let earliest = self.replay(branch, Goal::Index(lowest))?;
-        if lowest == highest && highest < last {
+        if lowest == highest && bounds.upper().is_some() {
             return Ok(earliest);
         }
 
@@ -61,40 +51,40 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let time = format_time(time);
         if latest.digest() != digest {
             return Err(Error::new(format!(
-                "the state at {time} is ambiguous, because the clock jumped or the log has a gap \
-                 there. It lies between {point} and {}; pass one of these revisions, or one \
-                 between them",
+                "the state at {time} is ambiguous, because {AMBIGUITY}. It lies between {point} \
+                 and {}; pass a revision in that range. {ADVICE}",
                 latest.point()
             )));
         }
 
         // Only a later entry proves that the archive has all writes up to that time.
-        if highest == last {
+        if bounds.upper().is_none() {
             let cause = format!("it ends before {time}; omit the time to restore its end");
             return Err(unreachable_point(&cause, latest.point()));
         }
         Ok(latest)
     }
 
-    fn search(
+    /// Reads the times of all entries that can decide the bounds of `time`.
+    fn scan(
         &self,
         branch: &Branch<'a, T>,
         first: &StoredCheckpoint,
         time: u64,
-    ) -> Result<Found, Error> {
-        // If the clock ran evenly, the entries between two checkpoints are enough.
-        let is_even = !branch.end.steps.affect(first.folder.index, time);
-        let precedes = |it: &&StoredCheckpoint| it.point().time.is_some_and(|at| at < time);
-        let start = branch.checkpoints.iter().rev().find(precedes).filter(|_| is_even);
+    ) -> Result<Scan, Error> {
+        // Unless the time has gone back, the entries between two checkpoints are enough.
+        let is_ordered = branch.end.last_regression <= first.folder.index;
+        let precedes = |stored: &&StoredCheckpoint| stored.point().time.is_some_and(|at| at < time);
+        let start = branch.checkpoints.iter().rev().find(precedes).filter(|_| is_ordered);
         let start = start.unwrap_or(first);
 
-        let mut scan = Scan::new(time, &branch.end.steps);
+        let mut scan = Scan::new(time);
         scan.on_checkpoint(start);
         self.expect_downloads(branch.bytes_between(start, Goal::Index(u64::MAX)));
 
         let objects = branch.logs_between(start.folder.index, u64::MAX);
         let mut logs = Logs::new(self, &branch.archive, objects);
-        while !(is_even && scan.has_passed()) {
+        while !(is_ordered && scan.bounds.upper().is_some()) {
             let next = logs.next()?;
             let first_missing = next.as_ref().map_or(u64::MAX, |(object, _)| object.first);
 
@@ -111,39 +101,28 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 None => break,
             }
         }
-        Ok(scan.finish())
+        Ok(scan)
     }
 }
 
-struct Found {
-    candidates: Candidates,
-    /// The last entry that the search has seen.
-    last: u64,
-}
-
-/// A search that receives the entries in order. Some are missing, and some have no time.
-struct Scan<'s> {
-    search: Search,
-    steps: &'s ClockSteps,
+/// A pass over the entries in order. Some are missing, and some have no time.
+struct Scan {
+    bounds: Bounds<u64>,
     timeline: Timeline,
     /// The last entry that was received.
     position: u64,
-    /// The last entry that the search has.
-    added: u64,
-    /// The first of the entries whose time is unknown, if they have no successor with a time yet.
-    unknown_from: Option<u64>,
+    /// The last entry that is a command, or is missing and may be one.
+    last_command: u64,
 }
 
-impl<'s> Scan<'s> {
-    fn new(time: u64, steps: &'s ClockSteps) -> Self {
-        let search = Search::new(time, steps, Scale::Index, 0);
-        let timeline = Timeline::default();
-        Self { search, steps, timeline, position: 0, added: 0, unknown_from: None }
-    }
-
-    /// Returns true if an entry certainly follows the time.
-    fn has_passed(&self) -> bool {
-        self.search.candidates().highest < self.added
+impl Scan {
+    fn new(time: u64) -> Self {
+        Self {
+            bounds: Bounds::new(time),
+            timeline: Timeline::default(),
+            position: 0,
+            last_command: 0,
+        }
     }
 
     fn on_checkpoint(&mut self, checkpoint: &StoredCheckpoint) {
@@ -166,41 +145,20 @@ impl<'s> Scan<'s> {
     }
 
     fn move_to(&mut self, index: u64) {
-        if 0 < self.position && self.position + 1 < index {
-            self.unknown_from.get_or_insert(self.position + 1);
+        if self.position + 1 < index {
+            self.last_command = index - 1;
         }
         self.position = index;
     }
 
-    /// Adds the command at the current position.
+    /// Adds the command at the current position. At its time, the cluster had both the state before
+    /// it and the state after it.
     fn on_command(&mut self, time: Option<u64>) {
-        let index = self.position;
-        let jump = self.steps.jump_at(index);
-        let Some(time) = jump.map(|jump| jump.from).or(time) else {
-            self.unknown_from.get_or_insert(index);
-            return;
-        };
-
-        let before = self.timeline.latest;
-        self.timeline.advance(time);
-        let now = self.timeline.latest;
-
-        if let Some(first) = self.unknown_from.take() {
-            self.search.add(first..=index - 1, before.min(now)..=before.max(now));
+        if let Some(time) = time {
+            let time = self.timeline.record(time);
+            self.bounds.add(self.last_command, time);
+            self.bounds.add(self.position, time);
         }
-        self.search.add(index..=index, now..=now);
-        self.added = index;
-
-        if let Some(jump) = jump {
-            self.timeline.latest = jump.to;
-        }
-    }
-
-    fn finish(mut self) -> Found {
-        if let Some(first) = self.unknown_from {
-            self.search.add(first..=self.position, self.timeline.latest..=u64::MAX);
-            self.added = self.position;
-        }
-        Found { candidates: self.search.candidates(), last: self.added }
+        self.last_command = self.position;
     }
 }

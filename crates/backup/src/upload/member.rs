@@ -9,7 +9,6 @@ use quorate_log::Block;
 use quorate_proto::entry::{ArchiveRecord, RestorablePeriod};
 use quorate_raft::Index;
 use quorate_replica::{RawStateMachine, Version};
-use quorate_state::time::ClockSteps;
 use quorate_state::{Backups, Lineage, ServerState};
 
 use crate::{Error, Gap, Values};
@@ -108,7 +107,7 @@ pub struct View {
     pub(crate) revision: i64,
     pub(crate) digest: u64,
     pub(crate) time: Option<u64>,
-    pub(crate) steps: ClockSteps,
+    pub(crate) last_regression: u64,
 }
 
 impl View {
@@ -122,7 +121,7 @@ impl View {
             revision: state.store().status().revision,
             digest: state.digest(),
             time: state.times().current(),
-            steps: state.times().steps().clone(),
+            last_regression: state.times().last_regression(),
         }
     }
 

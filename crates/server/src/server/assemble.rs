@@ -95,7 +95,7 @@ pub(super) async fn start_member(
         lifecycle: Lifecycle::default(),
         lease_timers,
         backup,
-        clock: SharedClock::new(&directory),
+        clock: SharedClock::default(),
     });
 
     tasks.spawn(member.clone().supervise_responses());

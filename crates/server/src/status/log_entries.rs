@@ -85,7 +85,6 @@ fn describe_command(body: &Bytes) -> Option<String> {
         }
         Operation::TrimSessions(_) => "evict old sessions".into(),
         Operation::PauseWrites(_) => "delay new data while a member frees memory".into(),
-        Operation::ClockJump(_) => "record a jump of the clock".into(),
         Operation::BackupSettings(_) => "record a member's backup settings".into(),
         Operation::BackupProgress(_) => "record the progress of the backup".into(),
         Operation::BumpRevision(_) => "raise the revision after a restore".into(),

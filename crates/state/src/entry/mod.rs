@@ -236,7 +236,6 @@ impl Entry {
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
-            | Operation::ClockJump(_)
             | Operation::BackupSettings(_)
             | Operation::BackupProgress(_)
             | Operation::BumpRevision(_)

@@ -98,7 +98,6 @@ requests! {
     DeactivateAlarm(entry::DeactivateAlarm);
 
     TrimSessions(entry::TrimSessions);
-    ClockJump(entry::ClockJump);
     BackupSettings(entry::BackupSettings);
     BackupProgress(entry::BackupProgress);
     BumpRevision(entry::BumpRevision);

@@ -1,17 +1,17 @@
 //! The cluster's time, and the times of entries (`docs/internals/time.md`).
 //!
 //! Each member has a [`Clock`], which follows the wall clocks of a majority. A proposer writes that
-//! time into its entry. [`Times`] keeps those times for the revisions, and a [`Search`] finds the
+//! time into its entry. [`Times`] keeps those times for the revisions, and [`Bounds`] selects the
 //! revision or the entry at a time.
 //!
 //! **Invariants**
 //! - No result of an operation depends on a time.
-//! - A search never guesses. If a jump of the clock leaves doubt, it returns two candidates.
+//! - If the recorded time has gone back, the times that this affects select no single state.
 
+mod bounds;
 mod clock;
 mod revisions;
-mod search;
 
-pub use self::clock::{BootTime, CLOCK_TOLERANCE, Clock, Reading};
-pub use self::revisions::{Selection, Times};
-pub use self::search::{Candidates, ClockSteps, Scale, Search, Timeline};
+pub use self::bounds::Bounds;
+pub use self::clock::{CLOCK_TOLERANCE, Clock, Reading};
+pub use self::revisions::{Selection, Timeline, Times};

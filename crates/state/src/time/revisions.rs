@@ -5,11 +5,13 @@
 use std::io::{self, Read, Write};
 
 use quorate_codec::{encode_varint, fold, take_varint};
-use quorate_proto::entry::ClockJump;
-use quorate_raft::EntryId;
+use quorate_raft::Index;
 
-use super::search::Jump;
-use super::{ClockSteps, Scale, Search, Timeline};
+use super::Bounds;
+
+/// The number of seconds by which an entry's time may precede that of an earlier entry, because its
+/// proposal was delayed. It exceeds the default timeout of a request.
+const LATENESS_MAX: u64 = 10;
 
 /// The maximum number of marks. Above it, old marks are merged.
 const MARKS_MAX: usize = 1 << 14;
@@ -23,37 +25,60 @@ const FIRST_REVISION: i64 = 1;
 /// The position of the number of marks in the input of the digest.
 const DIGEST_COUNT_SHIFT: u32 = 48;
 
+/// The recorded time, which follows the times in the entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timeline {
+    /// The recorded time of the last entry that had one, or 0.
+    latest: u64,
+}
+
+impl Timeline {
+    /// Returns the recorded time of the next entry. A delayed proposal receives the time of its
+    /// predecessor, because the time would otherwise go back if proposals overtake each other.
+    pub fn record(&mut self, time: u64) -> u64 {
+        let delayed = self.latest.saturating_sub(LATENESS_MAX)..self.latest;
+        if !delayed.contains(&time) {
+            self.latest = time;
+        }
+        self.latest
+    }
+}
+
 /// The times of the retained revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     marks: Vec<Mark>,
     timeline: Timeline,
-    /// The term of the last command that had a time.
-    term: u64,
     /// True if the last command had a time.
     is_current: bool,
-    steps: ClockSteps,
+    /// The index of the last command at which the recorded time went back, or 0.
+    last_regression: u64,
 }
 
 /// The time of the revisions from `revision` up to the next mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     revision: i64,
-    /// The earliest time of these revisions, or 0 if it is unknown.
+    /// The time at which these revisions began, or 0 if it is unknown.
     first: u64,
-    /// The latest time of these revisions. It differs from `first` after a merge, and if their
-    /// entries had no time.
+    /// The time at which they ended. It differs from `first` after a merge, and if their entries
+    /// had no time. It precedes `first` if the time went back among them.
     last: u64,
 }
 
 impl Mark {
     /// Returns one mark for the revisions of this mark and of the `next` one.
     fn merge(self, next: Self) -> Self {
-        Self {
-            revision: self.revision,
-            first: self.first.min(next.first),
-            last: self.last.max(next.last),
+        let mut times = [self.first, self.last, next.first, next.last];
+
+        // If the time went back, the merged mark must still contradict the same other marks.
+        if !times.is_sorted() {
+            times.sort_unstable();
+            times.reverse();
         }
+
+        let [first, .., last] = times;
+        Self { revision: self.revision, first, last }
     }
 }
 
@@ -74,7 +99,7 @@ pub enum Selection {
 }
 
 impl Times {
-    /// Returns the time at which a revision was written. For an old one, it may be earlier.
+    /// Returns the time at which a revision was written. For an old one, it may be imprecise.
     #[must_use]
     pub fn time_of(&self, revision: i64) -> Option<u64> {
         let end = self.marks.partition_point(|mark| mark.revision <= revision);
@@ -83,23 +108,29 @@ impl Times {
         if mark.first == 0 { None } else { Some(mark.first) }
     }
 
-    /// Returns the revision at the start of the second `time`. `current` is the store's revision.
+    /// Returns the revision at the start of the second `time`. `current` is the store's revision,
+    /// and `now` is the cluster's time.
     #[must_use]
-    pub fn revision_at(&self, time: u64, current: i64) -> Selection {
-        // The search begins at the last revision that has no mark.
-        let start = self.marks.first().map_or(current, |mark| mark.revision - 1);
-        let mut search = Search::new(time, &self.steps, Scale::Revision, start.cast_unsigned());
-
-        // A mark has the times of all revisions up to the next mark.
+    pub fn revision_at(&self, time: u64, current: i64, now: Option<u64>) -> Selection {
+        let mut bounds = Bounds::new(time);
         for (position, mark) in self.marks.iter().enumerate() {
             let end = self.marks.get(position + 1).map_or(current, |next| next.revision - 1);
-            let revisions = mark.revision.cast_unsigned()..=end.cast_unsigned();
-            search.add(revisions, mark.first..=mark.last);
+            bounds.add(mark.revision - 1, mark.first);
+            if mark.last != OPEN {
+                bounds.add(end, mark.last);
+            }
         }
 
-        let candidates = search.candidates();
-        let lowest = candidates.lowest.cast_signed();
-        let highest = candidates.highest.cast_signed();
+        // Without this sample, the correction of a fast clock would show only after the next write.
+        if let Some(now) = now {
+            let mut timeline = self.timeline;
+            bounds.add(current, timeline.record(now));
+        }
+
+        // The last revision without a mark stands for all earlier ones.
+        let start = self.marks.first().map_or(current, |mark| mark.revision - 1);
+        let lowest = bounds.lower().unwrap_or(start);
+        let highest = bounds.upper().unwrap_or(current);
         if lowest != highest {
             return Selection::Ambiguous { lowest, highest };
         }
@@ -117,77 +148,33 @@ impl Times {
         self.is_current.then_some(self.timeline.latest)
     }
 
-    /// Returns the entries at which the time did not run evenly.
+    /// Returns the index of the last command at which the recorded time went back, or 0.
     #[must_use]
-    pub fn steps(&self) -> &ClockSteps {
-        &self.steps
+    pub fn last_regression(&self) -> u64 {
+        self.last_regression
     }
 
     /// Adds the time of a command, before it runs. Returns true if a revision of that command would
-    /// need [`Self::add_mark`]. `revision` returns the store's revision.
-    pub(crate) fn on_command(
-        &mut self,
-        id: EntryId,
-        time: Option<u64>,
-        revision: impl FnOnce() -> i64,
-    ) -> bool {
+    /// need [`Self::add_mark`].
+    pub(crate) fn on_command(&mut self, index: Index, time: Option<u64>) -> bool {
         self.is_current = time.is_some();
         let Some(time) = time else {
             // Consecutive commands without a time share one open mark.
             return self.marks.last().is_none_or(|mark| mark.last != OPEN);
         };
 
-        self.advance_timeline(id, time, revision);
-        let now = self.timeline.latest;
-        self.close_mark(now);
-
-        !self.can_share_last_mark(now)
-    }
-
-    /// Moves the timeline to the time of a command, and records it if that time went back.
-    fn advance_timeline(&mut self, id: EntryId, time: u64, revision: impl FnOnce() -> i64) {
-        let is_new_term = self.term != id.term.value();
-        self.term = id.term.value();
-
-        let previous_time = self.timeline.latest;
-        let is_regression = self.timeline.advance(time);
-        if !is_regression {
-            return;
+        let previous = self.timeline.latest;
+        let now = self.timeline.record(time);
+        if now < previous {
+            self.last_regression = index.value();
         }
-        self.steps.last_regression = id.index.value();
 
-        // Within a term, this is the late proposal of a member that was paused. Between two terms,
-        // a member may have restarted with another clock, and no leader has measured that jump.
-        if is_new_term {
-            self.steps.push(Jump {
-                index: id.index.value() - 1,
-                revision: revision().cast_unsigned(),
-                from: previous_time,
-                to: time,
-                is_measured: false,
-            });
+        // The entries without a time precede this one, so their mark ends here.
+        let Some(mark) = self.marks.last_mut() else { return true };
+        if mark.last == OPEN {
+            mark.last = now;
         }
-    }
-
-    /// Returns whether the last mark also describes a revision that is written at `now`.
-    fn can_share_last_mark(&self, now: u64) -> bool {
-        let Some(mark) = self.marks.last() else { return false };
-        let has_same_time = mark.first == now && mark.last == now;
-
-        // The revisions before a jump and after it have different doubts.
-        has_same_time && self.steps.last_revision() < mark.revision.cast_unsigned()
-    }
-
-    /// Adds the jump that the command at `index` records. `revision` is the store's revision.
-    pub(crate) fn on_jump(&mut self, index: u64, revision: i64, jump: ClockJump) {
-        let ClockJump { from, to } = jump;
-        self.close_mark(from);
-
-        let revision = revision.cast_unsigned();
-        self.steps.push(Jump { index, revision, from, to, is_measured: true });
-
-        self.timeline.latest = to;
-        self.is_current = true;
+        mark.first != now || mark.last != now
     }
 
     /// Adds a mark for the last command, and drops those that no revision from `compacted` needs.
@@ -203,17 +190,6 @@ impl Times {
         let first = self.timeline.latest;
         let last = if self.is_current { first } else { OPEN };
         self.marks.push(Mark { revision, first, last });
-    }
-
-    /// Ends the mark of entries without a time, because they precede an entry at `now`.
-    fn close_mark(&mut self, now: u64) {
-        if let Some(mark) = self.marks.last_mut()
-            && mark.last == OPEN
-        {
-            // The time may have gone back, so `now` can be either end of the interval.
-            mark.last = mark.first.max(now);
-            mark.first = mark.first.min(now);
-        }
     }
 
     /// Merges the older half of the marks in pairs, so that only old revisions lose precision.
@@ -239,21 +215,20 @@ impl Times {
         fold(revision_and_count, mark.last)
     }
 
-    /// Writes the steps, the latest time with its term and its flag, and three varints for each
+    /// Writes the last regression, the latest time with its flag, and three varints for each
     /// mark: its revision, its first time, and its duration.
     pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut bytes = Vec::new();
-        self.steps.encode(&mut bytes);
 
         let mut add = |number| encode_varint(number, |byte| bytes.push(byte));
+        add(self.last_regression);
         add(self.timeline.latest);
-        add(self.term);
         add(self.is_current.into());
 
         for mark in &self.marks {
             add(mark.revision.cast_unsigned());
             add(mark.first);
-            add(mark.last - mark.first);
+            add(mark.last.wrapping_sub(mark.first));
         }
 
         out.write_all(&bytes)
@@ -270,9 +245,8 @@ impl Times {
 
     /// Decodes the output of [`Self::write`]. Returns `None` if it is invalid.
     fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let steps = ClockSteps::decode(&mut bytes)?;
+        let last_regression = take_varint(&mut bytes)?;
         let timeline = Timeline { latest: take_varint(&mut bytes)? };
-        let term = take_varint(&mut bytes)?;
         let is_current = take_varint(&mut bytes)? != 0;
 
         let mut marks = Vec::<Mark>::new();
@@ -280,7 +254,7 @@ impl Times {
             let revision = i64::try_from(take_varint(&mut bytes)?).ok()?;
             let first = take_varint(&mut bytes)?;
             let duration = take_varint(&mut bytes)?;
-            let last = first.checked_add(duration)?;
+            let last = first.wrapping_add(duration);
 
             // The searches rely on ascending revisions, and `add_mark` relies on the bound.
             let previous_revision = marks.last().map_or(FIRST_REVISION, |mark| mark.revision);
@@ -290,14 +264,12 @@ impl Times {
             marks.push(Mark { revision, first, last });
         }
 
-        Some(Self { marks, timeline, term, is_current, steps })
+        Some(Self { marks, timeline, is_current, last_regression })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_raft::{Index, Term};
-
     use super::Selection::{Ambiguous, Exact, Unknown};
     use super::*;
 
@@ -316,31 +288,18 @@ mod tests {
         }
 
         fn write(&mut self, time: Option<u64>) {
-            self.write_in(self.times.term, time);
-        }
-
-        fn write_in(&mut self, term: u64, time: Option<u64>) {
-            if self.command(term, time) {
+            if self.command(time) {
                 self.times.add_mark(self.revision + 1, -1);
             }
             self.revision += 1;
         }
 
-        fn command(&mut self, term: u64, time: Option<u64>) -> bool {
-            let id = EntryId::new(Term::new(term), Index::new(self.revision.cast_unsigned() + 1));
-            self.times.on_command(id, time, || self.revision)
-        }
-
-        fn jump(&mut self, from: u64, to: u64) {
-            self.times.on_jump(
-                self.revision.cast_unsigned(),
-                self.revision,
-                ClockJump { from, to },
-            );
+        fn command(&mut self, time: Option<u64>) -> bool {
+            self.times.on_command(Index::new(self.revision.cast_unsigned() + 1), time)
         }
 
         fn at(&self, time: u64) -> Selection {
-            self.times.revision_at(time, self.revision)
+            self.times.revision_at(time, self.revision, None)
         }
     }
 
@@ -363,65 +322,52 @@ mod tests {
         store.write(Some(200));
         assert_eq!([100, 101].map(|time| store.at(time)), [Unknown, Exact(10)]);
 
-        store.command(0, Some(300));
+        store.command(Some(300));
         store.times.add_mark(12, 11);
-        assert_eq!([200, 201].map(|time| store.times.revision_at(time, 12)), [Unknown, Exact(11)]);
+        assert_eq!(
+            [200, 201].map(|time| store.times.revision_at(time, 12, None)),
+            [Unknown, Exact(11)]
+        );
     }
 
     #[test]
-    fn one_time_in_the_future_makes_the_times_before_it_ambiguous() {
-        let store = Store::of([100, 7300, 101, 102, 200]);
-        assert_eq!(store.at(150), Ambiguous { lowest: 2, highest: 5 });
-        assert_eq!(store.at(7301), Exact(6));
+    fn only_the_times_around_writes_that_are_out_of_order_are_ambiguous() {
+        let store = Store::of([100, 200, 400, 300, 500, 600]);
+        let refused = (1..700).filter(|time| !matches!(store.at(*time), Exact(_)));
+        assert_eq!(Vec::from_iter(refused), Vec::from_iter(201..=500));
+        assert_eq!(store.at(350), Ambiguous { lowest: 3, highest: 5 });
     }
 
     #[test]
-    fn a_jump_casts_doubt_on_both_sides_until_the_clock_returns() {
-        let mut store = Store::of([1000]);
-        store.jump(1100, 1070);
-        store.write(Some(1075));
-        assert_eq!(store.at(1090), Ambiguous { lowest: 2, highest: 3 });
-        assert_eq!(store.at(990), Ambiguous { lowest: 1, highest: 2 });
-
-        store.jump(1170, 1200);
-        store.write(Some(1210));
-        assert_eq!(store.at(1090), Ambiguous { lowest: 2, highest: 3 });
-        assert_eq!([990, 1106, 1211].map(|time| store.at(time)), [1, 3, 4].map(Exact));
+    fn the_correction_of_a_fast_clock_counts_before_the_next_write() {
+        let store = Store::of([100, 4000]);
+        let found = [500, 3995].map(|now| store.times.revision_at(450, 3, Some(now)));
+        assert_eq!(found, [Ambiguous { lowest: 2, highest: 3 }, Exact(2)]);
     }
 
     #[test]
-    fn a_jump_that_lasts_an_hour_counts_as_a_correction() {
-        let mut store = Store::of([1000]);
-        store.jump(1100, 1070);
-        store.write(Some(5000));
-        assert_eq!([5000, 5001].map(|time| store.at(time)), [2, 3].map(Exact));
-    }
+    fn a_merge_never_narrows_the_candidates() {
+        let candidates = |store: &Store, time| match store.at(time) {
+            Exact(revision) => revision..=revision,
+            Ambiguous { lowest, highest } => lowest..=highest,
+            Unknown => panic!("all revisions have a mark"),
+        };
+        let wanted = [50, 150, 250, 350, 450];
 
-    #[test]
-    fn a_time_that_two_writes_may_precede_stays_ambiguous_after_the_probation() {
-        let mut store = Store::of([900_000, 900_100]);
-        store.write_in(2, Some(10));
-        store.write(Some(5000));
-        store.write_in(3, Some(906_000));
-        assert_eq!(store.at(900_050), Ambiguous { lowest: 2, highest: 5 });
-    }
+        for number in 0..4_u64.pow(5) {
+            let times = [0, 1, 2, 3, 4].map(|digit| 100 + number / 4_u64.pow(digit) % 4 * 100);
+            let mut store = Store::of(times);
 
-    #[test]
-    fn a_restart_with_an_earlier_clock_casts_doubt_on_all_earlier_writes() {
-        let mut store = Store::of([4600, 4601]);
-        store.write_in(2, Some(2000));
-        assert_eq!(store.at(1005), Ambiguous { lowest: 1, highest: 3 });
-        assert_eq!(store.at(4602), Exact(4));
-    }
+            while let [_, older, newer, ..] = store.times.marks[..] {
+                let before = wanted.map(|time| candidates(&store, time));
+                store.times.marks.splice(1..3, [older.merge(newer)]);
 
-    #[test]
-    fn a_corrected_start_in_the_past_casts_doubt_only_on_its_own_writes() {
-        let mut store = Store::of([4600, 4700]);
-        store.write_in(2, Some(10));
-        store.jump(20, 5020);
-        store.write(Some(5030));
-        assert_eq!([5031, 5011].map(|time| store.at(time)), [5, 4].map(Exact));
-        assert_eq!(store.at(4650), Ambiguous { lowest: 2, highest: 4 });
+                for (time, mut revisions) in wanted.into_iter().zip(before) {
+                    let after = candidates(&store, time);
+                    assert!(revisions.all(|revision| after.contains(&revision)), "{times:?}");
+                }
+            }
+        }
     }
 
     #[test]
@@ -430,7 +376,7 @@ mod tests {
         store.write(None);
         assert_eq!(store.at(500), Ambiguous { lowest: 2, highest: 3 });
 
-        store.command(0, Some(200));
+        store.command(Some(200));
         assert_eq!(store.at(150), Ambiguous { lowest: 2, highest: 3 });
         assert_eq!(store.at(201), Exact(3));
     }
@@ -451,7 +397,8 @@ mod tests {
             }
         }
 
-        store.jump(count, 5);
+        store.write(None);
+        store.write(Some(5));
         store.write(None);
         let mut bytes = Vec::new();
         store.times.write(&mut bytes).unwrap();

@@ -8,9 +8,8 @@ use std::fmt::Write;
 use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{
-    ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm, ClockJump,
-    DeactivateAlarm, Empty, LeasedTxn, LeasedTxnResponse, NewLease, Publish, RaiseAlarm,
-    TrimSessions,
+    ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm, DeactivateAlarm,
+    Empty, LeasedTxn, LeasedTxnResponse, NewLease, Publish, RaiseAlarm, TrimSessions,
 };
 use quorate_proto::etcdserverpb::{self as etcd, ResponseHeader};
 use quorate_proto::lessor::Expiry;
@@ -97,7 +96,6 @@ fn basic_entries() -> Vec<(Entry, &'static str)> {
         (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),
         (Entry::new(TrimSessions { bytes_max: 9 }), "ea0202 0809"),
         (quorate_state::Operation::PauseWrites(Empty {}).into(), "f20200"),
-        (Entry::new(ClockJump { from: 1, to: 2 }), "fa0204 0801 1002"),
         (Entry::new(BackupSettings { member: 7, ..Default::default() }), "820302 0807"),
         (
             Entry::new(BackupProgress { term: 7, ..Default::default() }),

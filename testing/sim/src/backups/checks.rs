@@ -146,7 +146,7 @@ impl Site<'_> {
         runners.filter(|runner| runner.is_leader()).cloned().collect()
     }
 
-    fn read<T>(&self, work: impl FnOnce(&Reader<'_, Remote, Immediate>) -> T) -> T {
+    pub(super) fn read<T>(&self, work: impl FnOnce(&Reader<'_, Remote, Immediate>) -> T) -> T {
         let target = Remote { world: self.world.clone(), is_leader: false };
         work(&Reader::new(&target, &Immediate, &Checksum, &empty_state))
     }
@@ -182,20 +182,9 @@ impl Site<'_> {
         let at = match self.world.below(5) {
             0 => None,
             1 | 2 => Some(Moment::Revision(recent.max(1))),
-            _ if self.can_judge_archived_times(runner) => Some(Moment::Time(self.random_time())),
-            _ => None,
+            _ => Some(Moment::Time(self.random_time())),
         };
         self.restore(runner, &source, at).ok();
-    }
-
-    /// Returns false if the archive may lack the entry that reveals a start with a fast clock.
-    fn can_judge_archived_times(&self, runner: &Runner) -> bool {
-        let cluster = runner.cluster.borrow();
-        let promise = runner.progress.borrow().promise;
-        let is_complete =
-            promise.is_some_and(|period| period.last_index == cluster.log.len() as u64);
-        !cluster.has_had_fast_start
-            || cluster.can_judge_times(&self.world) && is_complete && !self.is_lossy
     }
 
     /// Returns a second of the run, mostly a recent one.
@@ -205,14 +194,10 @@ impl Site<'_> {
     }
 
     fn check_read_at_time(&mut self, cluster: &Cluster) {
-        if !cluster.can_judge_times(&self.world) {
-            return;
-        }
-
         let time = self.random_time();
         let store = cluster.state.store().status();
         let times = cluster.state.times();
-        let (lowest, highest) = match times.revision_at(time, store.revision) {
+        let (lowest, highest) = match times.revision_at(time, store.revision, None) {
             Selection::Unknown => return,
             Selection::Exact(revision) => {
                 self.marks.hit(Mark::TimeSelected);
@@ -226,6 +211,10 @@ impl Site<'_> {
                 (if is_forgotten { 1 } else { lowest }, highest)
             }
         };
+
+        if cluster.has_wrong_times {
+            return;
+        }
 
         let mut previous = 1;
         for entry in &cluster.log {
@@ -374,6 +363,7 @@ fn check_restored(cluster: &Cluster, restored: &Restored, at: Option<Moment>) {
                 "{point:?} is not the write of revision {revision}"
             );
         }
+        Some(Moment::Time(_)) if cluster.has_wrong_times => {}
         Some(Moment::Time(time)) => {
             for (index, entry) in (1..).zip(&cluster.log).filter(|(_, entry)| entry.is_write) {
                 let is_misplaced =

@@ -12,7 +12,7 @@ use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, Version};
-use quorate_state::time::{BootTime, Clock, Reading};
+use quorate_state::time::{Clock, Reading};
 use quorate_state::{Attributes, Entry, Operation, RELEASE, Request, ServerState};
 use quorate_store::{MemorySpool, Store, ValueLimits};
 
@@ -45,8 +45,6 @@ pub(super) struct Committed {
 pub(super) struct Host {
     incarnation: u64,
     clock: Clock,
-    /// The content of its file with the time of the boot.
-    saved: Option<BootTime>,
     compares_at: Time,
     /// The seconds by which its wall clock is wrong.
     pub(super) skew: i64,
@@ -69,15 +67,12 @@ pub(super) struct Cluster {
     pub(super) leader: Option<Leader>,
     pub(super) elects_at: Time,
     pub(super) is_idle: bool,
-    /// True if this is a copy.
-    pub(super) is_copy: bool,
-    /// True if the only member's host has booted with a clock in the future.
-    pub(super) has_had_fast_start: bool,
+    /// True if the only member has had a wrong clock, so that recorded times may be wrong.
+    pub(super) has_wrong_times: bool,
 }
 
 impl Cluster {
-    pub(super) fn found(world: &World, retention: Duration) -> Self {
-        let size = [1, 1, 2, 3, 3, 5][world.index(6)];
+    pub(super) fn found(world: &World, size: usize, retention: Duration) -> Self {
         let hosts = (0..size).map(|_| Host::boot(world, None, 0));
 
         let mut cluster = Self::with(Vec::new(), hosts.collect());
@@ -103,10 +98,8 @@ impl Cluster {
     /// Returns the cluster that starts from copies of the directories, as they were at `index`.
     pub(super) fn copy(&self, world: &World, index: usize) -> Self {
         let hosts = self.hosts.iter().map(|host| Host::boot(world, host.retention, 0));
-        let has_had_fast_start = self.has_had_fast_start;
         Self {
-            is_copy: true,
-            has_had_fast_start,
+            has_wrong_times: self.has_wrong_times,
             ..Self::with(self.log[..index].to_vec(), hosts.collect())
         }
     }
@@ -120,8 +113,7 @@ impl Cluster {
             leader: None,
             elects_at: 0,
             is_idle: false,
-            is_copy: false,
-            has_had_fast_start: false,
+            has_wrong_times: false,
         }
     }
 
@@ -156,35 +148,10 @@ impl Cluster {
         Some(leader)
     }
 
-    /// Restarts a member's process. It continues from the time that it has saved.
+    /// Restarts a member. It then has a new incarnation, and does not know the time.
     pub(super) fn restart(&mut self, world: &World, host: usize) {
-        let saved = self.hosts[host].saved;
-        self.reboot(world, host);
-
-        if let Some(time) = saved {
-            self.hosts[host].saved = saved;
-            self.hosts[host].clock = Clock::resume(time, self.state.times().steps());
-        }
-    }
-
-    /// Restarts a member's host. The member then has a new incarnation, and does not know the time.
-    pub(super) fn reboot(&mut self, world: &World, host: usize) {
         let Host { retention, skew, .. } = self.hosts[host];
         self.hosts[host] = Host::boot(world, retention, skew);
-    }
-
-    /// Returns true if each member's wall clock is right, and it has adopted the right time.
-    pub(super) fn has_right_time(&self, world: &World) -> bool {
-        let follows = |host: &Host| host.clock.now(world.monotonic()) == Some(world.true_time());
-        self.hosts.iter().all(|host| host.skew == 0 && follows(host))
-    }
-
-    /// Returns false from a start with a fast clock until an entry has the right time again. Until
-    /// then, nothing in the log shows that the clock is wrong.
-    pub(super) fn can_judge_times(&self, world: &World) -> bool {
-        let is_past = |time| time <= world.true_time().as_secs();
-        !self.has_had_fast_start
-            || self.has_right_time(world) && self.state.times().current().is_some_and(is_past)
     }
 
     pub(super) fn maybe_write(&mut self, world: &World) {
@@ -248,20 +215,7 @@ impl Cluster {
             let others = (0..size).filter(|peer| *peer != host && !world.one_in(4));
             let peers = Vec::from_iter(others.map(|peer| self.hosts[peer].read(world)));
             let own = self.hosts[host].read(world);
-
-            // A single member serves only as the leader.
-            let is_leader = size == 1 || self.leader.is_some_and(|leader| leader.host == host);
-            if let Some(jump) = self.hosts[host].clock.compare(own, &peers, size, is_leader) {
-                let is_applied = self.propose(world, host, jump.into_operation());
-                self.hosts[host].clock.on_recorded(is_applied);
-            }
-
-            // Only the first time of a boot is certain to be saved before the process ends.
-            let member = &mut self.hosts[host];
-            if member.saved.is_none() || world.one_in(2) {
-                let time = member.clock.boot_time(member.saved, self.state.times().steps());
-                member.saved = time.or(member.saved);
-            }
+            self.hosts[host].clock.compare(own, &peers, size);
 
             let pause = if own.shared.is_some() { COMPARISON_INTERVAL } else { SECOND };
             self.hosts[host].compares_at = world.now.get() + pause;
@@ -271,14 +225,7 @@ impl Cluster {
 
 impl Host {
     fn boot(world: &World, retention: Option<Duration>, skew: i64) -> Self {
-        Self {
-            incarnation: world.next(),
-            clock: Clock::default(),
-            saved: None,
-            compares_at: 0,
-            skew,
-            retention,
-        }
+        Self { incarnation: world.next(), clock: Clock::default(), compares_at: 0, skew, retention }
     }
 
     pub(super) fn wall(&self, world: &World) -> Duration {

@@ -23,7 +23,7 @@ impl Site<'_> {
         }
 
         let cluster = self.clusters[world.index(self.clusters.len())].clone();
-        match world.below(22) {
+        match world.below(21) {
             0..4 => self.depose(&cluster),
             4..7 => self.set_clock(&mut cluster.borrow_mut()),
             7 => {
@@ -37,7 +37,6 @@ impl Site<'_> {
             14 => self.forge_object(),
             15 if self.has_copies => self.copy(&cluster),
             16 => self.change_flag(&mut cluster.borrow_mut()),
-            17 => self.reboot_with_other_clock(&cluster),
             _ if self.is_lossy => self.lose_objects(),
             _ => self.heal_target(),
         }
@@ -83,51 +82,18 @@ impl Site<'_> {
         self.note(format_args!("the retention of m{} is {flag:?}", host + 1));
     }
 
-    /// Reboots a single member with a clock in the future, or with the right one after that.
-    fn reboot_with_other_clock(&mut self, cluster: &Rc<RefCell<Cluster>>) {
-        let world = self.world.clone();
-        let skew = match &*cluster.borrow() {
-            it if 1 < it.hosts.len() || it.is_copy => return,
-            it if it.has_had_fast_start => 0,
-            it if it.has_right_time(&world) => world.magnitude(1000, SKEW_MAX).cast_signed(),
-            _ => return,
-        };
-        if self.end_term(cluster, 0).is_none() {
-            return;
-        }
-
-        let mut cluster = cluster.borrow_mut();
-        cluster.has_had_fast_start = true;
-        cluster.hosts[0].skew = skew;
-        cluster.reboot(&world, 0);
-        self.note(format_args!("m1 reboots with a clock that is wrong by {skew} s"));
-    }
-
-    /// Corrects or worsens the wrong clock, or else makes one wrong.
+    /// Corrects the wrong clock, or else makes one wrong.
     fn set_clock(&mut self, cluster: &mut Cluster) {
-        if cluster.has_had_fast_start {
-            return;
-        }
         if let Some(host) = cluster.hosts.iter_mut().find(|host| host.skew != 0) {
-            if host.skew.abs() < 10 && !self.world.one_in(4) {
-                host.skew += 2 * host.skew.signum();
-                return self.note(format_args!("the clock creeps to {} s", host.skew));
-            }
-
             host.skew = 0;
             return self.note(format_args!("the clock is corrected"));
-        }
-
-        // The log of a copy may end with a jump, which a second wrong clock could seem to undo.
-        let is_single = cluster.hosts.len() == 1;
-        if is_single && (cluster.is_copy || !cluster.has_right_time(&self.world)) {
-            return;
         }
 
         let seconds = self.world.magnitude(1, SKEW_MAX).cast_signed();
         let skew = if self.world.one_in(2) { seconds } else { -seconds };
         let host = self.world.index(cluster.hosts.len());
         cluster.hosts[host].skew = skew;
+        cluster.has_wrong_times |= cluster.hosts.len() == 1;
         self.note(format_args!("the clock of m{} is wrong by {skew} s", host + 1));
     }
 

@@ -11,6 +11,7 @@
 //!
 //! **Checks** (`checks.rs`)
 //! - A restore gives exactly the state of its point, or an error. So does a read at a time.
+//!   Times are compared with the true time, unless a single member has had a wrong clock.
 //! - If the target loses nothing, each promised point can be restored for the whole retention.
 //! - After a loss, the promise is true again within the time that the guide states.
 //! - A deletion leaves an intact checkpoint that replaces the deleted objects.
@@ -153,7 +154,8 @@ impl<'a> Site<'a> {
             log_bytes_min: world.magnitude(2000, 100_000),
         };
 
-        let cluster = Cluster::found(&world, retention);
+        let size = [1, 1, 2, 3, 3, 5][world.index(6)];
+        let cluster = Cluster::found(&world, size, retention);
         Self {
             is_lossy: world.one_in(2),
             has_copies: world.one_in(3),

@@ -1,16 +1,18 @@
-//! Faults that random runs hit only once in thousands of seeds.
+//! Faults that random runs hit only once in thousands of seeds, or cannot judge.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate_backup::{Moment, Source};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_state::Request;
+use quorate_state::time::Selection;
 
 use super::checks::value_file_revision;
 use super::cluster::Cluster;
-use super::{FAULT_TIME, Site, TICK};
+use super::{FAULT_TIME, START, Site, TICK};
 use crate::runner::{Marks, Trace};
-use crate::world::Time;
+use crate::world::{SECOND, Time};
 
 /// The time from the check of a base to the end of the deletion, which waits for a quorum.
 const DELETION_TIME_MAX: Time = 3 * TICK;
@@ -34,7 +36,7 @@ fn with_site<T>(seed: u64, work: impl FnOnce(&mut Site<'_>) -> T) -> T {
 
     // With a longer retention, the run would end before the second deletion.
     site.retention = Duration::from_micros(FAULT_TIME / 4);
-    site.clusters = vec![Rc::new(Cluster::found(&site.world, site.retention).into())];
+    site.clusters = vec![Rc::new(Cluster::found(&site.world, 3, site.retention).into())];
     site.tick();
 
     // No client overwrites this value, so its file stays.
@@ -93,4 +95,45 @@ fn a_value_file_that_loses_a_part_after_its_download_prevents_a_deletion() {
             assert_ne!(site.base_revision, deletion.base_revision, "seed {seed}");
         });
     }
+}
+
+#[test]
+fn an_archive_and_the_history_refuse_the_same_times_after_a_clock_has_gone_back() {
+    let mut marks = Marks::default();
+    let mut trace = Trace::new(None, 1);
+    let mut site = Site::new(0, &mut marks, &mut trace);
+    let cluster = site.clusters[0].clone();
+    cluster.replace(Cluster::found(&site.world, 1, Duration::from_secs(100)));
+
+    // The recorded time passes the seconds from 21 to 41 twice, with a checkpoint in each pass.
+    for (skew, end) in [(0, 40), (-20, 80)] {
+        cluster.borrow_mut().hosts[0].skew = skew;
+        while site.world.now.get() < end * SECOND {
+            site.tick();
+            let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+            cluster.borrow_mut().propose(&site.world, 0, put.into_operation());
+        }
+    }
+
+    let state = &cluster.borrow().state;
+    let mut refused = Vec::new();
+    for second in 5..55 {
+        let time = START.as_secs() + second;
+        let at = Some(Moment::Time(time));
+        let restored = site.read(|reader| reader.restore(&Source::default(), at));
+
+        match state.times().revision_at(time, state.store().status().revision, None) {
+            Selection::Exact(revision) => {
+                assert_eq!(restored.unwrap().point.revision, revision);
+            }
+            Selection::Ambiguous { lowest, highest } => {
+                let error = restored.unwrap_err().to_string();
+                assert!(error.contains(&format!("between revision {lowest} ")), "{error}");
+                assert!(error.contains(&format!("and revision {highest} ")), "{error}");
+                refused.push(second);
+            }
+            Selection::Unknown => panic!("nothing is compacted"),
+        }
+    }
+    assert_eq!(refused, Vec::from_iter(22..=41));
 }

@@ -513,7 +513,7 @@ pub(crate) async fn times(call: &Call, request: TimesRequest) -> Result<TimesRes
     let needs_turn = request.revisions.len() > REVISIONS_WITHOUT_TURN_MAX;
     let _turn = if needs_turn { Some(readers.reserve(call.owner()).await) } else { None };
 
-    let now = call.member.clock.now().unwrap_or_default();
+    let now = call.member.clock.now();
     let convert =
         call.member.node.stale_read(move |machine| convert_times(&machine.state, &request, now));
     Ok(call.member.in_time(convert).await??)
@@ -521,11 +521,15 @@ pub(crate) async fn times(call: &Call, request: TimesRequest) -> Result<TimesRes
 
 /// Converts the requested revisions into times, and the requested time into a revision. In both
 /// messages, 0 stands for an absent or unknown value.
-fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> TimesResponse {
+fn convert_times(
+    state: &ServerState,
+    request: &TimesRequest,
+    now: Option<Duration>,
+) -> TimesResponse {
     let times = state.times();
     let store = state.store().status();
     let mut response = TimesResponse {
-        now_unix_ms: u64::try_from(now.as_millis()).unwrap_or(0),
+        now_unix_ms: u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(0),
         compact_revision: store.compacted.max(0),
         ..TimesResponse::default()
     };
@@ -543,7 +547,8 @@ fn convert_times(state: &ServerState, request: &TimesRequest, now: Duration) -> 
     }
 
     // A compacted revision can no longer be read, so it is reported as unknown.
-    match times.revision_at(request.unix_ms / MILLIS_PER_SECOND, store.revision) {
+    let now = now.map(|now| now.as_secs());
+    match times.revision_at(request.unix_ms / MILLIS_PER_SECOND, store.revision, now) {
         Selection::Exact(revision) if revision >= store.compacted => response.revision = revision,
         Selection::Ambiguous { lowest, highest } if highest >= store.compacted => {
             response.candidates = vec![lowest, highest];

@@ -1,21 +1,16 @@
 //! The comparison of the members' clocks. `quorate_state::time::Clock` makes the decisions.
 
-mod boot;
-
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::RwLock;
 use quorate_node::MemberInfo;
-use quorate_proto::entry::ClockJump;
-use quorate_state::time::{BootTime, CLOCK_TOLERANCE, Clock, ClockSteps, Reading};
-use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
-use self::boot::{BootFile, uptime};
 use super::LocalMember;
 
 /// The peer call that requests a member's clocks. No protobuf message begins with a zero byte.
@@ -28,29 +23,23 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest round trip of a reading. The reading is wrong by at most half of it.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// The change of the boot's time that is saved, in milliseconds. Smaller ones are only noise.
-const SAVED_CHANGE_MIN_MS: u64 = 250;
+/// The monotonic clock that also runs while the host sleeps. With `Instant`, the first writes
+/// after a laptop wakes up would have the time at which it fell asleep.
+#[cfg(target_os = "linux")]
+const MONOTONIC_CLOCK: ClockId = ClockId::Boottime;
+#[cfg(not(target_os = "linux"))]
+const MONOTONIC_CLOCK: ClockId = ClockId::Monotonic;
 
-/// The cluster's time, as this member knows it.
-#[derive(Debug)]
+/// The cluster's time, as this member knows it. It begins unknown.
+#[derive(Debug, Default)]
 pub(crate) struct SharedClock {
-    clock: watch::Sender<Clock>,
-    boot_file: Option<BootFile>,
-    /// The time that `boot_file` has.
-    saved: watch::Sender<Option<BootTime>>,
+    clock: RwLock<Clock>,
 }
 
 impl SharedClock {
-    /// Creates a clock without a time. `directory` has the member's files.
-    pub(crate) fn new(directory: &Path) -> Self {
-        let boot_file = BootFile::new(directory);
-        let saved = boot_file.as_ref().and_then(BootFile::load);
-        Self { clock: watch::Sender::default(), boot_file, saved: watch::Sender::new(saved) }
-    }
-
     /// Returns the time since 1970, if this member knows it.
     pub(crate) fn now(&self) -> Option<Duration> {
-        self.clock.borrow().now(uptime())
+        self.clock.read().now(uptime())
     }
 
     /// Returns the cluster's time, or else that of this host. Use it only for display.
@@ -74,7 +63,7 @@ impl SharedClock {
 
     /// Returns the milliseconds by which this host's clock is ahead of the cluster's time.
     pub(crate) fn deviation_ms(&self) -> i64 {
-        self.clock.borrow().deviation_ms()
+        self.clock.read().deviation_ms()
     }
 
     /// Describes the difference between this host's clock and the others, if it is too large.
@@ -105,37 +94,14 @@ impl SharedClock {
     /// Returns true if these readings would give a time to a member that has none.
     fn can_know_time(&self, peers: &[Reading], members: usize) -> bool {
         let mut trial = Clock::default();
-        trial.compare(self.read(), peers, members, false);
-        trial.has_time()
+        trial.compare(self.read(), peers, members);
+        trial.now(uptime()).is_some()
     }
 
-    /// Continues the time of the previous run, unless the host has rebooted.
-    fn resume(&self, steps: &ClockSteps) {
-        let saved = *self.saved.borrow();
-        if let Some(saved) = saved {
-            self.clock.send_replace(Clock::resume(saved, steps));
-        }
-    }
-
-    /// Saves the time for the next run, if it has changed.
-    async fn save(&self, steps: &ClockSteps) {
-        let Some(file) = self.boot_file.clone() else { return };
-        let saved = *self.saved.borrow();
-        let Some(time) = self.clock.borrow().boot_time(saved, steps) else { return };
-
-        let is_current = |saved: BootTime| {
-            saved.last_jump == time.last_jump
-                && saved.time_ms.abs_diff(time.time_ms) < SAVED_CHANGE_MIN_MS
-        };
-        if saved.is_some_and(is_current) {
-            return;
-        }
-
-        // A full disk has its own alarm, and the next comparison tries again.
-        let result = spawn_blocking(move || file.save(time)).await;
-        if matches!(result, Ok(Ok(()))) {
-            self.saved.send_replace(Some(time));
-        }
+    /// Updates the cluster's time from the readings of `peers`.
+    fn compare(&self, peers: &[Reading], members: usize) {
+        let own = self.read();
+        self.clock.write().compare(own, peers, members);
     }
 }
 
@@ -162,29 +128,13 @@ impl LocalMember {
     pub(crate) async fn compare_clocks(&self) {
         let Ok(members) = self.node.members().await else { return };
 
-        let is_first = !self.clock.clock.borrow().has_time();
-        if is_first {
-            let Some(steps) = self.clock_steps().await else { return };
-            self.clock.resume(&steps);
-        }
-
-        let readings = self.read_peer_clocks(&members, is_first).await;
-        if let Some(jump) = self.compare(&readings, members.len()) {
-            self.record_jump(jump).await;
-        }
-
-        if let Some(steps) = self.clock_steps().await {
-            self.clock.save(&steps).await;
-        }
-    }
-
-    /// Returns the recorded jumps, unless the member has stopped.
-    async fn clock_steps(&self) -> Option<ClockSteps> {
-        self.node.stale_read(|machine| machine.state.times().steps().clone()).await.ok()
+        let readings = self.read_peer_clocks(&members).await;
+        self.clock.compare(&readings, members.len());
     }
 
     /// Returns the clocks of the peers that answer in time.
-    async fn read_peer_clocks(&self, members: &[MemberInfo], is_first: bool) -> Vec<Reading> {
+    async fn read_peer_clocks(&self, members: &[MemberInfo]) -> Vec<Reading> {
+        let is_first = self.clock.now().is_none();
         let peers = members.iter().filter(|member| member.id != self.identity.id);
         let mut calls: FuturesUnordered<_> = peers.map(|peer| self.read_clock(peer.id)).collect();
 
@@ -198,27 +148,6 @@ impl LocalMember {
             }
         }
         readings
-    }
-
-    /// Updates the cluster's time from the readings of `peers`. Returns a jump to record, if any.
-    fn compare(&self, peers: &[Reading], members: usize) -> Option<ClockJump> {
-        let own = self.clock.read();
-        let is_leader = self.node.status().leader == Some(self.identity.id);
-
-        let mut jump = None;
-        self.clock.clock.send_modify(|clock| jump = clock.compare(own, peers, members, is_leader));
-        jump
-    }
-
-    /// Proposes the entry for a jump, and reports the outcome to the clock.
-    async fn record_jump(&self, jump: ClockJump) {
-        let is_applied = self.propose_as_system(jump).await.is_ok();
-        self.clock.clock.send_modify(|clock| clock.on_recorded(is_applied));
-
-        if is_applied {
-            let seconds = jump.to.cast_signed() - jump.from.cast_signed();
-            tracing::warn!(seconds, "the clock has jumped; times near the jump may be ambiguous");
-        }
     }
 
     /// Requests a peer's clocks. Returns `None` unless a valid answer arrives in time.
@@ -238,6 +167,11 @@ impl LocalMember {
         let shared = if shared.is_zero() { None } else { Some(shared) };
         Some(Reading { at: sent_at + round_trip / 2, wall, shared })
     }
+}
+
+/// Returns the time since the host has booted.
+fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(MONOTONIC_CLOCK)).unwrap_or_default()
 }
 
 /// Encodes a time for the answer to [`CLOCK_CALL`].

@@ -177,7 +177,6 @@ impl Model {
             // If a trim keeps some sessions, the clients never retry.
             Operation::TrimSessions(_) => self.saved.clear(),
             Operation::Publish(_)
-            | Operation::ClockJump(_)
             | Operation::BackupSettings(_)
             | Operation::BackupProgress(_)
             | Operation::BumpRevision(_)
@@ -226,7 +225,6 @@ impl Model {
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
-            | Operation::ClockJump(_)
             | Operation::BackupSettings(_)
             | Operation::BackupProgress(_)
             | Operation::BumpRevision(_)

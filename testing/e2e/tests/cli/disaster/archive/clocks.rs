@@ -1,4 +1,4 @@
-//! One wrong clock must neither select a wrong state nor make the backup expire.
+//! Real members with wrong wall clocks. The simulator checks that those make nothing expire.
 
 use std::fs;
 use std::time::UNIX_EPOCH;
@@ -46,129 +46,29 @@ fn writes_through_a_member_with_a_wrong_clock_have_the_time_of_the_majority() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn after_a_jump_on_a_single_member_a_time_names_its_candidates() {
-    let mut site = Site::new(1, "");
-    site.set_clock(0, 0);
-    let mut site = site.started();
-    site.put(1, "good");
-    let good = next_second();
-
-    site.set_clock(0, -300);
-    site.wait_for_log("the clock has jumped");
-    site.put(1, "mistake");
-    site.set_clock(0, 0);
-    site.cluster.members[0].process().stderr.wait_for_times("the clock has jumped", 2);
-    site.put(1, "later");
-    site.wait_for_upload();
-
-    site.expect(&format!("revert k --to {good} --yes"), 1, "between revision 2 and revision 3");
-    site.expect("get k", 0, "later");
-    let restore = format!("snapshot restore @/backups --at {good} --data-dir @/new");
-    site.expect(&restore, 1, "is ambiguous");
-    assert!(!site.path("new").exists());
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn a_single_member_that_starts_with_a_wrong_clock_is_contradicted_by_the_command() {
-    let mut site = Site::new(1, "");
-    site.set_clock(0, -300);
-    let site = site.started();
-    site.put(1, "good");
-    let good = next_second();
-    site.put(1, "mistake");
-
-    site.expect(&format!("revert k --to {good} --yes"), 1, "this host's clock and the cluster's");
-    site.expect("get k", 0, "mistake");
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn a_fast_clock_that_a_restart_corrects_makes_the_earlier_times_ambiguous() {
-    let mut site = Site::new(1, "");
+fn the_fast_clock_of_a_single_member_makes_commands_ask_for_a_revision() {
+    let mut site = Site::start("");
+    site.put(1, "old");
     site.set_clock(0, 3600);
-    let mut site = site.started();
+    site.restart(0, "--backup-url @/backups");
     site.put(1, "good");
     let good = next_second();
+
+    // The time has not gone back yet, so only the clock of the command can contradict it.
+    let revert = format!("revert k --to {good} --yes");
+    site.expect(&revert, 1, "this host's clock and the cluster's");
 
     site.set_clock(0, 0);
     site.restart(0, "--backup-url @/backups");
+    site.expect(&revert, 1, "has gone back");
     site.put(1, "later");
     site.wait_for_upload();
 
-    site.expect(&format!("revert k --to {good} --yes"), 1, "is ambiguous");
-    let restore = format!("snapshot restore @/backups --at {good} --data-dir @/new");
-    site.expect(&restore, 1, "");
-    assert!(!site.path("new").exists());
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn a_clock_that_is_wrong_for_one_whole_run_makes_the_times_of_that_run_ambiguous() {
-    let mut site = Site::new(1, "");
-    site.set_clock(0, 0);
-    let mut site = site.started();
-    site.put(1, "first");
-
-    // The error is so small that the times in the log never seem to go back.
-    site.cluster.members[0].stop();
-    site.set_clock(0, 8);
-    site.cluster.members[0].start();
-    site.wait_for_log("the clock has jumped");
-    site.put(1, "good");
-    let good = next_second();
-    site.put(1, "mistake");
-
-    site.cluster.members[0].stop();
-    site.set_clock(0, 0);
-    site.cluster.members[0].start();
-    site.wait_for_log("the clock has jumped");
-    site.put(1, "later");
-    site.wait_for_upload();
-
-    site.expect(&format!("revert k --to {good} --yes"), 1, "is ambiguous");
-    let restore = format!("snapshot restore @/backups --at {good} --data-dir @/new");
-    site.expect(&restore, 1, "is ambiguous");
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn a_clock_past_the_retention_deletes_nothing() {
-    let flags = "--backup-url @/backups --backup-retention";
-    let mut site = Site::start("--backup-retention 1h");
-    site.put(2, "v");
-    site.wait_for_upload();
-
-    // A second checkpoint follows after a quarter of the retention. It could replace the first one.
-    site.restart(0, &format!("{flags} 16s"));
-    site.wait_for_log("uploaded a checkpoint");
-
-    site.set_clock(0, 0);
-    site.restart(0, &format!("{flags} 1h"));
-    site.wait_for_upload();
-    let checkpoints = site.find("-checkpoint-");
-
-    // The clock first jumps while the member runs, and then while it is stopped.
-    for (days, restarts) in [(30, false), (60, true)] {
-        if restarts {
-            site.cluster.members[0].stop();
-        }
-        site.set_clock(0, days * 86_400);
-        if restarts {
-            site.cluster.start_all();
-        }
-        site.wait_for_log("the clock has jumped");
-        site.put(1, "v");
-
-        // A deletion could come at any later time, so the test checks the age that decides it. Only
-        // a new checkpoint could have reset that age.
-        let age_ms = site.wait_for_upload()["backup"]["checkpoint_age_ms"].as_u64().unwrap();
-        assert!(age_ms < 3_600_000, "a jump to day {days} has aged the archive by {age_ms} ms");
-        assert_eq!(site.find("-checkpoint-"), checkpoints);
+    for source in ["", " --from @/backups"] {
+        let error = site.expect(&format!("{revert}{source}"), 1, "between revision 2 (");
+        assert!(error.contains("Z) and revision 3 ("), "{error}");
     }
-
-    site.cluster.members[0].stop();
-    site.expect_restorable("--at 2", 2);
+    site.expect("get k", 0, "later");
 }
 
 #[test]
@@ -197,21 +97,6 @@ fn revisions_rise_after_a_restore_whose_clock_was_far_ahead() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_sole_survivor_measures_its_clock_against_the_former_majority() {
-    let mut site = Site::new(3, "");
-    site.set_clock(0, 0);
-    let mut site = site.started();
-    site.put(1, "v");
-
-    site.cluster.members.iter_mut().for_each(|member| member.kill());
-    site.set_clock(0, 20);
-    site.set_flags(0, "--force-new-cluster");
-    site.cluster.members[0].start();
-    site.wait_for_log("the clock has jumped");
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
 fn verify_checks_the_live_archive_although_an_old_one_has_later_times() {
     let mut site = Site::new(1, "");
     site.set_clock(0, 300);
@@ -233,20 +118,4 @@ fn verify_checks_the_live_archive_although_an_old_one_has_later_times() {
         }
     }
     site.expect("snapshot status @/backups", 1, "if that archive is obsolete");
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn a_restart_of_all_members_measures_a_change_of_their_clocks() {
-    let mut site = Site::new(2, "");
-    (0..2).for_each(|member| site.set_clock(member, -20));
-    let mut site = site.started();
-    site.put(1, "good");
-    let before_write = format_time(UNIX_EPOCH.elapsed().unwrap().as_secs() - 12);
-
-    site.cluster.members.iter_mut().for_each(|member| member.kill());
-    (0..2).for_each(|member| site.set_clock(member, 0));
-    site.cluster.start_all();
-    site.put(1, "later");
-    site.expect(&format!("get k --at {before_write}"), 1, "is ambiguous");
 }
