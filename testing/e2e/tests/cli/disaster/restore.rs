@@ -15,16 +15,13 @@ const OTHER_ID: &str = "it rejoins only with --initial-cluster-state existing";
 struct Backup(TempDir);
 
 impl Backup {
-    fn of(member: &Member) -> Self {
+    fn new() -> Self {
+        let cluster = Cluster::start(1);
         let backup = Self(tempfile::tempdir().unwrap());
-        let url = member.client_url();
+        let url = cluster.members[0].client_url();
         succeeds(&["put", "key", "saved", "--endpoints", &url]);
         succeeds(&["snapshot", "save", &backup.path(), "--endpoints", &url]);
         backup
-    }
-
-    fn new() -> Self {
-        Self::of(&Cluster::start(1).members[0])
     }
 
     fn path(&self) -> String {
@@ -94,36 +91,23 @@ fn restored_members_serve_with_the_partial_lists_of_kubeadm() {
 #[test]
 fn restored_members_serve_without_a_list_and_with_another_token() {
     let mut cluster = Cluster::new(3);
+    cluster.members[2].data_dir.push("missing/parents");
     Backup::new().restore(&cluster);
     cluster.members[0].token = "old".into();
     cluster.members[0].start();
-    for member in &mut cluster.members[1..] {
-        member.process = Some(Process::spawn(&mut without_cluster(member)));
-    }
+    cluster.members[1].process = Some(Process::spawn(&mut without_cluster(&cluster.members[1])));
+    cluster.members[2].start();
     assert_serves(&cluster);
     cluster.members[0].process().stderr.wait_for(OTHER_ID);
+    let log = cluster.members[2].process().stderr.text();
+    assert!(!log.contains(OTHER_ID), "{log}");
+
     for member in &mut cluster.members {
         member.kill();
         member.token = "old".into();
     }
     cluster.start_all();
     assert_serves(&cluster);
-}
-
-#[test]
-fn a_cluster_is_restored_under_its_own_token() {
-    let mut cluster = Cluster::start(3);
-    let backup = Backup::of(&cluster.members[0]);
-    succeeds(&["put", "key", "lost", "--endpoints", &cluster.members[0].client_url()]);
-    for member in &mut cluster.members {
-        member.kill();
-        member.data_dir = member.data_dir.join("missing/parents");
-    }
-    backup.restore(&cluster);
-    cluster.start_all();
-    assert_serves(&cluster);
-    let log = cluster.members[0].process().stderr.text();
-    assert!(!log.contains(OTHER_ID), "{log}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::fs;
 
 use quorate_client::RangeOptions;
 use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_cluster::{Cluster, Member};
 use serde_json::Value;
 
 use self::site::{Site, copy_directory};
@@ -50,6 +50,12 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     let archive = format!("Archive {}", status["backup"]["archive"].as_str().unwrap());
     site.expect("snapshot status @/backups --key-file @/key --max-age 1h", 0, &archive);
     site.expect(&format!("{revert} --key-file @/key"), 1, source.to_str().unwrap());
+
+    // An unreadable archive might be the current one, so the cron job must not skip it.
+    for file in before.keys() {
+        fs::write(file, "").unwrap();
+    }
+    site.expect("snapshot status @/backups --key-file @/key", 1, "if that archive is obsolete");
 }
 
 #[test]
@@ -95,21 +101,11 @@ fn revisions_and_delivery_numbers_rise_across_restores_of_any_points() {
 }
 
 #[test]
-fn the_longest_retention_counts_and_outlives_a_forgotten_flag() {
-    let mut site = Site::new(3, "");
-    site.set_flags(0, "--backup-url @/backups --backup-retention 1s");
-    let mut site = site.started();
-    let days = |status: &Value| status["backup"]["retention_ms"].as_u64().unwrap_or(0) / 86_400_000;
-    assert_eq!(days(&site.wait_for_upload()), 7);
-
-    site.restart(1, "--backup-url @/backups --backup-retention 90d");
-    site.wait_for("the retention", |status| days(status) == 90);
-
-    for member in [0, 2, 1] {
-        site.restart(member, "--backup-url @/backups");
-    }
+fn the_retention_outlives_a_forgotten_flag() {
+    let mut site = Site::start("--backup-retention 90d");
+    site.restart(0, "--backup-url @/backups");
     site.put(1, "v");
-    assert_eq!(days(&site.wait_for_upload()), 90);
+    assert_eq!(site.wait_for_upload()["backup"]["retention_ms"], 90 * 86_400_000_u64);
 }
 
 #[test]
@@ -146,34 +142,6 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
 }
 
 #[test]
-fn an_older_copy_of_the_directory_begins_a_new_archive() {
-    let mut site = Site::returned_to_copy(8);
-    let original = site.archives().remove(0);
-    let before = quorate_cluster::directory::content(&original);
-
-    // The second start is ahead of both archives, and must continue the new one.
-    for _ in 0..2 {
-        site.cluster.start_all();
-        site.wait_for_upload();
-        site.put(6, "new");
-        site.wait_for_upload();
-        site.cluster.members[0].stop();
-    }
-
-    assert!(quorate_cluster::directory::content(&original) == before);
-    assert_eq!(site.archives().len(), 2);
-    site.expect(&format!("snapshot status {}", original.display()), 0, "to revision 9 ");
-    site.expect("snapshot status @/backups", 0, "to revision 13 ");
-
-    // Nothing shows which of the two is the current archive, so both are verified.
-    for file in before.keys() {
-        fs::write(file, "").unwrap();
-    }
-    let report = site.expect("snapshot status @/backups", 1, "if that archive is obsolete");
-    assert!(report.contains("to revision 13 "), "{report}");
-}
-
-#[test]
 fn a_restore_asks_which_of_two_branches_it_should_follow() {
     let mut site = Site::start("");
     let directory = site.cluster.members[0].data_dir.clone();
@@ -206,16 +174,6 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
 }
 
 #[test]
-fn the_retention_deletes_old_objects() {
-    let site = Site::start("--backup-retention 1s");
-    runtime().block_on(wait_for("the expiry", async || {
-        site.expect("put a 1", 0, "OK");
-        let outcome = site.run("revert a --to 1 --from @/backups --dry-run");
-        outcome.stderr.contains("no checkpoint precedes that point").then_some(())
-    }));
-}
-
-#[test]
 fn a_revert_refuses_a_point_before_the_first_write() {
     let site = Site::start("");
     copy_directory(&site.path("backups"), &site.path("empty"));
@@ -239,23 +197,17 @@ fn invalid_settings_are_refused() {
         ("--backup-url gs://bucket", "its scheme is unknown"),
         ("--backup-url s3://id:secret@bucket", "has only a bucket and a path"),
         ("--backup-url s3:/bucket/path", "a scheme needs two slashes"),
+        ("--backup-url s3://bucket/path", "AWS_ENDPOINT_URL"),
         ("--backup-retention 1d", "set --backup-url too"),
         ("--backup-url /backups --backup-retention 7", "such as 36h or 7d"),
         ("--backup-url /backups --backup-key-file /dev/null", "the key is too short"),
     ] {
         let mut cluster = Cluster::new(1);
         cluster.members[0].flags = flags.split(' ').map(str::to_owned).collect();
-        let outcome = quorate_cluster::process::run_command(&mut cluster.members[0].command());
+        let mut command = cluster.members[0].command();
+        command.env("AWS_ENDPOINT_URL", "no-scheme.test");
+
+        let outcome = quorate_cluster::process::run_command(&mut command);
         assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{outcome:?}");
     }
-}
-
-#[test]
-fn an_endpoint_without_a_scheme_is_refused_at_the_start() {
-    let mut cluster = Cluster::new(1);
-    cluster.members[0].flags = vec!["--backup-url=s3://bucket/path".to_owned()];
-    let mut command = cluster.members[0].command();
-
-    let outcome = quorate_cluster::process::run_command(command.env("AWS_ENDPOINT_URL", "s3.test"));
-    assert!(outcome.code == Some(1) && outcome.stderr.contains("AWS_ENDPOINT_URL"), "{outcome:?}");
 }

@@ -39,25 +39,6 @@ impl Site {
         self
     }
 
-    /// Returns a stopped member whose directory lacks the last two terms, and `lost` writes.
-    pub(super) fn returned_to_copy(lost: usize) -> Self {
-        let mut site = Self::start("");
-        let directory = site.cluster.members[0].data_dir.clone();
-        site.cluster.members[0].stop();
-        copy_directory(&directory, &site.path("copy"));
-
-        for writes in [lost, 0] {
-            site.cluster.start_all();
-            site.put(writes, "old");
-            site.wait_for_upload();
-            site.cluster.members[0].stop();
-        }
-
-        fs::remove_dir_all(&directory).unwrap();
-        fs::rename(site.path("copy"), &directory).unwrap();
-        site
-    }
-
     pub(super) fn set_flags(&mut self, member: usize, flags: &str) {
         let flags = self.fill(flags);
         self.cluster.members[member].flags = flags.split_whitespace().map(str::to_owned).collect();

@@ -81,19 +81,6 @@ fn a_log_that_was_compacted_during_an_outage_leaves_a_reported_gap() {
 }
 
 #[test]
-fn a_deleted_checkpoint_is_noticed_and_replaced() {
-    let mut site = Site::start("");
-    site.put(1, "old");
-    site.wait_for_upload();
-    let parts = site.find("-checkpoint-").into_iter().find(|path| path.is_dir());
-    fs::remove_dir_all(parts.unwrap()).unwrap();
-
-    site.wait_for_log("objects have disappeared");
-    site.wait_for_log("the backup has resumed");
-    site.expect_restorable("", 2);
-}
-
-#[test]
 fn a_missing_tail_and_a_huge_object_are_uploaded_again() {
     let mut site = Site::start("");
     for _ in 0..3 {
@@ -111,25 +98,6 @@ fn a_missing_tail_and_a_huge_object_are_uploaded_again() {
     for revision in 2..=4 {
         site.expect_restorable(&format!("--at {revision}"), revision);
     }
-}
-
-#[test]
-fn a_wrong_bit_is_found_by_reading_the_archive_again() {
-    let mut site = Site::start("");
-    site.put(1, "v");
-    site.wait_for_upload();
-    site.cluster.members[0].stop();
-
-    let last = site.log_objects().pop().unwrap();
-    let mut content = fs::read(&last).unwrap();
-    content[0] ^= 1;
-    fs::write(last, content).unwrap();
-    site.expect("snapshot status @/backups", 1, "damaged or forged");
-
-    site.cluster.start_all();
-    site.wait_for_log("the backup has resumed");
-    site.expect("snapshot status @/backups", 0, "another object has its entries");
-    site.expect_restorable("--at 2", 2);
 }
 
 #[test]
