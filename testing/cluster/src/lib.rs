@@ -20,7 +20,6 @@ mod cluster;
 mod member;
 
 use std::io::{self, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -44,15 +43,6 @@ pub async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -
 /// Waits for a future, for at most [`WAIT_MAX`].
 pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_MAX, future).await.expect("the wait ends in time")
-}
-
-/// Blocks until no other test of this binary holds the guard. Several clusters under load would
-/// starve each other.
-///
-/// Under nextest, each test has its own process. A group in `.config/nextest.toml` has this effect.
-pub fn exclusive() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Prints a line that the test harness does not capture.

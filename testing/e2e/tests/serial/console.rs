@@ -3,9 +3,9 @@
 //! `QUORATE_TEST_CONSOLE_KEYS` sets the number of keys in the store. The default is 3,000.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_cluster::Cluster;
 use quorate_cluster::clients::browser::Browser;
 use quorate_cluster::clients::http::Request;
-use quorate_cluster::{Cluster, exclusive};
 use serde_json::{Value, json};
 
 const PASSWORD: &str = "first secret";
@@ -32,7 +32,6 @@ const SECRET: u64 = 0x13;
 #[test]
 #[ignore = "needs Chromium"]
 fn root_and_a_user_with_one_role_do_every_task() {
-    let _guard = exclusive();
     let mut console = Console::start(&[]);
     let setting = std::env::var("QUORATE_TEST_CONSOLE_KEYS").ok();
     let keys = setting.map_or(3_000, |text| text.parse().expect("a number of keys"));
@@ -61,7 +60,6 @@ fn root_and_a_user_with_one_role_do_every_task() {
 #[test]
 #[ignore = "needs Chromium"]
 fn the_history_has_times() {
-    let _guard = exclusive();
     let mut console = Console::start(&[]);
     console.log_in("root");
     console.put("key", "value", 0);
@@ -77,7 +75,6 @@ fn json_is_indented_without_loss_and_not_broken_without_a_warning() {
                             \"a,\\\":{\",\n    {}\n  ]\n}";
     const BROKEN: &str = r#"{"db": {"pool": 5,}"#;
 
-    let _guard = exclusive();
     let mut console = Console::start(&[]);
     console.log_in("root");
     console.put("key", STORED, 0);
@@ -105,7 +102,6 @@ fn json_is_indented_without_loss_and_not_broken_without_a_warning() {
 #[test]
 #[ignore = "needs Chromium"]
 fn alarms_and_a_failing_backup_are_shown() {
-    let _guard = exclusive();
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("archive");
     std::fs::create_dir(&target).unwrap();
@@ -137,7 +133,6 @@ fn alarms_and_a_failing_backup_are_shown() {
 #[test]
 #[ignore = "needs Chromium"]
 fn topics_show_their_figures_and_hostile_messages_stay_text() {
-    let _guard = exclusive();
     let mut console = Console::start(&[]);
     console.log_in("root");
 

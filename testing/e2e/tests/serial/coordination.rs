@@ -3,7 +3,7 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::RangeOptions;
 use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member, exclusive};
+use quorate_cluster::{Cluster, Member};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use quorate_proto::v3lockpb::LockRequest;
@@ -13,7 +13,6 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 fn with_cluster(members: usize, test: impl AsyncFnOnce(Cluster)) {
-    let _guard = exclusive();
     let limited = async { timeout(WAIT_MAX, test(Cluster::start(members))).await };
     Runtime::new().unwrap().block_on(limited).expect("the test ends in time");
 }

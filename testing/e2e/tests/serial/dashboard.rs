@@ -8,7 +8,7 @@ use quorate_cluster::clients::browser::{Browser, Screenshots};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::writer::Writer;
 use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{Cluster, Member, exclusive, ports};
+use quorate_cluster::{Cluster, Member, ports};
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use rustix::process::Signal;
@@ -17,7 +17,6 @@ use tokio::runtime::Runtime;
 
 #[test]
 fn the_page_is_served_with_its_headers() {
-    let _guard = exclusive();
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     for (path, kind) in [
@@ -65,7 +64,6 @@ fn cluster_at(member: &Member) -> Value {
 
 #[test]
 fn a_member_collects_the_status_of_all_members() {
-    let _guard = exclusive();
     let mut cluster = Cluster::start(3);
     wait_for_names(&cluster.members[0]);
     let seen = cluster_at(&cluster.members[0]);
@@ -101,7 +99,6 @@ fn a_member_collects_the_status_of_all_members() {
 /// The status includes keys from the log, so other origins must not read it.
 #[test]
 fn an_advertised_url_is_not_an_allowed_origin() {
-    let _guard = exclusive();
     let cluster = Cluster::start(3);
     wait_for_names(&cluster.members[0]);
     let port = cluster.members[0].client_port;
@@ -133,7 +130,6 @@ fn figure(name: &str) -> String {
 #[test]
 #[ignore = "needs Chromium"]
 fn the_page_follows_the_death_of_a_leader() {
-    let _guard = exclusive();
     let mut browser = Browser::start();
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_slow(3);
@@ -192,7 +188,6 @@ fn the_page_follows_the_death_of_a_leader() {
 #[test]
 #[ignore = "needs Chromium"]
 fn the_page_shows_an_alarm_instead_of_healthy() {
-    let _guard = exclusive();
     let mut browser = Browser::start();
     let mut cluster = Cluster::new(1);
     cluster.members[0].flags.push("--quota-backend-bytes=100000".to_owned());
@@ -331,7 +326,6 @@ fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
 
 #[test]
 fn serve_has_no_controls() {
-    let _guard = exclusive();
     let status = Request::new("GET", "/status").send(Cluster::start(1).members[0].client_port);
     assert_eq!(status.unwrap().json().get("controls_url"), None);
 }
@@ -339,7 +333,6 @@ fn serve_has_no_controls() {
 #[test]
 #[ignore = "needs Chromium"]
 fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
-    let _guard = exclusive();
     let mut browser = Browser::start();
     let directory = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| ports::free_pair());

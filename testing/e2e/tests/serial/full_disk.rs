@@ -12,7 +12,7 @@ use quorate_client::{Client, CompactOptions, DeleteOptions, Options, PutOptions,
 use quorate_cluster::clients::http::{Answer, Request, connect};
 use quorate_cluster::process::{WAIT_MAX, run};
 use quorate_cluster::programs::require_user_namespaces;
-use quorate_cluster::{Cluster, Member, exclusive, wait_for};
+use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -188,7 +188,6 @@ async fn fill_until_draining(full: &Member, other: &Member) {
 
 /// Runs `test` with a member that has `flags` and a small disk, another member, and the ballast.
 fn on_small_disk(flags: &[&str], test: impl AsyncFnOnce(&Member, &Member, &Path)) {
-    let _guard = exclusive();
     require_user_namespaces();
 
     let mut cluster = Cluster::new(3);

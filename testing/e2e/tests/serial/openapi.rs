@@ -7,14 +7,13 @@
 use std::env;
 use std::process::{Command, Stdio};
 
+use quorate_cluster::Cluster;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::programs::{require, require_success};
-use quorate_cluster::{Cluster, exclusive};
 
 #[test]
 #[ignore = "needs schemathesis"]
 fn fuzzed_responses_match_the_document() {
-    let _guard = exclusive();
     let program = require("QUORATE_TEST_SCHEMATHESIS", &["schemathesis"], "install it with pip");
     let version = require_success(Command::new(&program).arg("--version"), "schemathesis");
 

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, quorate, run_command};
-use quorate_cluster::{Cluster, Member, exclusive, ports, programs, wait_for};
+use quorate_cluster::{Cluster, Member, ports, programs, wait_for};
 use tokio::runtime::Runtime;
 
 /// The users of the S3 server. The test creates the bucket without a signature.
@@ -91,7 +91,6 @@ async fn wait_for_upload(member: &Member, revision: i64) {
 #[ignore = "needs SeaweedFS"]
 fn an_archive_in_s3_outlives_a_crash_of_its_server_and_the_disk() {
     let weed = programs::require("QUORATE_TEST_SEAWEEDFS", &["weed"], "install SeaweedFS");
-    let _exclusive = exclusive();
     let runtime = Runtime::new().unwrap();
     let directory = tempfile::tempdir().unwrap();
 

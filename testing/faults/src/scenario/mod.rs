@@ -2,9 +2,7 @@
 
 mod clients;
 
-use std::sync::MutexGuard;
-
-use quorate_cluster::{Cluster, exclusive};
+use quorate_cluster::Cluster;
 use tokio::runtime::{Builder, Runtime};
 
 pub use self::clients::Clients;
@@ -15,7 +13,7 @@ pub const NO_AUTO_COMPACTION: &str = "--auto-compaction-retention=0";
 /// The number of acknowledged writes between two faults.
 pub const WRITES_BETWEEN: usize = 100;
 
-/// Three members under load. A test program runs one scenario at a time.
+/// Three members under load.
 #[derive(Debug)]
 pub struct Scenario {
     /// The load.
@@ -24,7 +22,6 @@ pub struct Scenario {
     pub cluster: Cluster,
     /// A runtime for the test's own requests, which must not write keys.
     pub runtime: Runtime,
-    _guard: MutexGuard<'static, ()>,
 }
 
 impl Scenario {
@@ -35,7 +32,6 @@ impl Scenario {
 
     /// Passes the configured members to `start`, and then starts the load.
     pub fn begin_with(seed: u64, start: impl FnOnce(&mut Cluster)) -> Self {
-        let guard = exclusive();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let mut cluster = Cluster::new(3);
         for member in &mut cluster.members {
@@ -43,7 +39,7 @@ impl Scenario {
         }
         start(&mut cluster);
         let ports = cluster.members.iter().map(|member| member.client_port).collect();
-        Self { clients: Clients::start(ports, seed), cluster, runtime, _guard: guard }
+        Self { clients: Clients::start(ports, seed), cluster, runtime }
     }
 
     /// Waits until the running members agree on a leader, and returns its index.

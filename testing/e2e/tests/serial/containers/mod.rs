@@ -27,7 +27,6 @@ const COMPOSE_MAX: Duration = Duration::from_secs(180);
 #[test]
 #[ignore = "needs a container engine"]
 fn members_in_containers() {
-    let _guard = exclusive();
     let engine = Engine::with_image(&require_base());
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     pods_come_and_go(&engine, &runtime);
@@ -120,7 +119,6 @@ fn votes(pods: &Pods<'_>, pod: usize) {
 #[test]
 #[ignore = "needs a container engine and docker-compose"]
 fn the_compose_file_starts_three_members() {
-    let _guard = exclusive();
     require_success(Command::new("docker-compose").arg("version"), "docker-compose; install it");
     let engine = Engine::with_image(&require_base());
     let runtime = Runtime::new().unwrap();
