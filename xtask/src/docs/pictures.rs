@@ -17,7 +17,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let new = root.join("target/pictures");
     clear(&new)?;
     let status = crate::cargo()
-        .args(["test", "--workspace", "--test=serial", "--test=cli", "--test=page"])
+        .args(["test", "--workspace", "--test=cli", "--test=page"])
         .args(["--", "--include-ignored", "follows_the_death"])
         .env("QUORATE_TEST_PICTURES", &new)
         .current_dir(root)

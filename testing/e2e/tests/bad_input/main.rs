@@ -11,6 +11,7 @@ mod coordination;
 mod data;
 mod disk;
 mod messages;
+mod openapi;
 mod peers;
 mod records;
 mod requests;

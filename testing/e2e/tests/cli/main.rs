@@ -1,12 +1,15 @@
-//! End-to-end tests of the commands and of operating a cluster. They may run in parallel.
+//! End-to-end tests of the commands, of the dashboard, and of operating a cluster.
 
 #![cfg(test)]
 
 mod configuration;
+mod console;
 mod coordination;
+mod dashboard;
 mod disaster;
 mod doctor;
 mod earlier_release;
+mod faults;
 mod first_start;
 mod hosts;
 mod jobs;
@@ -15,6 +18,7 @@ mod metrics;
 mod move_leader;
 mod repl;
 mod reports;
+mod s3_backup;
 mod single_member;
 mod topics;
 mod undo;

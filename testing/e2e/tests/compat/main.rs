@@ -1,8 +1,9 @@
-//! Compatibility tests against external programs: etcd, etcdctl, helm and Python.
+//! Compatibility tests against external programs: etcd, etcdctl, helm, Python and containers.
 
 #![cfg(test)]
 
 mod chart;
+mod containers;
 mod deployments;
 mod differential;
 mod etcdctl;

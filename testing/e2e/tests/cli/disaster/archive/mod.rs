@@ -1,4 +1,4 @@
-//! A continuous backup in a directory. `serial/s3_backup.rs` uses S3, and the simulator combines
+//! A continuous backup in a directory. `cli/s3_backup.rs` uses S3, and the simulator combines
 //! the faults.
 
 mod clocks;

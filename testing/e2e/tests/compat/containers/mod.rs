@@ -10,9 +10,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
+use quorate_cluster::ports;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::programs::require_success;
-use quorate_cluster::{exclusive, ports};
 use quorate_faults::scenario::{Clients, WRITES_BETWEEN};
 use tokio::runtime::{Builder, Runtime};
 

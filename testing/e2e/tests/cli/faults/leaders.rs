@@ -1,7 +1,7 @@
-//! Faults of leaders under load, with assertions that `cargo xtask faults` does not make.
+//! Members that pause, stop or transfer their leadership under load.
 //!
-//! The load and the final checks are those of that command. No acknowledged write may be lost, no
-//! read may be stale, no watcher may miss an event, and all members must converge.
+//! The load and the final checks are those of the fault tests. No acknowledged write may be lost,
+//! no read may be stale, no watcher may miss an event, and all members must converge.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_faults::scenario::{Scenario, WRITES_BETWEEN};
 use rustix::process::Signal;
 
-use crate::rounds;
+use super::rounds;
 
 fn restart(scenario: &mut Scenario, member: usize) {
     scenario.cluster.members[member].start();

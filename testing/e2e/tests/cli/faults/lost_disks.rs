@@ -4,7 +4,7 @@
 //! A majority of the voters always has its data. No acknowledged write may be lost, and every
 //! member must regain its vote.
 //!
-//! `QUORATE_FAULT_ROUNDS=400 cargo test --workspace --test serial lost_disks -- --nocapture` runs
+//! `QUORATE_FAULT_ROUNDS=400 cargo test --workspace --test cli lost_disks -- --nocapture` runs
 //! twenty clusters instead of one.
 
 use std::thread::sleep;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use quorate_faults::scenario::Scenario;
 
-use crate::rounds;
+use super::rounds;
 
 /// The number of data directories lost after the founding.
 const LOSSES: usize = 4;
