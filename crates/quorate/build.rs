@@ -1,4 +1,4 @@
-//! Determines the commit that `--version` shows.
+//! Determines the commit that `--version` shows, and marks a build that is meant for tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,9 +12,27 @@ fn main() {
     let archived = || (!ARCHIVED.starts_with('$')).then(|| ARCHIVED.to_owned());
     let commit =
         of_crate().or_else(archived).or_else(of_checkout).unwrap_or_else(|| "unknown".into());
-    let note =
-        if cfg!(feature = "next-release") { " with next-release; only for tests" } else { "" };
+
+    let note = if cfg!(feature = "next-release") {
+        " with next-release; only for tests"
+    } else if cfg!(feature = "test-features") {
+        " with test features"
+    } else {
+        ""
+    };
     println!("cargo::rustc-env=COMMIT={commit:.12}{note}");
+
+    // A plain `cargo build --release` looks like the way to a binary for production.
+    if cfg!(feature = "test-features") && !is_debug() {
+        println!(
+            "cargo::warning=this build includes the features of the tests; \
+             for production, use 'cargo build --release -p quorate'"
+        );
+    }
+}
+
+fn is_debug() -> bool {
+    env::var("PROFILE").is_ok_and(|profile| profile == "debug")
 }
 
 /// Returns the commit that `cargo package` has recorded.
@@ -27,8 +45,7 @@ fn of_checkout() -> Option<String> {
     // A debug build names its commit only in a package. Otherwise, each commit would rebuild the
     // program and its tests.
     println!("cargo::rerun-if-env-changed=PACKAGING_QUORATE");
-    let is_debug = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
-    if is_debug && env::var_os("PACKAGING_QUORATE").is_none() {
+    if is_debug() && env::var_os("PACKAGING_QUORATE").is_none() {
         return Some("debug build".to_owned());
     }
 

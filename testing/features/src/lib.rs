@@ -7,3 +7,4 @@
 //! checks that.
 //!
 //! `cargo build --package quorate` and `cargo install` omit this crate, and so do the packages.
+//! Any other build says "with test features" in `--version`.

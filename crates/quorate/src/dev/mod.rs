@@ -40,7 +40,7 @@ const CLIENT_PORT_FACTOR: u16 = 10_000;
 
 /// The line of the banner in a build without optimisation.
 const UNOPTIMISED: &str =
-    "This build is unoptimised and slow. For an optimised one, run: cargo run --release -- dev\n";
+    "This build is unoptimised. For a fast one, run: cargo run --release -p quorate -- dev\n";
 
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]

@@ -309,7 +309,7 @@ fn one_member() {
     let banner = process.stdout.text();
     assert!(banner.starts_with("quorate dev: 1 member in this process"), "{banner}");
     // The tests and the program have the same profile.
-    for text in ["unoptimised", "cargo run --release -- dev"] {
+    for text in ["unoptimised", "cargo run --release -p quorate -- dev"] {
         assert_eq!(banner.contains(text), cfg!(debug_assertions), "{banner}");
     }
     let other = ports::free_pair().to_string();

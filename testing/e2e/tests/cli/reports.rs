@@ -204,7 +204,7 @@ fn the_version_names_the_commit_except_in_a_debug_build() {
     // A copy of the sources may belong to no commit.
     let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.git").exists();
     if is_debug && is_checkout {
-        assert_eq!(commit, "debug build");
+        assert_eq!(commit, "debug build with test features");
     } else {
         assert!(!is_checkout || u64::from_str_radix(commit, 16).is_ok(), "{version}");
     }
