@@ -9,8 +9,9 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 
-/// All combinations of the features; `certs` includes `tls`.
-const COMBINATIONS: [&str; 6] = ["", "testing", "tls", "tls,testing", "certs", "certs,testing"];
+/// The features of a program in clear text, and of one with TLS. The lints of the workspace cover
+/// the combination of all features.
+const COMBINATIONS: [&str; 2] = ["", "tls"];
 
 /// The maximum number of crates without features, including build dependencies.
 const CRATES_MAX: usize = 97;
