@@ -72,6 +72,7 @@ const STEPS: [Step; 7] = [
                 "--workspace",
                 "--exclude=xtask",
                 "--exclude=quorate-cluster",
+                "--exclude=quorate-codegen",
                 "--exclude=quorate-e2e",
                 "--exclude=quorate-embedding",
                 "--exclude=quorate-explore",

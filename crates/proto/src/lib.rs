@@ -1,7 +1,7 @@
-//! quorate's protobuf messages. The feature `grpc` adds the services.
+//! quorate's protobuf messages. The feature `grpc` adds the clients.
 //!
-//! The code is generated from the files in `proto/`. Byte fields are [`bytes::Bytes`], so a decoded
-//! message shares its input buffer. [`ErrorKind`] is the table of errors.
+//! The code in `generated/` comes from the files in `proto/`. Byte fields are [`bytes::Bytes`], so a
+//! decoded message shares its input buffer. [`ErrorKind`] is the table of errors.
 
 mod alarm;
 mod code;
@@ -31,7 +31,7 @@ macro_rules! package {
             reason = "generated code"
         )]
         pub mod $name {
-            include!(concat!(env!("OUT_DIR"), $file));
+            include!(concat!("../generated", $file));
         }
     };
 }
@@ -112,7 +112,7 @@ pub struct Method {
 }
 
 /// All methods of all services here.
-pub const METHODS: &[Method] = &include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+pub const METHODS: &[Method] = &include!("../generated/methods.rs");
 
 /// The encoded `FileDescriptorSet` of all messages and services, without comments.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");

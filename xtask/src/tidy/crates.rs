@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 30] = [
+const ARROWS: [(&str, &[&str]); 31] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -40,6 +40,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
     ("features", &["*"]),
+    ("codegen", &[]),
     ("e2e", &[]),
     ("embedding", &[]),
     ("cluster", &["client", "proto", "tls", "net"]),

@@ -9,7 +9,6 @@ use quorate_client::{
     Choice, Client, Code, DeleteOptions, Error, Operation, Options, PutOptions, RangeOptions, Txn,
 };
 use quorate_cluster::{in_time, ports};
-use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
@@ -20,6 +19,8 @@ use tonic::codegen::BoxStream;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
+
+use crate::servers::kv_server::{Kv, KvServer};
 
 /// A server's reaction to its next request. After the script ends, requests succeed.
 #[derive(Clone, Debug)]

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::{Ready, join_all, ready};
 use quorate_client::{Client, Code, Operation, Options, PutOptions, Txn};
-use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
-use quorate_proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use quorate_proto::etcdserverpb::response_op::Response as Answer;
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest,
@@ -27,6 +25,9 @@ use tonic::server::NamedService;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
+
+use crate::servers::kv_server::{Kv, KvServer};
+use crate::servers::maintenance_server::{Maintenance, MaintenanceServer};
 
 /// A member's reaction to its next write. After the script ends, writes succeed.
 #[derive(Clone, Debug)]

@@ -6,10 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quorate_client::message::{Event, KeyValue, ResponseHeader};
 use quorate_client::{Client, Error, Loss, Options, WatchOptions};
-use quorate_proto::etcdserverpb::kv_server::KvServer;
-use quorate_proto::etcdserverpb::lease_server::{Lease, LeaseServer};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use quorate_proto::etcdserverpb::{self as api, WatchRequest, WatchResponse};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
@@ -17,6 +14,9 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::retries::Scripted;
+use crate::servers::kv_server::KvServer;
+use crate::servers::lease_server::{Lease, LeaseServer};
+use crate::servers::watch_server::{Watch, WatchServer};
 
 type Reply<T> = Result<Response<T>, Status>;
 
