@@ -24,6 +24,13 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: .ci/run
+      - if: always()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: ci
+          path: |
+            target/ci
+            target/nextest/ci/junit.xml
 
   macos:
     runs-on: macos-15
