@@ -92,7 +92,7 @@ impl Member {
     fn new(plan: &Plan) -> Self {
         let config = &plan.config;
 
-        let id = config.cluster.member(&config.name).expect("the file lists the member").id;
+        let id = config.cluster.member(&config.name).map_or(0, |member| member.id);
 
         Self {
             name: config.name.clone(),

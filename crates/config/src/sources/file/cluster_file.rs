@@ -371,6 +371,12 @@ impl<'a> Taken<'a> {
             return Err(Problem::from_error(cause));
         }
 
+        // --initial-cluster ignores such spaces, so the member would not find itself in the list.
+        if name != name.trim() {
+            let cause = format!("invalid name '{name}': it begins or ends with a space");
+            return Err(Problem::general(cause, "remove the space"));
+        }
+
         let Some(other) = self.names.insert(name, member) else { return Ok(()) };
         let cause = format!("the name {name} is in use (line {})", other.line);
         Err(Problem::general(cause, "names must be unique"))
@@ -518,6 +524,7 @@ client = '10.0.0.3:2379'
 
         let error = swap("data-dir", "directory");
         assert!(error.starts_with("c.toml, line 12: unknown key 'directory'"), "{error}");
+        assert!(swap("'n1'", "' n1'").contains("remove the space"));
         assert!(swap("'n1'", "'a=b'").contains("invalid name"));
         assert!(swap("name = 'n1'\n", "").contains("lacks the key 'name'"));
     }
