@@ -45,15 +45,10 @@ impl CheckedState {
 
         // Tombstones may remain for the next checkpoint.
         // The usage depends on where the large values are, and the copy has them in files.
-        let has_large_values = 0 < store.status().large.bytes;
+        let is_comparable = store.status().large.bytes == 0 && !store.has_files();
         let sizes = |own: &Store| {
             let Status { keys, bytes_live, large, .. } = own.status();
-            (
-                keys,
-                bytes_live,
-                large.bytes,
-                if has_large_values || store.has_files() { 0 } else { own.usage() },
-            )
+            (keys, bytes_live, large.bytes, is_comparable.then(|| own.usage()))
         };
         let own = sizes(store);
         let needed = sizes(&copy);
@@ -109,7 +104,9 @@ fn copy_of(store: &Store) -> io::Result<Store> {
     let files = snapshot.value_files(0).map(|file| copy.spool().write(file));
     let files = ValueFiles::open(files.collect::<io::Result<_>>()?)?;
 
-    copy.restore_spooled(files, &mut snapshot.into_delta(Vec::new(), 0)?)?;
+    let mut keys = Vec::new();
+    snapshot.write_to(&mut keys)?;
+    copy.restore_spooled(files, &mut &keys[..])?;
     Ok(copy)
 }
 
