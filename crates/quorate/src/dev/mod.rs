@@ -244,6 +244,7 @@ impl Dev {
         let mut members = founders.clone();
         members.retain(|member| !self.removed_dir(member).exists());
         self.ensure_any(&members)?;
+        self.check_layout(&members)?;
         self.check_peer_urls(&members[0], &founders)?;
 
         // The members report this URL in their status, so it must be known before they start.
@@ -406,6 +407,19 @@ impl Dev {
         ensure!(
             !members.is_empty(),
             "all members in {} were removed; for a new cluster, change --data-dir",
+            self.data_dir.display(),
+        );
+        Ok(())
+    }
+
+    /// Refuses to found an empty cluster inside the directory of one member, such as a restored one.
+    fn check_layout(&self, members: &[Member]) -> Result<()> {
+        let has_own_data = members.iter().any(|member| self.data_dir.join(&member.name).exists());
+        let has_member_data = quorate_server::data_dir::files(&self.data_dir).exists();
+        ensure!(
+            has_own_data || !has_member_data,
+            "{0} has the data of a single member, which 'dev' would ignore; \
+             run 'quorate serve --data-dir {0}', or change --data-dir",
             self.data_dir.display(),
         );
         Ok(())

@@ -259,6 +259,17 @@ fn a_restart_with_other_ports_explains_the_missing_leader() {
     process.stderr.wait_for("was created with other ports or members");
 }
 
+#[test]
+fn the_directory_of_a_single_member_gets_no_empty_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(quorate_server::data_dir::files(directory.path())).unwrap();
+
+    let ports = three_ports().iter().map(u16::to_string).collect::<Vec<_>>().join(",");
+    let path = directory.path().to_str().unwrap();
+    fails(&run(&["dev", "--client-ports", &ports, "--data-dir", path]), &["serve --data-dir"]);
+    assert!(!directory.path().join("dev1").exists());
+}
+
 /// Asserts exit status 1, empty standard output, and one error line that contains `texts`.
 #[track_caller]
 fn fails(outcome: &Outcome, texts: &[&str]) {
