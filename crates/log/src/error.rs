@@ -10,8 +10,9 @@ use crate::segments::sync::SyncJob;
 
 /// The end of each refusal of data or of a peer from a release that this one cannot follow.
 pub const EARLIER_RELEASE: &str = "quorate 0.3 or earlier, which this release does not support; \
-    run the old cluster with its own release, save it with 'quorate snapshot save --format etcd', \
-    and restore that file with this release";
+    run the old cluster with its own release, save it with \
+    'quorate snapshot save --format etcd FILE', and restore that file with this release; \
+    this keeps the keys, leases and users, but no topics";
 
 /// An error opening a log. The failed attempt does not change or lose any data.
 #[derive(Debug, thiserror::Error)]

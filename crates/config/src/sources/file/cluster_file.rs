@@ -34,11 +34,12 @@ use crate::sources::setting::{Origin, Setting};
 use crate::{Problem, Problems, address_of};
 
 /// The remedy for a file that is not TOML.
-const CORRECT_SYNTAX: &str = "correct the TOML, or pass a YAML file of etcd with --config-file";
+const CORRECT_SYNTAX: &str = "correct the TOML, or pass etcd's YAML file to 'serve --config-file'";
 
 /// The remedy for a TOML file without any section of a cluster file.
 const LIST_MEMBERS: &str = "list the members under [[member]] and other keys under [settings] \
-    (docs/operating/configuration.md), or use flags, or pass etcd's YAML file with --config-file";
+    (docs/operating/configuration.md), or use flags, or pass etcd's YAML file to \
+    'serve --config-file'";
 
 /// The top-level keys that mark a cluster file. `members` is a likely misspelling.
 const CLUSTER_KEYS: [&str; 4] = ["member", "members", "timing", "settings"];

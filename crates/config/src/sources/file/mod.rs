@@ -231,7 +231,7 @@ mod tests {
             ("max-txn-op = 3", "unknown key 'max-txn-op'; did you mean 'max-txn-ops'?"),
             ("speed = 3", "unknown key 'speed'; see 'quorate serve --help' for the keys"),
             ("log-level = 'debug'", "set the log's options as flags or variables"),
-            ("election-timeout: 1000", "pass a YAML file of etcd with --config-file"),
+            ("election-timeout: 1000", "pass etcd's YAML file to 'serve --config-file'"),
             ("root-password = 'a'", "did you mean 'root-password-file'?"),
             ("auto-compaction-mode = 'old'", "; use one of periodic, revision"),
             ("auto-compaction-retention = -1", "; use a duration such as 30m"),

@@ -22,7 +22,7 @@ Examples:
 A running message awaits its acknowledgement. DEAD counts the topic's dead letters, which wait in
 its dead-letter topic. BYTES and OLDEST cover the waiting, delayed and running messages.";
 
-/// List the topics in order of creation
+/// List the topics in order of creation, and count their messages
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct List {

@@ -27,7 +27,7 @@ pub(crate) enum Topic {
     Create(Create),
     /// Change the limits of a topic
     Update(Update),
-    /// List the topics in order of creation
+    /// List the topics in order of creation, and count their messages
     List(List),
     /// Delete a topic with all its messages
     Delete(Delete),
