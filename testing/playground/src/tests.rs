@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_sim::Action::CutLeader;
 use quorate_sim::{Checker, Profile, Random, Schedule};
 
 use super::*;
@@ -18,7 +19,7 @@ fn view(playground: &mut Playground, link: &str) -> view::View {
 fn first_view(link: &str, holds: impl Fn(&view::View) -> bool) -> view::View {
     let mut playground = Playground::default();
     let view_at = |at| view(&mut playground, &format!("{link}&at={at}"));
-    (0..3 * SECOND).step_by(1000).map(view_at).find(holds).expect("the situation is reached")
+    (0..5 * SECOND).step_by(1000).map(view_at).find(holds).expect("the situation is reached")
 }
 
 /// Returns a link with random actions, among them impossible ones and changes of the membership.
@@ -99,20 +100,30 @@ fn a_damaged_link_has_an_error() {
     }
 }
 
-/// A link cannot name a script. This search also shows that the profile causes a stale read within
-/// a few seeds.
+/// Returns whether a schedule isolates a leader with a stopped clock for several elections.
+fn isolates_stopped_leader(schedule: &Schedule) -> bool {
+    let elections = 4 * schedule.settings.election_timeout;
+    schedule.faults.iter().any(|fault| {
+        let is_long_cut = matches!(
+            fault.action,
+            CutLeader { inbound: true, outbound: true, late: false, stopped: true, lasting }
+                if elections < lasting
+        );
+        is_long_cut && elections < fault.at && fault.at + elections < schedule.settings.duration
+    })
+}
+
 #[test]
 fn a_failing_seed_opens_before_its_violation() {
-    let outcome = |seed| {
-        (seed, quorate_sim::run(&Schedule::generate(&Profile::LeaseDrift, seed, Some(10 * SECOND))))
-    };
-    let (seed, outcome) =
-        (0..30).map(outcome).find(|(_, outcome)| outcome.failure.is_some()).unwrap();
-    let failure = outcome.failure.unwrap();
+    // A link cannot name a script, so select the seeds whose faults cause a stale read.
+    let draw = |seed| Schedule::generate(&Profile::LeaseDrift, seed, Some(5 * SECOND));
+    let mut schedules = (0..10_000).map(draw).filter(isolates_stopped_leader).take(20);
+    let fails = |schedule: Schedule| Some((schedule.seed, quorate_sim::run(&schedule).failure?));
+    let (seed, failure) = schedules.find_map(fails).expect("a read is stale");
     assert_eq!(failure.checker, Checker::Linearizability, "{}", failure.message);
 
     let mut playground = Playground::default();
-    let link = format!("seed={seed}&profile=lease-drift&seconds=10");
+    let link = format!("seed={seed}&profile=lease-drift&seconds=5");
     let near = view(&mut playground, &format!("{link}&at=violation"));
     assert_eq!((near.violated_at, near.now), (Some(failure.at), failure.at - LEAD_TIME));
     assert!(!near.is_over);
@@ -148,19 +159,29 @@ fn a_tally_has_each_voter_once() {
 
 #[test]
 fn a_successful_probe_is_not_explained_as_a_new_append() {
-    // The cut loses the pre-vote requests of n3, so n2 wins term 2.
-    let link = "seed=1&members=3&do=21000.timeout.1~500000.stop.1~600000.pause.3\
-                ~1300000.cut.3.2~1300000.resume.3~1400000.restore.3.2~1400000.timeout.2";
-    let voted_at = first_view(link, |view| view.members[2].term == 2).now;
+    let cluster = "seed=1&members=3";
+    let members = view(&mut Playground::default(), &format!("{cluster}&at=2000000")).members;
+    let leader = members.iter().find(|member| member.role == "leader").unwrap();
+    let winner = leader.number % 3 + 1;
+    let voter = winner % 3 + 1;
 
-    // A pause during the sync of its vote makes the disk of n3 seem slow. It then reports the entry
-    // of its probe before the sync.
-    let link = format!("{link}~{voted_at}.pause.3~{}.resume.3", voted_at + 60_000);
-    let steps = first_view(&link, |view| view.members[1].commit == 3).steps;
-    let has_step = |text| steps.iter().any(|step| step.text.contains(text));
+    // The voter's timer restarts just before its links return, so it cannot compete.
+    let link = format!(
+        "{cluster}&do=2000000.stop.{}~2000000.isolate.{voter}~3000000.timeout.{voter}\
+         ~3001000.heal~3001000.timeout.{winner}",
+        leader.number
+    );
+    let voted_at = first_view(&link, |view| leader.term < view.members[voter - 1].term).now;
 
-    assert!(has_step("term 2, because a majority has voted for it: n2 n3."), "{steps:?}");
-    assert!(has_step("n2 does not send entry 3 again"), "{steps:?}");
+    // This timeout advances the voter's clock during a sync, so its disk seems slow. It then
+    // reports the entry of its probe before the sync.
+    let link = format!("{link}~{voted_at}.timeout.{voter}");
+    let steps = first_view(&link, |view| view.members[winner - 1].commit == 3).steps;
+    let has_step = |text: &str| steps.iter().any(|step| step.text.contains(text));
+
+    let votes = format!("voted for it: n{} n{}.", winner.min(voter), winner.max(voter));
+    assert!(has_step(&votes), "{steps:?}");
+    assert!(has_step(&format!("n{winner} does not send entry 3 again")), "{steps:?}");
     assert!(!has_step("has sent entry 3"), "{steps:?}");
 }
 
