@@ -274,7 +274,6 @@ marks! {
     HealedWithoutLeader = "there was no leader when the healing began",
     HealedSlow = "a majority of the disks stayed slow after the healing",
     SteadyOutage = "a follower of a healthy cluster was stopped or cut off",
-    SteadyProbe = "the leader of a healthy cluster probed a peer after the offer of a snapshot",
     SteadyFailover = "the leader of a healthy cluster was replaced",
     RunningFileLost = "a running member lost a file of its checkpoints",
     SnapshotOvertaken = "a snapshot was installed after the log had caught up",

@@ -66,7 +66,6 @@ scripts! {
     a_cluster_takes_the_usual_changes = "membership",
     the_preferred_member_leads_after_the_faults = "priorities",
     a_healthy_leader_keeps_its_leadership_on_slow_links = "slow-links",
-    a_probe_after_the_offer_of_a_snapshot_is_expected = "overtaken-follower",
 }
 
 /// Few random runs have these clients, so a short batch would not notice the loss of a situation.

@@ -7,7 +7,7 @@ use crate::SECOND;
 use crate::scripts::load;
 
 /// The budget for shrinking, deliberately lower than the default.
-const BUDGET: u32 = 120;
+const BUDGET: u32 = 40;
 
 /// Returns a failing schedule with many faults, only one of which causes the stale read.
 fn stale() -> (Schedule, Failure) {
@@ -39,8 +39,9 @@ fn a_shrunk_schedule_is_small_and_fails_in_the_same_way() {
     let smallest = &shrunk.schedule;
     let left = shrunk.failure.as_ref().expect("it still fails");
     assert_eq!(left.checker, failure.checker);
-    assert!(smallest.faults.len() <= schedule.faults.len() / 3, "{smallest:?}");
-    assert!(left.event <= failure.event / 4 * 3, "{} of {} events", left.event, failure.event);
+    assert_eq!(smallest.faults.len(), 1, "{smallest:?}");
+    assert!(smallest.settings.duration < schedule.settings.duration, "{smallest:?}");
+    assert!(smallest.settings.clients < schedule.settings.clients, "{smallest:?}");
     assert!(shrunk.runs <= BUDGET);
     let faults = smallest.faults.len();
     let Progress { runs, events, .. } = last.expect("progress is reported for every run");

@@ -5,7 +5,7 @@ use quorate_replica::{Body, PeerMessage, RejectReason};
 
 use super::{Stage, Steady};
 use crate::checkers::ensure;
-use crate::runner::{Mark, MessageSummary};
+use crate::runner::MessageSummary;
 use crate::schedule::{Settings, wide};
 use crate::workload::Workload;
 use crate::world::{CHECKS, SECOND, Time, World, has_timed_snapshots, slot_of};
@@ -98,12 +98,7 @@ impl<W: Workload> World<W> {
                 link.entries += last.index.since(append.previous.index);
                 let sent = link.sent;
                 link.sent = sent.max(last.index);
-
-                let is_probe = append.previous.index < sent || append.blocks.is_empty();
-                if is_probe && may_probe && is_working {
-                    self.marks.hit(Mark::SteadyProbe);
-                }
-                is_probe && !may_probe
+                (append.previous.index < sent || append.blocks.is_empty()) && !may_probe
             }
             Body::Proposals(proposals) => {
                 let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;
@@ -227,5 +222,52 @@ impl Steady {
     /// Returns whether a link loses no message.
     fn is_working(&self, from: usize, to: usize) -> bool {
         [from, to].iter().all(|end| self.members.contains(end) && self.absent != Some(*end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use quorate_replica::Append;
+
+    use super::*;
+    use crate::{Script, ServerWorkload};
+
+    /// A leader may compact the entries that a slow follower needs next. It then offers a snapshot
+    /// and probes, although no message was lost.
+    #[test]
+    fn a_probe_is_expected_only_after_the_offer_of_a_snapshot() {
+        let script = Script::parse("settings.members = 2").expect("the script is valid");
+        let mut world = World::new(ServerWorkload::default(), script.schedule(1), None, 0);
+        while world.steady.as_ref().is_none_or(|steady| steady.stage != Stage::Load) {
+            assert!(!world.is_over, "the stage was not reached");
+            world.run_until(world.now + SECOND / 10);
+        }
+
+        let leader = world.steady().leader;
+        let follower = 1 - leader;
+        let last = world.safety.seen[leader].last;
+        let mut is_accepted = |from: usize, body: &Body| {
+            let sender = &world.members[from];
+            let message = PeerMessage {
+                from: sender.id,
+                to: world.members[1 - from].id,
+                term: last.term,
+                history: sender.replica.as_ref().expect("it runs").history(),
+                body: body.clone(),
+            };
+            catch_unwind(AssertUnwindSafe(|| world.count_message(from, &message))).is_ok()
+        };
+
+        let probe =
+            Body::Append(Append { previous: last, blocks: Vec::new(), commit_index: last.index });
+        let rejection = Body::Raft(Message::AppendRejected { rejected: last.index, hint: last });
+        assert!(!is_accepted(leader, &probe));
+        assert!(!is_accepted(follower, &rejection));
+
+        assert!(is_accepted(leader, &Body::Raft(Message::InstallSnapshot { last })));
+        assert!(is_accepted(leader, &probe));
+        assert!(is_accepted(follower, &rejection));
     }
 }
