@@ -47,7 +47,7 @@ pub struct Recovered {
 /// A finding of recovery that requires no action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// An incomplete write was dropped. It was interrupted by a crash and never acknowledged.
+    /// An incomplete write was dropped. Unless the disk lost synced data, a crash interrupted it.
     TornTail {
         /// The path of the file.
         file: String,
@@ -63,7 +63,7 @@ impl fmt::Display for Note {
         match self {
             Self::TornTail { file, offset, what } => write!(
                 f,
-                "dropped an incomplete write, never acknowledged, from {file} at offset {offset} \
+                "dropped an incomplete write from {file} at offset {offset} \
                  ({what})"
             ),
         }

@@ -143,10 +143,7 @@ fn with_a_torn_last_record() {
     bytes.resize(bytes.len().max(tail + torn.len()), 0);
     bytes[tail..tail + torn.len()].copy_from_slice(&torn);
     fs::write(&segment, bytes).unwrap();
-    let line = format!(
-        "dropped an incomplete write, never acknowledged, from {} at offset {tail}",
-        segment.display()
-    );
+    let line = format!("dropped an incomplete write from {} at offset {tail}", segment.display());
     recovers(&mut cluster, &line);
 }
 
