@@ -88,7 +88,8 @@ impl KeyFile {
 
 /// Returns whether a path or a URL names an archive, and not a backup file.
 pub(in crate::cli) fn is_archive(location: &str) -> bool {
-    location.contains("://") || Path::new(location).is_dir()
+    // A branch has no directory of its own, so it would otherwise be reported as a missing file.
+    location.contains("://") || Path::new(location).is_dir() || archive::is_branch(location)
 }
 
 /// Describes the periods and the faults that a verification has found.

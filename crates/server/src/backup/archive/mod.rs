@@ -240,6 +240,12 @@ fn read<T>(
     work(&reader, &source)
 }
 
+/// Returns true if a URL or a path ends with an archive and one of its branches.
+#[must_use]
+pub fn is_branch(url: &str) -> bool {
+    split_source(url).source.term.is_some()
+}
+
 /// The parts of a URL that may end with the names of an archive and of a branch.
 #[derive(Debug, PartialEq)]
 struct SplitUrl<'a> {
