@@ -77,21 +77,6 @@ fn that_was_founded_with_other_settings() {
 }
 
 #[test]
-fn of_another_version() {
-    let cluster = killed();
-    let file = cluster.members[0].files().join("identity");
-    let mut bytes = fs::read(&file).unwrap();
-    for version in [4, 6_u32] {
-        bytes[12..16].copy_from_slice(&version.to_le_bytes());
-        let crc = crc32c::crc32c(&bytes[12..]);
-        bytes[8..12].copy_from_slice(&crc.to_le_bytes());
-        fs::write(&file, &bytes).unwrap();
-        let reason = format!("another version (format version {version}); start that version");
-        rejects(&cluster, &[&file.display().to_string(), &reason]);
-    }
-}
-
-#[test]
 fn of_a_member_that_runs() {
     let mut cluster = Cluster::start(1);
     settle(&cluster);

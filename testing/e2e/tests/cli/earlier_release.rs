@@ -30,7 +30,7 @@ fn no_start_changes_an_old_directory() {
         "--wait-if-removed",
     ] {
         let old = Fixtures::copy();
-        let mut member = Member::new("n1", old.path());
+        let mut member = old.new_member();
         member.data_dir = old.path().join("data");
         member.flags = flags.split_whitespace().map(str::to_owned).collect();
         if flags == "--wait-if-removed" {
@@ -60,7 +60,7 @@ fn no_command_reads_old_data() {
 fn a_backup_in_etcds_format_founds_a_cluster_that_leaves_the_old_archive_alone() {
     let old = Fixtures::copy();
     let archive_before = content(&old.path().join(ARCHIVE));
-    let mut member = Member::new("n1", old.path());
+    let mut member = old.new_member();
 
     let mut restore = quorate(&["snapshot", "restore", "etcd.backup"]);
     let restored = run_command(restore.args(member.identity()).current_dir(old.path()));
@@ -93,7 +93,7 @@ fn a_backup_in_etcds_format_founds_a_cluster_that_leaves_the_old_archive_alone()
 async fn a_join_asks_an_old_cluster_only_for_its_status() {
     let old = Fixtures::copy();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut member = Member::new("n2", old.path());
+    let mut member = old.new_member();
     member.flags = vec![format!("--join=http://{}", listener.local_addr().unwrap())];
 
     let (sender, paths) = mpsc::channel();
@@ -138,6 +138,13 @@ impl Fixtures {
 
     fn path(&self) -> &Path {
         self.0.path()
+    }
+
+    /// Returns a single member, whose data directory lies beside the fixtures.
+    fn new_member(&self) -> Member {
+        let mut member = Member::new("n1", self.path());
+        member.initial_cluster = format!("n1={}", member.peer_url());
+        member
     }
 
     /// Checks that a command fails, names the way on, and neither adds nor changes a file.

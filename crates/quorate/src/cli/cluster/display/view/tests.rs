@@ -1,3 +1,4 @@
+use quorate_server::report::TopicWarning;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
@@ -168,19 +169,25 @@ fn the_banner_says_that_writes_fail_only_if_the_leader_rejects_them() {
 
 #[test]
 fn problems_replace_the_word_healthy() {
-    let mut sample = cluster(HEALTHY, 7, 100);
-    for status in sample.members.iter_mut().filter_map(|member| member.status.as_mut()) {
-        status.problems.push("An alarm.".to_owned());
-    }
+    let warning = |text: &&str| TopicWarning {
+        topic: "t".into(),
+        kind: "quota".into(),
+        text: (*text).into(),
+    };
+    let screen_with = |problems: &[&str]| {
+        let mut sample = cluster(HEALTHY, 7, 100);
+        for status in sample.members.iter_mut().filter_map(|member| member.status.as_mut()) {
+            status.topic_warnings = problems.iter().map(warning).collect();
+        }
+        screen(&model(&[sample]), 80, 24)
+    };
 
-    let head = |sample: &_| screen(&model(std::slice::from_ref(sample)), 80, 24);
-    let expected =
-        "▲ Degraded: n2 leads in term 7. All 3 members respond.\n   An alarm.\n   5 s ago";
-    assert!(head(&sample).contains(expected), "{}", head(&sample));
+    let one = screen_with(&["A."]);
+    let expected = "▲ Degraded: n2 leads in term 7. All 3 members respond.\n   A.\n   5 s ago";
+    assert!(one.contains(expected), "{one}");
 
-    let problems = &mut sample.members[2].status.as_mut().unwrap().problems;
-    problems.extend(["B.", "C.", "D.", "E."].map(str::to_owned));
-    assert!(head(&sample).contains("   C.\n   2 more problems"), "{}", head(&sample));
+    let five = screen_with(&["A.", "B.", "C.", "D.", "E."]);
+    assert!(five.contains("   C.\n   2 more problems"), "{five}");
 }
 
 #[test]
