@@ -107,6 +107,7 @@ mod tests {
 
     use super::*;
     use crate::Settings;
+    use crate::sources::tests::with_settings;
 
     const IMAGE: &str = "--data-dir=/image/data --listen-client-urls=http://0.0.0.0:2379";
 
@@ -132,9 +133,11 @@ mod tests {
         for variable in ["ETCD_DATA_DIR", "QUORATE_DATA_DIR"] {
             assert_eq!(data_dir(read(&[(variable, "own")], &[])), Path::new("own"));
         }
-        for (flag, text) in [("config", "data-dir = 'own'"), ("config-file", "data-dir: own")] {
+
+        let cluster = with_settings("data-dir = 'own'");
+        for (flag, text) in [("config", cluster.as_str()), ("config-file", "data-dir: own")] {
             fs::write(&file, text).unwrap();
-            assert_eq!(data_dir(read(&[], &[(flag, file_name)])), Path::new("own"));
+            assert_eq!(data_dir(read(&[], &[("name", "n1"), (flag, file_name)])), Path::new("own"));
         }
     }
 

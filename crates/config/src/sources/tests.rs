@@ -182,10 +182,10 @@ fn an_ignored_setting_causes_one_warning() {
         ("ETCD_ROOT_PASSWORD=a etcd", "ETCD_ROOT_PASSWORD is ignored: "),
         ("ETCD_PRE_VOTE=false etcd", "ETCD_PRE_VOTE is ignored: "),
         ("ETCD_CONFIG=a ETCD_VERSION=3 etcd", "ETCD_CONFIG, ETCD_VERSION are ignored: "),
-        ("ETCD_DATA_DIR=a quorate serve --config /dev/null", "ETCD_DATA_DIR is ignored: "),
+        ("ETCD_DATA_DIR=a quorate serve --name n1 --config PATH", "ETCD_DATA_DIR is ignored: "),
         ("etcd --feature-gates AllBeta=true,LeaseCheckpoint=false", "AllBeta in --feature-gates"),
     ] {
-        let warnings = run(line).unwrap().warnings;
+        let warnings = with_file(line, "c.toml", &with_settings("")).unwrap().warnings;
         assert!(matches!(&warnings[..], [only] if only.starts_with(expected)), "{warnings:?}");
     }
 }

@@ -169,10 +169,13 @@ fn peers_need_a_certificate_by_default() {
 fn the_program_knows_each_variable() {
     let objects = render("--values ci/custom-values.yaml");
     let of_clients = run_command(&mut quorate(&["options"])).stdout;
-    let of_members = run_command(&mut quorate(&["serve", "--help"])).stdout + &of_clients;
+
+    // The help omits the flags that serve only the chart, but the generated reference has them.
+    let reference = fs::read_to_string(format!("{CHART}/../../../docs/reference/settings.md"));
+    let of_members = reference.unwrap() + &of_clients;
 
     for (kind, help) in [("StatefulSet", of_members), ("Job", of_clients)] {
-        let words: Vec<_> = help.split([' ', '\n', '=', ']']).collect();
+        let words: Vec<_> = help.split([' ', '\n', '=', ']', '`']).collect();
         let variables = &spec(&objects, kind)["template"]["spec"]["containers"][0]["env"];
         let names = variables.as_vec().unwrap().iter().map(|entry| entry["name"].as_str().unwrap());
         for name in names.filter(|name| name.starts_with("QUORATE_")) {

@@ -168,7 +168,7 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
         let choice = error.split("; ").find(|it| it.contains(&format!(" to revision {revision} ")));
         let (before, _) = choice.unwrap().split_once(" has revision").unwrap();
         let branch = before.rsplit(' ').next().unwrap();
-        let output = site.restore(0, &format!("--from {branch}"));
+        let output = site.restore(0, branch);
         assert!(output.contains(&format!("that of revision {revision} ")), "{output}");
     }
 }
