@@ -16,6 +16,7 @@ pub(crate) const FIRST_NAME: &str = "n1";
 const TIMING: Timing = Timing { heartbeat_ms: 200, election_ms: 2000 };
 
 const PROGRESS_INTERVAL: &str = "--watch-progress-notify-interval=200ms";
+const PASSWORD_COST: &str = "--bcrypt-cost=4";
 
 /// A cluster in which every member serves.
 pub(crate) struct Servers {
@@ -39,7 +40,12 @@ impl Servers {
         Self::start(cluster(1), |member| {
             member.server = Server::Etcd(program.to_owned());
             let mut command = member.command();
-            command.args([PROGRESS_INTERVAL, "--log-level=error", "--unsafe-no-fsync"]);
+            command.args([
+                PROGRESS_INTERVAL,
+                PASSWORD_COST,
+                "--log-level=error",
+                "--unsafe-no-fsync",
+            ]);
             // These settings save processor time with one sequential client.
             command.envs([("GOMAXPROCS", "1"), ("GOGC", "400")]);
             command
@@ -80,7 +86,7 @@ impl Servers {
 }
 
 fn quorate(member: &mut Member) -> Command {
-    member.flags = [PROGRESS_INTERVAL, "--log-level=warn"].map(String::from).into();
+    member.flags = [PROGRESS_INTERVAL, PASSWORD_COST, "--log-level=warn"].map(String::from).into();
     member.command()
 }
 

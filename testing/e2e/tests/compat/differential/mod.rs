@@ -2,8 +2,8 @@
 //!
 //! The comparison covers the gRPC code, the error text and all fields except cluster id, member id
 //! and term. [`comparison::Exception`] lists the other exceptions. Each request is sent to one etcd
-//! member, one quorate member and a three-member cluster. The cluster's members are used in turn,
-//! which also tests forwarding.
+//! member and one quorate member, and most also to a cluster of three. Its members are used in
+//! turn, which also tests forwarding.
 //!
 //! The tests use the etcd in `QUORATE_TEST_ETCD`, in `target/etcd` or on the path.
 
@@ -36,6 +36,16 @@ async fn hand_written_requests_match_etcd() {
     cases::run(&mut session).await;
     let summary = session.finish("The hand-written cases differ.").await;
     print_line(&format!("hand-written requests: {summary}"));
+}
+
+/// Only the store evaluates these options, so a cluster would add nothing but time.
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn all_combinations_of_options_match_etcd() {
+    let mut session = Session::start(&require_etcd(), false).await;
+    cases::run_combinations(&mut session).await;
+    let summary = session.finish("The combinations of options differ.").await;
+    print_line(&format!("combinations of options: {summary}"));
 }
 
 /// Sends `QUORATE_DIFF_CALLS` random requests in total. `QUORATE_DIFF_JOBS` sessions share them and

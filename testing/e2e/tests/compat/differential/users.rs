@@ -39,7 +39,7 @@ const SECRET: &str = "the usual secret";
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn users_with_simple_tokens_match_etcd() {
-    run("simple").await;
+    run("simple", 3).await;
 }
 
 #[tokio::test]
@@ -47,14 +47,16 @@ async fn users_with_simple_tokens_match_etcd() {
 async fn users_with_signed_tokens_match_etcd() {
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&key, SECRET.repeat(4)).unwrap();
-    run(&format!("jwt,sign-method=HS256,ttl=1h,priv-key={}", key.path().display())).await;
+
+    // Each member verifies a signed token by itself, so one member suffices.
+    run(&format!("jwt,sign-method=HS256,ttl=1h,priv-key={}", key.path().display()), 1).await;
 }
 
-async fn run(tokens: &str) {
+async fn run(tokens: &str, members: usize) {
     let etcd = require_etcd();
     let (theirs, ours) = tokio::join!(
         Side::start(&etcd, "--unsafe-no-fsync", 1, tokens),
-        Side::start(program().as_ref(), "serve", 3, tokens)
+        Side::start(program().as_ref(), "serve", members, tokens)
     );
     let seed = number("QUORATE_DIFF_SEED", 1);
     let mut pair = Pair {

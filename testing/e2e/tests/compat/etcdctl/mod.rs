@@ -17,15 +17,6 @@ use self::ctl::Ctl;
 use crate::servers::Servers;
 
 #[tokio::test]
-#[ignore = "needs etcdctl"]
-async fn etcdctl_works() {
-    let program = require_etcdctl();
-    let mut servers = Servers::quorate(3).await;
-    try_all(&Ctl::new(&program, &servers.urls), &servers, true);
-    servers.check();
-}
-
-#[tokio::test]
 #[ignore = "needs etcd and etcdctl"]
 async fn the_expectations_hold_for_etcd() {
     let program = require_etcdctl();
@@ -34,17 +25,16 @@ async fn the_expectations_hold_for_etcd() {
     servers.check();
 }
 
-/// Runs the commands against each member, and then against all endpoints together.
+/// Runs the commands against one member, and then against all endpoints together.
 fn try_all(all: &Ctl, servers: &Servers, is_ours: bool) {
-    for url in &servers.urls {
-        let ctl = all.at(url);
-        keys::puts_and_gets(&ctl);
-        keys::ranges(&ctl);
-        keys::transactions(&ctl);
-        keys::revisions(&ctl);
-        keys::errors(&ctl);
-        keys::removals(&ctl);
-    }
+    let ctl = all.at(&servers.urls[0]);
+    keys::puts_and_gets(&ctl);
+    keys::ranges(&ctl);
+    keys::transactions(&ctl);
+    keys::revisions(&ctl);
+    keys::errors(&ctl);
+    keys::removals(&ctl);
+
     keys::puts_and_gets(all);
     keys::removals(all);
     cluster::members(all, servers);

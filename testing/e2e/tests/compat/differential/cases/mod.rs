@@ -18,15 +18,9 @@ pub(crate) async fn run(s: &mut Session) {
     misc::an_empty_store(s).await;
     writes::puts(s).await;
     writes::removals(s).await;
-    ranges::forms(s).await;
-    ranges::limits(s).await;
-    ranges::sortings(s).await;
     ranges::revisions(s).await;
-    ranges::filters(s).await;
     ranges::chunks(s).await;
-    txns::conditions(s).await;
-    txns::conditions_on_ranges(s).await;
-    txns::odd_conditions(s).await;
+    txns::fill(s).await;
     txns::effects(s).await;
     txns::nesting(s).await;
     txns::reads_at_revisions(s).await;
@@ -46,4 +40,17 @@ pub(crate) async fn run(s: &mut Session) {
     watches::streams(s).await;
     locks::calls(s).await;
     locks::waits(s).await;
+}
+
+/// Sends every combination of the options of a range, and of the parts of a condition.
+pub(crate) async fn run_combinations(s: &mut Session) {
+    // The ranges also cover the unusual keys of these puts.
+    writes::puts(s).await;
+    ranges::forms(s).await;
+    ranges::limits(s).await;
+    ranges::sortings(s).await;
+    ranges::filters(s).await;
+    txns::conditions(s).await;
+    txns::conditions_on_ranges(s).await;
+    txns::odd_conditions(s).await;
 }

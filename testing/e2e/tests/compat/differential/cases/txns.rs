@@ -19,11 +19,16 @@ async fn both_ways(s: &mut Session, condition: Compare) {
     s.accepted(txn([condition], [op(put("yes", ""))], [op(put("no", ""))])).await;
 }
 
-/// Every comparison operator and target, with existing and missing keys.
-pub(crate) async fn conditions(s: &mut Session) {
+/// Writes the keys that the conditions name.
+pub(crate) async fn fill(s: &mut Session) {
     s.accepted(put("c1", "m")).await;
     s.accepted(put("c1", "m")).await;
     s.accepted(put("c0", "")).await;
+}
+
+/// Every comparison operator and target, with existing and missing keys.
+pub(crate) async fn conditions(s: &mut Session) {
+    fill(s).await;
     let modified = s.revision() - 1;
     for result in RESULTS {
         for number in [0, 1, 2, 3, -1, modified - 1, modified, modified + 1] {
