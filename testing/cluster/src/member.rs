@@ -46,9 +46,9 @@ pub struct Timing {
 impl Timing {
     /// Timers with which a busy machine causes no election. The first election, and the one after a
     /// kill, need only about a heartbeat interval.
-    pub const USUAL: Self = Self { heartbeat_ms: 50, election_ms: 1000 };
+    pub const USUAL: Self = Self { heartbeat_ms: 100, election_ms: 1000 };
     /// Timers for a test that waits for election timeouts, and tolerates further elections.
-    pub const FAST: Self = Self { election_ms: 300, ..Self::USUAL };
+    pub const FAST: Self = Self { heartbeat_ms: 50, election_ms: 300 };
     /// An election timeout within which even busy peers call a member.
     pub const SLOW: Self = Self { election_ms: 2000, ..Self::USUAL };
 }

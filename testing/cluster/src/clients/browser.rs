@@ -22,10 +22,12 @@ const VARIABLE: &str = "QUORATE_TEST_CHROMIUM";
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 /// The start script. The sandbox does not work as root, and is unnecessary because the browser
-/// loads only test pages.
+/// loads only test pages. Without its own windows and pages, the start needs half the time.
 const START: &str = "exec \"$0\" --headless --no-sandbox --disable-gpu --hide-scrollbars \
     --no-first-run --disable-background-networking --disable-component-update \
-    --disable-dev-shm-usage --user-data-dir=\"$1\" --remote-debugging-pipe about:blank \
+    --disable-dev-shm-usage --user-data-dir=\"$1\" --remote-debugging-pipe --no-startup-window \
+    --disable-extensions --disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,\
+    PreloadTopChromeWebUI,SpareRendererForSitePerProcess \
     3<&0 4>&1 </dev/null >/dev/null 2>&1";
 
 /// The script that creates Chromium's store of certificates in the home directory `$1`.

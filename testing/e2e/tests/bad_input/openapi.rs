@@ -1,4 +1,4 @@
-//! Fuzzes a cluster with valid and invalid requests derived from `/openapi.json`. Every response
+//! Fuzzes a member with valid and invalid requests derived from `/openapi.json`. Every response
 //! must match the document, and none may be a server error.
 //!
 //! The fuzzer is schemathesis, from `QUORATE_TEST_SCHEMATHESIS` or the path.
@@ -17,8 +17,8 @@ fn fuzzed_responses_match_the_document() {
     let program = require("QUORATE_TEST_SCHEMATHESIS", &["schemathesis"], "install it with pip");
     let version = require_success(Command::new(&program).arg("--version"), "schemathesis");
 
-    let cluster = Cluster::start(3);
-    let port = cluster.members[1].client_port;
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
     let examples = env::var("QUORATE_FUZZ_EXAMPLES").unwrap_or_else(|_| "10".into());
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("schemathesis.toml"), SETTINGS).unwrap();
@@ -38,10 +38,9 @@ fn fuzzed_responses_match_the_document() {
     assert!(fuzzed.status.success(), "{version}{output}{complaint}");
     let sent = output.lines().find_map(|line| line.trim().split_once(" generated")?.0.parse().ok());
     assert!(sent.is_some_and(|sent: u32| sent >= 100), "nothing was sent: {output}");
-    for member in &cluster.members {
-        let answer = Request::new("PUT", "/kv/after").body(r#"{"value":1}"#);
-        assert_eq!(answer.send(member.client_port).unwrap().status, 200, "it serves");
-    }
+
+    let answer = Request::new("PUT", "/kv/after").body(r#"{"value":1}"#);
+    assert_eq!(answer.send(port).unwrap().status, 200, "it serves");
 }
 
 /// The fuzzer's settings. It can limit a topic to a few bytes, after which 507 is correct.

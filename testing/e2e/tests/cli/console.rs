@@ -41,14 +41,15 @@ fn root_and_a_user_with_one_role_do_every_task() {
         browse(&mut console, keys);
         search(&mut console, keys);
         edit(&mut console, &format!("app/edited/{user}"));
-        revert(&mut console, &format!("app/edited/{user}"));
-        preserve_values(&mut console, user);
         list_leases_and_locks(&mut console);
         list_the_rest(&mut console);
         if user == "root" {
-            see_everything(&mut console)
+            see_everything(&mut console);
         } else {
-            see_one_role(&mut console)
+            // These long tasks need no other permission than an edit, so root omits them.
+            revert(&mut console, "app/edited/ann");
+            preserve_values(&mut console);
+            see_one_role(&mut console);
         }
         fit_the_screen(&mut console);
         console.activate("header", "Log out");
@@ -266,7 +267,7 @@ fn revert(console: &mut Console, key: &str) {
 }
 
 /// Types one letter into each value. All other bytes and the lease must stay.
-fn preserve_values(console: &mut Console, user: &str) {
+fn preserve_values(console: &mut Console) {
     let values = [
         HOSTILE.into(),
         b"\r\none\r\ntwo\r\n".to_vec(),
@@ -277,9 +278,9 @@ fn preserve_values(console: &mut Console, user: &str) {
     ];
     for (index, value) in values.iter().enumerate() {
         // A URL's path cannot name this key.
-        let key = [format!("app/edited/../{user}{index}").as_bytes(), b"\xff"].concat();
+        let key = [format!("app/edited/../{index}").as_bytes(), b"\xff"].concat();
         console.put(&key, value, HOLDER);
-        console.go(&format!("keys?key=app/edited/../{user}{index}%5Cxff"));
+        console.go(&format!("keys?key=app/edited/../{index}%5Cxff"));
         console.activate("#key", "Edit");
         console.browser.call("Input.insertText", json!({ "text": "Z" }));
         console.activate("dialog", "Save");

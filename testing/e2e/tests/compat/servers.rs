@@ -57,7 +57,7 @@ impl Servers {
     /// `snapshot restore`, and returns the server's command.
     pub(crate) async fn prepared(count: usize, prepare: impl Fn(&[String]) -> Command) -> Self {
         Self::start(cluster(count), |member| {
-            member.timing = Some(Timing { heartbeat_ms: 100, election_ms: 1000 });
+            member.timing = Some(Timing::USUAL);
             let mut command = prepare(&member.identity());
             without_settings(&mut command).stdin(Stdio::null()).args(member.arguments());
             command.args(["--advertise-client-urls", &member.client_url()]);

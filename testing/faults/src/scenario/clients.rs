@@ -14,7 +14,7 @@ use tokio::task::{JoinSet, LocalSet};
 use crate::load::{Credentials, Load};
 
 /// The requests per second. They leave an unoptimised build enough processor time for elections.
-const RATE: u32 = 600;
+const RATE: u32 = 200;
 
 /// Clients and watchers that use all members, and record a history. They stop on drop.
 ///

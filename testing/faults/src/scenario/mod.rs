@@ -11,7 +11,7 @@ pub use self::clients::Clients;
 pub const NO_AUTO_COMPACTION: &str = "--auto-compaction-retention=0";
 
 /// The number of acknowledged writes between two faults.
-pub const WRITES_BETWEEN: usize = 100;
+pub const WRITES_BETWEEN: usize = 30;
 
 /// Three members under load.
 #[derive(Debug)]

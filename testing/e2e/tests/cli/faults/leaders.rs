@@ -25,7 +25,7 @@ fn restart(scenario: &mut Scenario, member: usize) {
 fn paused_leaders_with_leases() {
     let mut scenario = Scenario::begin_with(7, |cluster| {
         for member in &mut cluster.members {
-            member.flags.push("--lease-duration=200".to_owned());
+            member.flags.push("--lease-duration=800".to_owned());
         }
         cluster.start_all();
     });
