@@ -150,12 +150,23 @@ fn series(before: &[Option<Page>], after: &[Option<Page>]) -> Vec<Value> {
         add("up", f64::from(pages.1.is_some()), 0.0);
         let (Some(before), Some(after)) = pages else { continue };
         for (series, &last) in &after.values {
+            if last == 0.0 && is_of_other_method(series) {
+                continue;
+            }
+
             let first =
                 *before.values.get(series).filter(|_| after.is_counter(series)).unwrap_or(&last);
             add(series, first, last - first);
         }
     }
     all
+}
+
+/// Returns true for a series of a gRPC method that no query needs. There are thousands of those,
+/// and they would take most of promtool's time.
+fn is_of_other_method(series: &str) -> bool {
+    let Some((_, rest)) = series.split_once("grpc_method=\"") else { return false };
+    !["Put", "Range", "Watch", "LeaseKeepAlive"].iter().any(|method| rest.starts_with(method))
 }
 
 struct Promtool(std::path::PathBuf);
@@ -188,7 +199,7 @@ impl Promtool {
         let mut command = Command::new(&self.0);
         command.args(["test", "rules"]).arg(directory.path().join("test.yml"));
 
-        // The evaluation needs about ten seconds of a processor, so it is no short command.
+        // The evaluation needs seconds of a processor, so it is no short command.
         let mut promtool = Process::spawn(&mut command);
         match promtool.wait(3 * WAIT_MAX).success() {
             true => Ok(()),
