@@ -144,6 +144,7 @@ enum PartKind {
 
 /// Returns the comments, the fenced blocks and the prose of a page, in their order.
 fn parts(markdown: &str) -> Vec<Part> {
+    let line_ends: Vec<_> = markdown.match_indices('\n').map(|(offset, _)| offset).collect();
     let mut parts = Vec::new();
     let mut events = Parser::new(markdown).into_offset_iter();
 
@@ -160,7 +161,7 @@ fn parts(markdown: &str) -> Vec<Part> {
             continue;
         };
 
-        let line = markdown[..range.start].matches('\n').count() + 1;
+        let line = line_ends.partition_point(|end| *end < range.start) + 1;
         parts.push(Part { line, kind });
     }
 
