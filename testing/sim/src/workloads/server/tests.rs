@@ -3,8 +3,8 @@
 use quorate_auth::{Command as Auth, Identity, ROOT};
 use quorate_proto::entry::{ActivateAlarm, Empty};
 use quorate_proto::v1::{
-    AckRequest, AckResponse, AppendRequest, CreateTopicRequest, Redelivery, TakeRequest,
-    TakeResponse,
+    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest, Redelivery,
+    TakeRequest, TakeResponse,
 };
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
@@ -84,17 +84,18 @@ fn lost_and_reordered_messages_are_detected() {
 #[test]
 fn a_lost_redelivery_and_a_late_acknowledgement_are_detected() {
     let redeliver = Entry::new(Redelivery { deliveries: vec![1] });
-    let with = |last| [create(), append(), take(1), redeliver.clone(), last];
-    is_detected(&with(take(1)), taken(|it| it.messages.clear()));
+    let mut entries = vec![create(), append(), take(1), redeliver, take(1)];
+    is_detected(&entries, taken(|it| it.messages.clear()));
 
-    let ack = Entry::new(AckRequest { topic: "t".into(), deliveries: vec![1, 2] });
-    is_detected(&with(ack), |reply| *reply = Ok(Applied::Ack(AckResponse::default())));
+    // The first delivery has become invalid, because its message was delivered again.
+    entries.push(Entry::new(AckRequest { topic: "t".into(), deliveries: vec![1, 2] }));
+    is_detected(&entries, |reply| *reply = Ok(Applied::Ack(AckResponse::default())));
 }
 
 #[test]
 fn a_write_during_an_alarm_is_detected() {
-    let entries = [create(), Entry::new(ActivateAlarm { member: 1 }), create()];
-    is_detected(&entries, |reply| *reply = Err(Error::Queue(quorate_queue::Error::Exists)));
+    let entries = [create(), Entry::new(ActivateAlarm { member: 1 }), append()];
+    is_detected(&entries, |reply| *reply = Ok(Applied::Append(AppendResponse::default())));
 }
 
 #[test]
