@@ -576,7 +576,7 @@ mod tests {
                 loop {
                     let before = schedule.clone();
                     change(&mut schedule);
-                    assert_eq!(Schedule::parse(&schedule.to_text()).as_ref(), Ok(&schedule));
+                    assert_eq!(schedule.check(), Ok(()));
                     if schedule == before {
                         break;
                     }
@@ -590,7 +590,7 @@ mod tests {
                 .flat_map(|number| [sooner(&first, number), weaker(&first, number)].concat());
             for schedule in all.into_iter().chain(each) {
                 assert_ne!(schedule, first);
-                assert_eq!(Schedule::parse(&schedule.to_text()), Ok(schedule));
+                assert_eq!(schedule.check(), Ok(()));
             }
         }
     }

@@ -320,7 +320,7 @@ impl Schedule {
     }
 
     /// Validates the settings, rates and faults.
-    fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let Settings { members, clients, keys, .. } = self.settings;
         let in_range = |name: &str, value: u64, first: u64, last: u64| {
             if (first..=last).contains(&value) {

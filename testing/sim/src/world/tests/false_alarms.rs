@@ -16,6 +16,13 @@ const SETTLED: u64 = 5 * SECOND;
 /// The length of the period during which connections break.
 const DURATION: u64 = 60 * SECOND;
 
+/// Returns a schedule whose connections break. More requests would only slow the run down.
+fn resets(seed: u64) -> Schedule {
+    let mut schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+    schedule.settings.operations = 2;
+    schedule
+}
+
 fn terms(world: &World<ServerWorkload>) -> Vec<u64> {
     let replicas = world.members.iter().filter_map(|member| member.replica.as_ref());
     replicas.map(|replica| replica.raft().term().value()).collect()
@@ -38,7 +45,7 @@ fn reads_by_lease(world: &mut World<ServerWorkload>, member: usize) -> bool {
 #[test]
 fn a_false_alarm_ends_neither_lease_nor_term() {
     for seed in 1..=5 {
-        let mut schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+        let mut schedule = resets(seed);
         lease(&mut schedule);
         let mut world = world_of(schedule);
 
@@ -109,7 +116,7 @@ fn a_disconnected_leader_is_not_replaced_before_its_lease_expires() {
 fn a_connection_that_breaks_without_a_death_costs_a_pre_vote_and_no_term() {
     let mut pre_votes = 0;
     for seed in 1..=5 {
-        let schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+        let schedule = resets(seed);
         let mut world = world_of(schedule);
 
         world.run_until(SETTLED);
