@@ -431,7 +431,7 @@ mod tests {
             greet(&mut reply, sent);
 
             assert_eq!(greeting(&reply), Some(sent));
-            assert_eq!(reply.get("quorate-cluster-version").unwrap(), "200000000");
+            assert_eq!(reply.get("quorate-cluster-version").unwrap(), "400000000");
             assert_eq!(reply.get("quorate-supported-version").unwrap(), "1000700000009");
         }
     }

@@ -204,7 +204,9 @@ fn a_stalled_follower_buffers_only_the_appends_in_flight() {
             assert_ne!(cluster.send(slots[0], BURST), Err(EnqueueError::DiskFull));
             cluster.tick();
             let (entries, bytes) = cluster.not_durable(slots[1]);
-            assert!(bytes <= 2048, "seed {seed}: {entries} entries of {bytes} bytes");
+
+            // Its reports of unsynced entries let the follower hold a few windows of 1,024 bytes.
+            assert!(bytes <= 4096, "seed {seed}: {entries} entries of {bytes} bytes");
         }
         assert_recovers(cluster);
     }

@@ -526,6 +526,7 @@ mod tests {
     use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
     use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
     use quorate_replica::RawStateMachine;
+    use quorate_store::{Store, ValueLimits};
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;
@@ -578,7 +579,13 @@ mod tests {
 
     impl Follower {
         fn new(mode: AutoCompaction) -> Self {
-            let member = Member { leader_term: None, ..Member::leader() };
+            // The values of these tests must count as memory.
+            let limits = ValueLimits { inline_bytes_max: 1000, ..ValueLimits::STANDARD };
+            let store = Store::with_value_limits(limits);
+            let state =
+                ServerState::new(store, Default::default(), Default::default(), Default::default());
+
+            let member = Member { leader_term: None, state, ..Member::leader() };
             Self { member, task: QuotaCheck::new(1, SECOND, Some(mode)) }
         }
 

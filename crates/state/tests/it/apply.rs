@@ -51,7 +51,7 @@ fn a_malformed_entry_changes_nothing() {
     bodies.extend((0..whole.len()).map(|length| whole.slice(..length)));
     let mut state = ServerState::default();
     assert_eq!(apply(&mut state, &bodies), vec![Err(Error::Malformed); bodies.len()]);
-    assert_eq!(written(&state), written(&ServerState::default()));
+    assert_eq!(state.digest(), ServerState::default().digest());
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn an_entry_with_unknown_parts_stops_the_member_before_it_has_an_effect() {
         let applied = std::panic::AssertUnwindSafe(|| apply(&mut state, &[body.into()]));
         let text = std::panic::catch_unwind(applied).unwrap_err().downcast::<String>().unwrap();
         assert!(text.contains("must be later than quorate 0."), "{text}");
-        assert_eq!(written(&state), written(&ServerState::default()));
+        assert_eq!(state.digest(), ServerState::default().digest());
     }
 }
 
@@ -296,18 +296,22 @@ fn members_agree_on_a_session_whatever_the_size_of_its_reply() {
         success: ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect(),
         ..TxnRequest::default()
     };
-    let puts = (0..=u8::MAX).map(|key| PutRequest { key: vec![key].into(), ..put("", 0) });
+    let numbered = |key: u32| PutRequest { key: key.to_string().into(), ..put("", 0) };
+    let puts = Vec::from_iter((0..30_000).map(numbered).map(plain));
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     let reads = |count| txn(vec![RequestRange(all.clone()); count]);
-    let fill = plain(txn(puts.map(RequestPut).collect()));
-    let bodies = [fill, keyed(1, reads(300)), keyed(2, reads(1_100))];
+
+    // The second reply exceeds the pairs that `other` builds, but not the bound on the work.
+    let bodies = [keyed(1, reads(1)), keyed(2, reads(9))];
     let mut proposer = ServerState::default();
-    let mut other = ServerState::default();
+    proposer.apply(&commands(&puts, ReplyMode::NoReply), &mut Vec::new());
+    let mut other = restored(&proposer);
+
     let replies = apply(&mut proposer, &bodies);
     other.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
     assert_eq!(proposer.digest(), other.digest());
-    let retries = apply(&mut other, &bodies[1..]);
-    assert!(retries[0] == replies[1] && replies[2].is_ok() && retries[1].is_err());
+    let retries = apply(&mut other, &bodies);
+    assert!(retries[0] == replies[0] && replies[1].is_ok() && retries[1].is_err());
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn name(number: u32) -> String {
 
 fn segment_header(header: Header) -> Vec<u8> {
     let Header { number, member, previous_end, synced, last_index, term } = header;
-    let mut fields = 1_u32.to_le_bytes().to_vec();
+    let mut fields = 2_u32.to_le_bytes().to_vec();
     // The number shares its eight bytes with the incarnation, which is 1.
     let numbers = at(1, number.into());
     for field in [IDENTITY.cluster, member, numbers, previous_end, synced, last_index, 0, term] {

@@ -93,7 +93,14 @@ fn each_check_names_the_member_and_only_advice_leaves_the_cluster_healthy() {
             Check::Certificates,
             Advice,
         ),
-        (|status| status.warnings.push("the listener is open".into()), Check::Ports, Advice),
+        (
+            |status| {
+                status.exposures.push("the listener is open".into());
+                status.warnings.clone_from(&status.exposures);
+            },
+            Check::Ports,
+            Advice,
+        ),
         (|status| status.clock_offset_ms = -30_200, Check::Clocks, Warning),
         (|status| status.history = Some("b".into()), Check::Members, Failure),
     ];

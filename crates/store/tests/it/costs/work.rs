@@ -12,7 +12,7 @@ use quorate_store::{Error, ReplyMode, Store, TXN_STEPS_MAX, WorkLimit};
 use crate::command::Command;
 use crate::fixture::{Fixture, compare, delete, op, put, range, txn};
 use crate::requests::{self, Step};
-use crate::snapshot::{bytes, restored};
+use crate::snapshot::through_backup;
 
 const MB: usize = 1_000_000;
 
@@ -22,12 +22,11 @@ fn apply(store: &mut Store, request: &TxnRequest, limit: WorkLimit) -> Result<()
 
 /// Returns the steps that are counted for a transaction, which are its smallest reservation.
 fn count(store: &Store, request: &TxnRequest) -> u64 {
-    let snapshot = bytes(store);
-    let mut copy = restored(&snapshot).unwrap();
+    let mut copy = through_backup(store);
     let mut suffices = |steps| {
         let result = copy.txn_within(request, 0, WorkLimit::Reserved(steps));
         if copy.state_hash() != store.state_hash() {
-            copy = restored(&snapshot).unwrap();
+            copy = through_backup(store);
         }
         result != Err(Error::Underestimated)
     };
@@ -128,7 +127,7 @@ fn members(steps: &[Step]) -> [Store; 4] {
 
         command.apply(&mut restarted, ReplyMode::Reply);
         if number % 4 == 0 {
-            restarted = restored(&bytes(&restarted)).unwrap();
+            restarted = through_backup(&restarted);
         }
     }
     [freed, unfreed, restarted, reordered]
@@ -284,7 +283,7 @@ fn a_costly_transaction_changes_nothing_and_its_refusal_is_cheap() {
         assert_eq!((store.status(), store.state_hash()), before);
 
         let leased = LeasedTxn { ttl: 9, txn: request, random: 1 };
-        let mut copy = restored(&bytes(&store)).unwrap();
+        let mut copy = through_backup(&store);
         assert_eq!(copy.leased_txn(leased, WorkLimit::Bounded), Err(Error::TooCostly));
         assert!(copy.reader().leases().is_empty());
     }

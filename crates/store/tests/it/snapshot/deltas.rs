@@ -54,7 +54,8 @@ proptest! {
         steps in steps(),
         choices in prop::collection::vec((0..4_usize, 0..6_usize), 64),
     ) {
-        let mut members = [(); 2].map(|()| (Fixture::new(), Deltas::new(), None::<Snapshot>));
+        let mut members =
+            [(); 2].map(|()| (Fixture::of(inline_store()), Deltas::new(), None::<Snapshot>));
         for (step, &(at, merged)) in steps.iter().zip(choices.iter().cycle()) {
             let Step::Apply(command) = step else { continue };
             members.iter_mut().for_each(|(fixture, ..)| drop(fixture.apply(command)));

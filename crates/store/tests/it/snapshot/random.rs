@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use quorate_store::{ReplyMode, Store, View};
 
-use super::{bytes, everything, history, restore, restored, state};
+use super::{bytes, everything, history, inline_store, restore, state, through_backup};
 use crate::command::Command;
 use crate::requests::{Step, steps};
 
@@ -23,17 +23,17 @@ proptest! {
         first in steps(),
         second in steps(),
     ) {
-        let mut original = Store::new();
+        let mut original = inline_store();
         let mut views = Vec::new();
         // This store applies the same commands, but has no views that delay compaction.
-        let mut tidy = Store::new();
+        let mut tidy = inline_store();
         for step in first {
             if let Step::Apply(command) = &step {
                 command.apply(&mut tidy, ReplyMode::NoReply);
             }
             do_step(&mut original, &mut views, step);
         }
-        let mut copy = Store::new();
+        let mut copy = inline_store();
         let mut old_views = Vec::new();
         for step in before {
             do_step(&mut copy, &mut old_views, step);
@@ -77,7 +77,7 @@ proptest! {
         });
         prop_assert_eq!(first, second);
         prop_assert_eq!(first, third);
-        prop_assert_eq!(restored(&bytes(&original)).unwrap().status(), first);
+        prop_assert_eq!(through_backup(&original).status(), first);
     }
 }
 

@@ -139,7 +139,7 @@ fn all_changes_of_one_transaction_come_back() {
 fn a_lease_comes_back() {
     let mut snapshot = bytes(&Fixture::with(&[("a", "1")]).store);
     let lease = snapshot.len() - 7;
-    assert_eq!(snapshot[lease..], [0, 1, b'1', 0, 1, 1, 1]);
+    assert_eq!(snapshot[lease..], [0, 1 << 1, b'1', 0, 1, 1, 1]);
     snapshot[lease] = 9;
     let mut store = restored(&snapshot).unwrap();
     assert!(bytes(&store) == snapshot);

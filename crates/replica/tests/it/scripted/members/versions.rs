@@ -183,20 +183,15 @@ fn an_older_program_refuses_a_newer_snapshot_fork_or_cluster() {
 }
 
 #[test]
-fn a_follower_reports_unsynced_entries_only_with_a_slow_disk_and_the_new_version() {
-    for is_raised in [false, true] {
-        let mut member = Member::follower(with(NEW, None));
-        if is_raised {
-            member.raise();
-        }
-        let reports_of_next = |member: &mut Member| {
-            member.commit("a");
-            member.sent(|body| matches!(body, Body::Received { .. }).then_some(())).len()
-        };
+fn a_follower_reports_unsynced_entries_only_with_a_slow_disk() {
+    let mut member = Member::follower(three());
+    let reports_of_next = |member: &mut Member| {
+        member.commit("a");
+        member.sent(|body| matches!(body, Body::Received { .. }).then_some(())).len()
+    };
 
-        member.is_stalled = true;
-        assert_eq!(reports_of_next(&mut member), 0);
-        member.wait(10);
-        assert_eq!(reports_of_next(&mut member), usize::from(is_raised));
-    }
+    member.is_stalled = true;
+    assert_eq!(reports_of_next(&mut member), 0);
+    member.wait(10);
+    assert_eq!(reports_of_next(&mut member), 1);
 }
