@@ -1,7 +1,7 @@
 //! quorate's protobuf messages. The feature `grpc` adds the clients.
 //!
-//! The code in `generated/` comes from the files in `proto/`. Byte fields are [`bytes::Bytes`], so a
-//! decoded message shares its input buffer. [`ErrorKind`] is the table of errors.
+//! The code in `generated/` comes from the files in `proto/`. Byte fields are [`bytes::Bytes`], so
+//! a decoded message shares its input buffer. [`ErrorKind`] is the table of errors.
 
 mod alarm;
 mod code;

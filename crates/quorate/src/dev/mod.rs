@@ -412,7 +412,7 @@ impl Dev {
         Ok(())
     }
 
-    /// Refuses to found an empty cluster inside the directory of one member, such as a restored one.
+    /// Refuses to found an empty cluster in the directory of one member, such as a restored one.
     fn check_layout(&self, members: &[Member]) -> Result<()> {
         let has_own_data = members.iter().any(|member| self.data_dir.join(&member.name).exists());
         let has_member_data = quorate_server::data_dir::files(&self.data_dir).exists();

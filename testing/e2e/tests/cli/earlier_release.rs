@@ -57,7 +57,7 @@ fn no_command_reads_old_data() {
 }
 
 #[test]
-fn a_backup_in_etcds_format_founds_a_cluster_that_leaves_the_old_archive_alone() {
+fn a_backup_in_etcds_format_founds_a_cluster_that_keeps_the_old_archive() {
     let old = Fixtures::copy();
     let archive_before = content(&old.path().join(ARCHIVE));
     let mut member = old.new_member();

@@ -36,7 +36,8 @@ For example, these three settings have the same effect:
 |---|---|
 | flag | `--election-timeout 2s` |
 | variable | `QUORATE_ELECTION_TIMEOUT=2s` |
-| key in a cluster file, below `[timing]` for timers and otherwise below `[settings]` | `election-timeout = \"2s\"` |
+| key in a cluster file, below `[timing]` for timers and otherwise below `[settings]` | \
+`election-timeout = \"2s\"` |
 
 The key is always the flag's name. [Configuration files](configuration.md) explains the formats.
 A member also accepts [the settings of etcd](etcd-settings.md).

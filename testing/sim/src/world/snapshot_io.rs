@@ -209,7 +209,6 @@ impl<W: Workload> World<W> {
     }
 
     /// Checks a member's notice and records its coverage mark.
-    #[expect(clippy::too_many_lines, reason = "one arm for each notice")]
     pub(crate) fn on_note(&mut self, member: usize, note: &Notice) {
         self.observe(|| Observation::of_notice(note));
         if self.trace.is_enabled() {

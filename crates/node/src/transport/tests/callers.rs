@@ -100,7 +100,7 @@ async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_
 
             node.stop().await;
             if is_stored {
-                let refusal = host.builder().start_raw(EmptyMachine).await.err().expect(&case);
+                let refusal = host.builder().start_raw(EmptyMachine).await.expect_err(&case);
                 assert!(
                     matches!(refusal, StartError::Open(OpenError::Superseded { .. })),
                     "{case}"
