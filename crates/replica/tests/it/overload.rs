@@ -199,14 +199,14 @@ fn a_leader_stays_while_writes_queue_on_equally_slow_disks() {
 fn a_stalled_follower_buffers_only_the_appends_in_flight() {
     for seed in 0..8 {
         let (mut cluster, slots) = cluster(seed, PROPOSALS_MAX, 1 << 20);
+        // Each rejected append would allow another window (docs/internals/known-limits.md).
+        cluster.keep_order();
         cluster.stall(slots[1]);
         for _ in 0..1000 {
             assert_ne!(cluster.send(slots[0], BURST), Err(EnqueueError::DiskFull));
             cluster.tick();
             let (entries, bytes) = cluster.not_durable(slots[1]);
-
-            // Its reports of unsynced entries let the follower hold a few windows of 1,024 bytes.
-            assert!(bytes <= 4096, "seed {seed}: {entries} entries of {bytes} bytes");
+            assert!(bytes <= 2048, "seed {seed}: {entries} entries of {bytes} bytes");
         }
         assert_recovers(cluster);
     }

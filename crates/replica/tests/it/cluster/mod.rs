@@ -114,6 +114,8 @@ pub(crate) struct Cluster {
     pub(crate) started_over: u64,
     /// The minimum time between two deliveries of snapshot parts.
     part_time: Duration,
+    /// The number of the oldest messages from which a delivery chooses.
+    reorder_max: u64,
     /// The earliest delivery time of the next part.
     part_at: Instant,
     checks: CheckPolicy,
@@ -159,6 +161,7 @@ impl Cluster {
             installed: 0,
             started_over: 0,
             part_time: Duration::ZERO,
+            reorder_max: 6,
             part_at: Instant::default(),
             checks,
             without_majority: 0,
@@ -485,7 +488,7 @@ impl Cluster {
             return;
         }
         let count = self.messages.len() as u64;
-        let which = usize::try_from(self.draw(count.min(6))).expect("small");
+        let which = usize::try_from(self.draw(count.min(self.reorder_max))).expect("small");
         let message = self.messages.remove(which);
         if let Body::SnapshotChunk(_) = message.body {
             if self.now < self.part_at {
@@ -671,6 +674,11 @@ impl Cluster {
     /// Sets the minimum time between two deliveries of snapshot parts.
     pub(crate) fn slow_parts(&mut self, time: Duration) {
         self.part_time = time;
+    }
+
+    /// Delivers all further messages in their order, as a connection does.
+    pub(crate) fn keep_order(&mut self) {
+        self.reorder_max = 1;
     }
 
     /// Returns the number of commands that a member has applied.
