@@ -41,7 +41,7 @@ fn a_shrunk_schedule_is_small_and_fails_in_the_same_way() {
     assert_eq!(left.checker, failure.checker);
     assert_eq!(smallest.faults.len(), 1, "{smallest:?}");
     assert!(smallest.settings.duration < schedule.settings.duration, "{smallest:?}");
-    assert!(smallest.settings.clients < schedule.settings.clients, "{smallest:?}");
+    assert!(left.event <= failure.event / 4 * 3, "{} of {} events", left.event, failure.event);
     assert!(shrunk.runs <= BUDGET);
     let faults = smallest.faults.len();
     let Progress { runs, events, .. } = last.expect("progress is reported for every run");
