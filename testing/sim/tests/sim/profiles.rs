@@ -1,6 +1,6 @@
 //! Tests of the generator, and of the profiles for which `.ci/run` has no seeds.
 
-use quorate_sim::{Kind, Profile, Rates, Schedule};
+use quorate_sim::{Action, Kind, Profile, Rates, Schedule};
 
 use crate::SECOND;
 use crate::membership::run_all;
@@ -35,4 +35,13 @@ fn all_clients_survive_all_faults_together_and_clusters_of_any_size() {
 
         run_all([usual, with_locks, with_jobs].into_iter());
     }
+}
+
+#[test]
+fn many_standard_runs_have_upgrades() {
+    let draw = |seed| Schedule::generate(&Profile::Standard, seed, Some(10 * SECOND));
+    let has_upgrades = |schedule: &Schedule| {
+        schedule.faults.iter().any(|fault| matches!(fault.action, Action::Upgrade { .. }))
+    };
+    assert!((1..=500).map(draw).filter(has_upgrades).count() >= 50);
 }

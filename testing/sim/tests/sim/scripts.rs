@@ -64,6 +64,8 @@ scripts! {
     a_small_table_of_sessions_rejects_requests = "few-sessions",
     bounded_drift_causes_no_stale_read = "leader-leases",
     a_cluster_takes_the_usual_changes = "membership",
+    members_are_upgraded_and_rolled_back = "rollback",
+    the_leader_finalizes_after_the_delay = "upgrade-delay",
     the_preferred_member_leads_after_the_faults = "priorities",
     a_healthy_leader_keeps_its_leadership_on_slow_links = "slow-links",
 }

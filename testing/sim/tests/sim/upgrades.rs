@@ -1,46 +1,14 @@
-//! Tests of clusters whose members run different programs.
+//! Tests of a user's state machine in clusters whose members run different programs.
 
 use std::panic::catch_unwind;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_replica::typed::StateMachine;
-use quorate_sim::{Action, Kind, Mark, Options, Profile, Schedule};
+use quorate_sim::{Kind, Options, Profile};
 use serde::{Deserialize, Serialize};
 
-use crate::SECOND;
-use crate::membership::{ensure, run_all};
-
 const UPGRADES: Profile = Profile::Only(Kind::Upgrade);
-
-#[test]
-fn members_are_upgraded_and_rolled_back() {
-    let marks = run_all((1..=8).map(|seed| Schedule::generate(&UPGRADES, seed, Some(10 * SECOND))));
-    ensure(
-        &marks,
-        &[
-            Mark::FoundedMixed,
-            Mark::RolledBack,
-            Mark::UpgradeDelayKept,
-            Mark::FinalizedByDelay,
-            Mark::FinalizedByOperator,
-            Mark::FinalizedTooEarly,
-            Mark::RollbackRaced,
-            Mark::StoppedOldProgram,
-            Mark::RefusedOldProgram,
-        ],
-    );
-}
-
-#[test]
-fn members_are_upgraded_under_all_other_faults() {
-    let draw = |seed| Schedule::generate(&Profile::Standard, seed, Some(10 * SECOND));
-    let has_upgrades = |schedule: &Schedule| {
-        schedule.faults.iter().any(|fault| matches!(fault.action, Action::Upgrade { .. }))
-    };
-    let marks = run_all((1..).map(draw).filter(has_upgrades).take(6));
-    ensure(&marks, &[Mark::FinalizedByDelay, Mark::FinalizedByOperator]);
-}
 
 /// A sum that multiplies each amount by its version. Since version 3, it can be cleared.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
