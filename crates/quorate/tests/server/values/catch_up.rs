@@ -10,7 +10,7 @@ use super::{KEYS, VALUE_BYTES, key, start_filled, value};
 use crate::cluster::{Cluster, Member, logs};
 
 /// The number of times that each key is overwritten. That is more than the log keeps.
-const ROUNDS: u64 = 11;
+const ROUNDS: u64 = 20;
 
 /// The space that the returning member has. It is less than a file.
 const FREE_BYTES: u64 = 5 * VALUE_BYTES as u64;
