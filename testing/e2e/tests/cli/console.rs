@@ -41,14 +41,18 @@ fn root_and_a_user_with_one_role_do_every_task() {
         browse(&mut console, keys);
         search(&mut console, keys);
         edit(&mut console, &format!("app/edited/{user}"));
+
+        // These long tasks need no other permission than an edit, so root omits them.
+        if user == "ann" {
+            revert(&mut console, "app/edited/ann");
+            preserve_values(&mut console);
+        }
+
         list_leases_and_locks(&mut console);
         list_the_rest(&mut console);
         if user == "root" {
             see_everything(&mut console);
         } else {
-            // These long tasks need no other permission than an edit, so root omits them.
-            revert(&mut console, "app/edited/ann");
-            preserve_values(&mut console);
             see_one_role(&mut console);
         }
         fit_the_screen(&mut console);
