@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership, NodeId};
-use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Upgrade, Version};
+use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Upgrade};
 use tokio::task::JoinHandle;
 
 use super::inbox::{Event, MembersView};
@@ -41,10 +41,6 @@ pub(super) struct MembershipState {
     check: Option<JoinHandle<()>>,
     /// The pending shutdown, if this member was removed.
     shutdown: Option<PendingShutdown>,
-    /// The cluster version that was last published.
-    published_version: Version,
-    /// The time of the next publication of the versions.
-    publish_at: Instant,
     election_timeout: Duration,
 }
 
@@ -80,8 +76,6 @@ impl MembershipState {
             last_removed: None,
             check: None,
             shutdown: None,
-            published_version: Version::default(),
-            publish_at: Instant::default(),
             election_timeout,
         }
     }
@@ -229,20 +223,13 @@ impl<M: Machine> Driver<M> {
         Ok(Some(entry))
     }
 
-    /// Publishes the versions after a change of the cluster version, and once per heartbeat.
-    pub(super) fn publish_versions(&mut self, now: Instant) {
-        let version = self.replica.cluster_version();
-        if version == self.membership.published_version && now < self.membership.publish_at {
-            return;
-        }
-        self.membership.published_version = version;
-        self.membership.publish_at = now.after(self.heartbeat_interval);
-
+    /// Publishes the greeting for new connections, the cluster version and the state of an upgrade.
+    pub(super) fn publish_versions(&self, now: Instant) {
         self.transport.local().publish_greeting(self.replica.greeting(now));
 
         let upgrade = self.replica.upgrade(now);
         self.maybe_log_upgrade_ready(&upgrade);
-        self.shared.status.publish_versions(version, upgrade);
+        self.shared.status.publish_versions(self.replica.cluster_version(), upgrade);
     }
 
     /// Logs an upgrade that has become ready since the last publication.
