@@ -4,11 +4,12 @@
 //!
 //! The data is stored in the target directory, which must be on a real disk.
 //!
-//! - `BENCH_ONLY`: a comma-separated list of `stalls`, `bytes`, `restart`, `speed` and `build`.
-//!   The default is all five.
+//! - `BENCH_ONLY`: a comma-separated list of `stalls`, `bytes`, `upload`, `restart`, `speed` and
+//!   `build`. The default is all six.
 //! - `BENCH_SCALE` (1): a factor of at most 1 for sizes and snapshot intervals, for quick trials.
 //!   Below 0.2, the member in `stalls` may catch up from the log, which fails its job.
 //! - `BENCH_RATE` (1,000): the puts per second in `stalls`.
+//! - `BENCH_BACKUP_URL`: the `--backup-url` in `upload`. The default is a temporary directory.
 //! - `BENCH_PAIRS` (5): the pairs of runs for each workload in `speed`.
 //! - `QUORATE_BENCH_BINARY`: the binary under test. The default is the binary of this tree.
 //! - `QUORATE_TEST_ETCD`: the etcd binary for `stalls`. Without it, only quorate is measured.
@@ -22,11 +23,12 @@ mod speed;
 mod stalls;
 #[path = "../support/mod.rs"]
 mod support;
+mod upload;
 mod written_bytes;
 
 use support::{Cluster, Outcome, Server, print_line};
 
-const PARTS: &str = "stalls,bytes,restart,speed,build";
+const PARTS: &str = "stalls,bytes,upload,restart,speed,build";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome<()> {
@@ -37,6 +39,7 @@ async fn main() -> Outcome<()> {
         match part {
             "stalls" => stalls::run(scale).await?,
             "bytes" => written_bytes::run(scale).await?,
+            "upload" => upload::run(scale).await?,
             "restart" => restart::run(scale).await?,
             "speed" => speed::run(scale).await?,
             "build" => cold_build::run()?,
