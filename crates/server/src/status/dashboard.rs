@@ -58,8 +58,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       require-trusted-types-for 'script'";
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.
-pub(crate) fn routes(dev: Option<&DevUrls>) -> [(&'static str, MethodRouter); ASSETS.len()] {
-    ASSETS.map(|asset| {
+pub(crate) fn routes(dev: Option<&DevUrls>) -> impl Iterator<Item = (&'static str, MethodRouter)> {
+    ASSETS.into_iter().map(move |asset| {
         let dev = dev.cloned();
         let handler = move |request: Request| ready(respond(asset, &request, dev.as_ref()));
         (asset.path, get(handler))
