@@ -143,6 +143,46 @@ fn inconsistent_fields_are_rejected() {
 }
 
 #[test]
+fn impossible_deliveries_are_rejected() {
+    let valid = bytes_of(&sample());
+    let run = valid.windows(8).position(|bytes| bytes == [1, 2, 3, 2, 9, 2, 1, 2]).unwrap();
+    let [timer, ack_within, delivery_count, delivery] = [3, 4, 6, 7].map(|field| run + field);
+
+    for (at, byte, reason) in [
+        (delivery, 3, "a delivery number is out of range"),
+        (delivery, 1, "a delivery number is out of range or duplicated"),
+        (delivery, 0, "the stage of a message is invalid"),
+        (delivery_count, 0, "the stage of a message is invalid"),
+        (timer, 3, "the stage of a message is invalid"),
+        (ack_within, 0, "the stage of a message is invalid"),
+    ] {
+        let mut wrong = valid.clone();
+        wrong[at] = byte;
+        let error = load_whole(&wrong).unwrap_err().to_string();
+        assert!(error.contains(reason), "{byte} at {at}: {error}");
+    }
+}
+
+#[test]
+fn too_many_topics_are_rejected() {
+    let mut wrong = bytes_of(&sample());
+    let count = wrong.windows(4).position(|bytes| bytes == b"\x01\x01\0t").unwrap() - 1;
+    wrong[count..count + 2].copy_from_slice(&[0xff, 0x7f]);
+
+    let error = load_whole(&wrong).unwrap_err().to_string();
+    assert!(error.contains("too many topics"), "{error}");
+}
+
+#[test]
+fn data_after_a_delta_is_rejected() {
+    let mut delta = delta_of(&sample(), 0);
+    delta.push(0);
+
+    let error = load_checkpoint(&head_of(&sample()), &[delta]).unwrap_err().to_string();
+    assert!(error.contains("data after the end marker"), "{error}");
+}
+
+#[test]
 fn data_after_a_snapshot_is_left_unread() {
     for topics in [Topics::new(), sample()] {
         let bytes = [bytes_of(&topics), b"more".to_vec()].concat();

@@ -101,6 +101,25 @@ fn a_missing_tail_and_a_huge_object_are_uploaded_again() {
 }
 
 #[test]
+fn the_status_reports_a_wrong_bit_before_and_after_its_repair() {
+    let mut site = Site::start("");
+    site.put(1, "v");
+    site.wait_for_upload();
+    site.cluster.members[0].stop();
+
+    let last = site.log_objects().pop().unwrap();
+    let mut content = fs::read(&last).unwrap();
+    content[0] ^= 1;
+    fs::write(last, content).unwrap();
+    site.expect("snapshot status @/backups", 1, "damaged or forged");
+
+    site.cluster.start_all();
+    site.wait_for_log("the backup has resumed");
+    site.expect("snapshot status @/backups", 0, "another object has its entries");
+    site.expect_restorable("--at 2", 2);
+}
+
+#[test]
 fn forged_checkpoints_make_the_leader_delete_no_real_one() {
     let site = Site::start("--backup-key-file @/key --backup-retention 2s");
     let real =
