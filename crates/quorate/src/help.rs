@@ -147,7 +147,7 @@ fn advice_for(command: &str) -> Option<&'static str> {
         }
         "queue" => Some("use 'quorate topic', 'quorate send' and 'quorate take'"),
         "peek" => Some("use 'quorate peek TOPIC'"),
-        "len" => Some("use 'quorate topic list --details'"),
+        "len" => Some("use 'quorate topic list -w table'"),
         "redrive" => Some("use 'quorate topic redrive TOPIC'"),
         "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),
         "undo" => Some("use 'quorate revert' for keys, or 'quorate topic restore' for a topic"),
