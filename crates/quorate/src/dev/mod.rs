@@ -203,8 +203,12 @@ impl LocalCluster {
 
     /// Connects the dashboard to the member that has run longest, so that it rarely switches.
     fn connect_dashboard(&self) {
-        let running = &self.members[..self.servers.len()];
-        self.dashboard.forward_to(running.first().map(|member| member.port));
+        let started = &self.members[..self.servers.len()];
+
+        // At an isolated member, the console could neither read nor write while the others serve.
+        let connected = started.iter().find(|member| member.state == State::Running);
+        let chosen = connected.or(started.first());
+        self.dashboard.forward_to(chosen.map(|member| member.port));
     }
 
     /// Stops the member at `position`, unless it is already stopped.

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
+use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
 use quorate_cluster::{ports, wait_for};
 use rustix::process::Signal;
@@ -130,6 +131,20 @@ fn clients_survive_a_leader_that_a_command_stops_or_isolates() {
         assert_eq!(control(&["start"]).stdout, format!("{name} is running\n"));
     }
     assert_eq!(control(&["start"]).stdout, "no member has changed\n");
+
+    // The dashboard's port leaves an isolated member, at which no read could succeed.
+    let advice = dev.process.stdout.wait_for(" in a browser");
+    let (_, rest) = advice.split_once("127.0.0.1:").unwrap();
+    let dashboard_port = rest.split_once('/').unwrap().0.parse().unwrap();
+    let shown_member = || {
+        let status = Request::new("GET", "/status").send(dashboard_port).ok()?;
+        Some(status.json()["name"].as_str()?.to_owned())
+    };
+    let runtime = Runtime::new().unwrap();
+    let isolated = runtime.block_on(wait_for("the dashboard", async || shown_member()));
+    assert_eq!(control(&["isolate", &isolated]).code, Some(0));
+    let other_member = async || shown_member().filter(|name| *name != isolated);
+    runtime.block_on(wait_for("another member", other_member));
 
     // Stopped members lock nothing, but a second cluster must not take over the controls.
     for name in ["dev1", "dev2", "dev3"] {
