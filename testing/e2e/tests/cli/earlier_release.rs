@@ -62,6 +62,10 @@ fn a_backup_in_etcds_format_founds_a_cluster_that_keeps_the_old_archive() {
     let archive_before = content(&old.path().join(ARCHIVE));
     let mut member = old.new_member();
 
+    let status =
+        run_command(quorate(&["snapshot", "status", "etcd.backup"]).current_dir(old.path()));
+    assert!(status.stderr.contains("topics and their messages are skipped"), "{status:?}");
+
     let mut restore = quorate(&["snapshot", "restore", "etcd.backup"]);
     let restored = run_command(restore.args(member.identity()).current_dir(old.path()));
     assert!(restored.stdout.contains("topics and their messages are skipped"), "{restored:?}");

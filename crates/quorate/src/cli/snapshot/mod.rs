@@ -15,6 +15,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_server::backup::{Backup, HashCheck, Scratch};
+use quorate_server::data_dir;
 
 use self::archive::{KeyFile, is_archive};
 use super::failure::Failure;
@@ -64,6 +65,17 @@ impl ReadOptions {
         location: &'a Path,
         archive_flag: Option<&str>,
     ) -> Result<Source<'a>, Failure> {
+        // Users of etcd restore `member/snap/db`. Here it is a directory, which would pass for an
+        // archive.
+        let member_files = data_dir::files(Path::new(""));
+        if location.ends_with(member_files) && location.is_dir() {
+            return Err(Failure::new(format!(
+                "{} holds the data of a member, and is no backup; stop that member, and make a \
+                 backup with 'quorate snapshot salvage'",
+                location.display()
+            )));
+        }
+
         let skips_hash = self.skip_hash_check == Some(true);
 
         if let Some(url) = location.to_str()

@@ -11,6 +11,7 @@ use super::{BACKUP_HELP, ReadOptions, Source, load_file};
 use crate::cli::cluster::status::size;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Printer, Table};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -53,6 +54,9 @@ impl Status {
         match self.read.source(&self.backup, archive_flag)? {
             Source::File { path, check } => {
                 let backup = load_file(path, check, &Scratch::near(path))?;
+                for warning in &backup.warnings {
+                    note(&format!("Warning: {warning}."));
+                }
                 printer.print(&summarize(&backup)?)
             }
             Source::Archive { url } => self.read.key.verify(url, self.max_age, printer).await,
