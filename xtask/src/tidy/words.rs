@@ -26,8 +26,9 @@ const IMPURE: [(&str, &str); 5] = [
 ];
 
 /// The crates below the node.
-const PURE: [&str; 11] =
-    ["codec", "raft", "log", "replica", "store", "queue", "auth", "state", "backup", "wire", "sim"];
+const PURE: [&str; 11] = [
+    "codec", "raft", "log", "replica", "store", "queue", "auth", "state", "archive", "wire", "sim",
+];
 
 /// The search for nondeterminism in a user's state machine, and its test.
 const EXEMPT: [&str; 2] =

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_backup::{Error, Observations, Problem, Progress, Target, Task};
+use quorate_archive::{Error, Observations, Problem, Progress, Target, Task};
 use quorate_state::Backups;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};

@@ -425,7 +425,7 @@ impl Server {
     /// settings. The member must be ready.
     #[must_use]
     pub fn missing_backup(&self) -> Option<String> {
-        let problem = quorate_backup::Problem::Unset;
+        let problem = quorate_archive::Problem::Unset;
         let is_missing = self.member.backup.problems().contains(&problem);
         is_missing.then(|| problem.describe(&self.member.identity.name))
     }

@@ -25,8 +25,7 @@ use crate::API_VERSION;
 use crate::backup::archive::ArchiveConfig;
 use crate::common::diagnostics::LOST_LOG_LINES;
 use crate::common::initial_cluster::hex_id;
-use crate::common::security::Security;
-use crate::common::security::TlsPort;
+use crate::common::security::{Security, TlsPort};
 use crate::member::LocalMember;
 use crate::metrics::page::{self, Page, counter, gauge};
 use crate::metrics::process;
@@ -448,7 +447,7 @@ fn add_backup(page: &mut Page, member: &LocalMember) {
     let revision = status.revision.unwrap_or(0).unsigned_abs();
     page.gauge("quorate_backup_revision", "The latest revision that can be restored.", revision);
 
-    for problem in quorate_backup::Problem::ALL {
+    for problem in quorate_archive::Problem::ALL {
         let help = "1 if this member knows that problem of the backup.";
         let is_known = gauge(problems.contains(&problem));
         page.add("quorate_backup_problem", help, &[("problem", problem.name())], is_known);

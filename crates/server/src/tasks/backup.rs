@@ -1,4 +1,4 @@
-//! The runner of the continuous backup, whose decisions are in [`quorate_backup`].
+//! The runner of the continuous backup, whose decisions are in [`quorate_archive`].
 //!
 //! **Invariant:** the target affects only this module's threads. They contain their panics. Each
 //! part of a checkpoint is first written to the local disk, so a slow target retains no memory of
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_backup::{Error, Gap, Limits, Notice, Progress, Settings, Target, Values, View};
+use quorate_archive::{Error, Gap, Limits, Notice, Progress, Settings, Target, Values, View};
 use quorate_log::{Block, ReadError};
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::{ArchiveRecord, BackupProgress, BackupSettings};
@@ -219,7 +219,7 @@ impl Runner<'_> {
     async fn probe(self, record: ArchiveRecord) -> Result<(), Error> {
         let ArchiveConfig { location, key, .. } = self.config;
 
-        let mut probe = pin!(quorate_backup::probe(location, key, record));
+        let mut probe = pin!(quorate_archive::probe(location, key, record));
         if let Ok(result) = timeout(PROBE_TIMEOUT, &mut probe).await {
             return result;
         }
@@ -280,7 +280,7 @@ impl Leader<'_> {
             check_interval: config.location.check_interval(),
             limits: Limits::STANDARD,
         };
-        quorate_backup::lead(self, &config.location, &config.key, settings).await
+        quorate_archive::lead(self, &config.location, &config.key, settings).await
     }
 
     /// Converts the result of a step. If the term has ended, the error is no fault of the backup,
@@ -339,7 +339,7 @@ impl Leader<'_> {
     }
 }
 
-impl quorate_backup::Member for Leader<'_> {
+impl quorate_archive::Member for Leader<'_> {
     fn now(&self) -> Duration {
         self.runner.member.backup.now()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_backup::{Error, Moment, Reader, Restored, Source};
+use quorate_archive::{Error, Moment, Reader, Restored, Source};
 use quorate_replica::RawStateMachine;
 use quorate_state::time::{CLOCK_TOLERANCE, Selection};
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quorate_backup::{Error, Gap, Limits, Member, Notice, Progress, Settings, Values, View, lead};
+use quorate_archive::{Error, Gap, Limits, Member, Notice, Progress, Settings, Values, View, lead};
 use quorate_log::Block;
 use quorate_proto::entry::{ArchiveRecord, BackupProgress};
 use quorate_raft::Index;

@@ -1,6 +1,6 @@
 //! A continuous backup, with its target, its clocks and its restores.
 //!
-//! The code of `quorate_backup`, the clocks and the state machine are real. Raft is not: a cluster
+//! The code of `quorate_archive`, the clocks and the state machine are real. Raft is not: a cluster
 //! is one committed log, because the main simulation checks that. A former leader keeps running on
 //! its old state for a while.
 //!
@@ -34,7 +34,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_backup::{Limits, Notice};
+use quorate_archive::{Limits, Notice};
 
 use self::checks::PromisedPoint;
 use self::cluster::Cluster;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use quorate_backup::{Entry, Error, Executor, Key, Target};
+use quorate_archive::{Entry, Error, Executor, Key, Target};
 
 use super::World;
 use crate::schedule::mix;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_backup::{Moment, Source};
+use quorate_archive::{Moment, Source};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_state::Request;
 use quorate_state::time::Selection;

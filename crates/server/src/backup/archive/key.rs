@@ -13,7 +13,7 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::{hkdf, hmac, rand};
 use bytes::{Buf, Bytes};
-use quorate_backup::{Error, Key as _};
+use quorate_archive::{Error, Key as _};
 
 const MAGIC: &[u8; 8] = b"quorarc1";
 const SALT_BYTES: usize = 32;
@@ -108,7 +108,7 @@ impl fmt::Debug for Key {
     }
 }
 
-impl quorate_backup::Key for Key {
+impl quorate_archive::Key for Key {
     fn id(&self) -> &str {
         &self.id
     }

@@ -1,6 +1,6 @@
 //! The targets and the key of a continuous backup (`docs/internals/archive.md`).
 //!
-//! The crate `quorate_backup` decides what is written, read and deleted. This module performs those
+//! The crate `quorate_archive` decides what is written, read and deleted. This module performs those
 //! steps in a directory or an S3 bucket. The leader's runner is `tasks/backup.rs`.
 //!
 //! **Invariant:** the target is untrusted. Each answer has a bound on its size, and no error
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_backup::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
-pub use quorate_backup::{Moment, Point, Verified, format_time};
+use quorate_archive::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
+pub use quorate_archive::{Moment, Point, Verified, format_time};
 use tokio::runtime::{Builder, Runtime};
 
 use self::directory::Directory;
@@ -61,7 +61,7 @@ impl ArchiveConfig {
             Storage::Directory(directory) => directory.path().display().to_string(),
             Storage::Bucket(_) => self.location.url.clone(),
         };
-        quorate_backup::Key::tag(&self.key, &format!("the target {target}"))
+        quorate_archive::Key::tag(&self.key, &format!("the target {target}"))
     }
 }
 
@@ -200,7 +200,8 @@ pub fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
     read(url, key, scratch, progress, |reader, source| {
-        let quorate_backup::Restored { state, point, mut warnings } = reader.restore(source, at)?;
+        let quorate_archive::Restored { state, point, mut warnings } =
+            reader.restore(source, at)?;
         let revision_max = reader.revision_max(&mut warnings);
 
         let version = state.cluster_version();

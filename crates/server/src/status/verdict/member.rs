@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use quorate_backup::Problem as BackupProblem;
+use quorate_archive::Problem as BackupProblem;
 use quorate_node::Impairment;
 use quorate_state::time::CLOCK_TOLERANCE;
 

@@ -20,7 +20,7 @@ use object_store::aws::{AmazonS3, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutOptions};
-use quorate_backup::{Entry, Error, LISTING_MAX};
+use quorate_archive::{Entry, Error, LISTING_MAX};
 
 use self::explain::explain;
 pub(super) use self::settings::variables;

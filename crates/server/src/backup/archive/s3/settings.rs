@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Name, Checksum};
 use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
-use quorate_backup::Error;
+use quorate_archive::Error;
 use quorate_tls::{Tls, TlsConfig};
 use reqwest::Url;
 

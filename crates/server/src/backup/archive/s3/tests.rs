@@ -251,7 +251,7 @@ async fn an_object_in_cold_storage_counts_as_missing_but_a_denied_one_does_not()
 
 #[test]
 fn a_part_has_the_time_that_the_slowest_supported_link_needs() {
-    let bytes = quorate_backup::Limits::STANDARD.part_bytes;
+    let bytes = quorate_archive::Limits::STANDARD.part_bytes;
     let seconds = 8 * bytes / 128_000;
     assert!(seconds < transport::timeout(bytes).as_secs());
 }

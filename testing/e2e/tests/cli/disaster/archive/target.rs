@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use quorate_backup::Key as _;
+use quorate_archive::Key as _;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, quorate, run_command};
 use quorate_cluster::{ports, wait_for};

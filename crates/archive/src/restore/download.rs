@@ -9,9 +9,9 @@ use futures_util::future::join_all;
 use quorate_log::Block;
 
 use super::{Executor, Reader};
-use crate::archive::Archive;
-use crate::archive::content::{Content, Log};
-use crate::archive::names::LogObject;
+use crate::objects::Archive;
+use crate::objects::content::{Content, Log};
+use crate::objects::names::LogObject;
 use crate::{Error, Target};
 
 /// The number of log objects that are downloaded at once, and their size unless there is only one.

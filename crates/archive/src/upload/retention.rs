@@ -12,8 +12,8 @@ use quorate_proto::entry::ArchiveRecord;
 
 use super::member::{Member, Notice, View};
 use super::{Interrupt, Uploader};
-use crate::archive::Listing;
-use crate::archive::names::Folder;
+use crate::objects::Listing;
+use crate::objects::names::Folder;
 use crate::{Error, Target};
 
 /// The retention of a cluster in which no member has ever had that setting.

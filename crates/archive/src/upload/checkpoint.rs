@@ -7,8 +7,8 @@ use super::log::Volume;
 use super::member::{Member, Notice};
 use super::retention::age;
 use super::{Interrupt, Uploader};
-use crate::archive::content::{Checkpoint, Content, Manifest, Size, Summary};
-use crate::archive::names::{Folder, Kind};
+use crate::objects::content::{Checkpoint, Content, Manifest, Size, Summary};
+use crate::objects::names::{Folder, Kind};
 use crate::{Error, Target};
 
 /// The age above which a checkpoint is renewed, if the data has changed.

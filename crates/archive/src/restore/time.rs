@@ -8,7 +8,7 @@ use super::branch::{Branch, StoredCheckpoint};
 use super::download::Logs;
 use super::replay::{Goal, Replay};
 use super::{Executor, Reader, format_time, too_early, unreachable_point};
-use crate::archive::content::Log;
+use crate::objects::content::Log;
 use crate::{Error, Target};
 
 /// The causes of an ambiguous time, and the way to find a revision instead.

@@ -25,8 +25,8 @@ use quorate_proto::entry::{ArchiveRecord, RestorablePeriod};
 use self::audit::Audit;
 use self::member::{Member, Notice, Progress, Settings, Task, View};
 use self::retention::Uptime;
-use crate::archive::Archive;
-use crate::archive::names::{Folder, Kind, LogObject, archive_name};
+use crate::objects::Archive;
+use crate::objects::names::{Folder, Kind, LogObject, archive_name};
 use crate::{Error, Key, Target};
 
 /// The time between two uploads of the log, and the shortest pause of any other work.

@@ -13,9 +13,9 @@ use super::log::Position;
 use super::member::{Member, Notice, Task, View};
 use super::retention::{RETENTION_DEFAULT, Uptime};
 use super::{Interrupt, Uploader};
-use crate::archive::Listing;
-use crate::archive::coverage::Coverage;
-use crate::archive::names::{Folder, LogObject};
+use crate::objects::Listing;
+use crate::objects::coverage::Coverage;
+use crate::objects::names::{Folder, LogObject};
 use crate::{Error, Target};
 
 impl<M: Member, T: Target> Uploader<'_, M, T> {

@@ -16,10 +16,10 @@ use quorate_proto::entry::RestorablePeriod;
 use super::member::{Member, Notice};
 use super::{Interrupt, UPLOAD_INTERVAL, Uploader};
 use crate::Target;
-use crate::archive::Listing;
-use crate::archive::content::{Content, StoredValues};
-use crate::archive::coverage::Coverage;
-use crate::archive::names::{Folder, Kind, LogObject};
+use crate::objects::Listing;
+use crate::objects::content::{Content, StoredValues};
+use crate::objects::coverage::Coverage;
+use crate::objects::names::{Folder, Kind, LogObject};
 
 /// The requests of the reading pass in one check of an idle cluster. Each upload adds one more.
 const READS_MIN: u64 = 2;

@@ -7,8 +7,8 @@ use quorate_raft::Index;
 
 use super::member::{Member, Notice, Task, View};
 use super::{Interrupt, UPLOAD_INTERVAL, Uploader};
-use crate::archive::content::{Log, Manifest, Summary};
-use crate::archive::names::{Folder, Kind, LogObject};
+use crate::objects::content::{Log, Manifest, Summary};
+use crate::objects::names::{Folder, Kind, LogObject};
 use crate::{Error, Target};
 
 /// The longest time between two records. Each record is an entry, so even the archive of an idle

@@ -15,9 +15,9 @@ use quorate_store::Snapshot;
 use super::member::Member;
 use super::retention::age;
 use super::{Interrupt, Uploader};
-use crate::archive::Listing;
-use crate::archive::content::StoredValues;
-use crate::archive::names::{Folder, Kind};
+use crate::objects::Listing;
+use crate::objects::content::StoredValues;
+use crate::objects::names::{Folder, Kind};
 use crate::{Error, Target};
 
 /// The divisor of the largest file's size that yields the size of a small one.

@@ -13,8 +13,8 @@ use quorate_store::Spool;
 use super::branch::{Branch, StoredCheckpoint};
 use super::download::{Logs, Parts};
 use super::{Executor, Point, Reader};
-use crate::archive::content::{Checkpoint, Content, Log};
-use crate::archive::names::Folder;
+use crate::objects::content::{Checkpoint, Content, Log};
+use crate::objects::names::Folder;
 use crate::{Error, Target};
 
 /// The point at which a replay ends.

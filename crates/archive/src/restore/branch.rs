@@ -14,9 +14,9 @@ use quorate_state::{Lineage, REVISION_FLOOR_MAX};
 use super::download::DOWNLOADS_MAX;
 use super::replay::Goal;
 use super::{Executor, Point, Reader, Source};
-use crate::archive::content::{Checkpoint, Summary};
-use crate::archive::names::{Folder, LogObject, key_of};
-use crate::archive::{Archive, Listing};
+use crate::objects::content::{Checkpoint, Summary};
+use crate::objects::names::{Folder, LogObject, key_of};
+use crate::objects::{Archive, Listing};
 use crate::{Error, Target};
 
 /// The maximum number of log objects in an archive. A busy cluster uploads that many in a year.

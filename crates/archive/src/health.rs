@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_proto::entry::ArchiveRecord;
 use quorate_state::Backups;
 
-use crate::archive::Archive;
-use crate::archive::names::archive_name;
+use crate::objects::Archive;
+use crate::objects::names::archive_name;
 use crate::{Error, Key, Progress, Target};
 
 /// The age above which the archive is late, or a request is stuck, even without an error.
