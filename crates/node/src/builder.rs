@@ -15,7 +15,7 @@ use quorate_tls::Tls;
 use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
 use crate::error::StartError;
 use crate::membership::join::{Joined, StoredIdentity, rejoin_urls};
-use crate::node::backup::{self, BackupError};
+use crate::node::backup_file::{self, BackupError};
 use crate::transport::Dialer;
 use crate::{Node, RawNode, SharedPort, new_directory_id};
 
@@ -298,7 +298,7 @@ impl NodeBuilder {
         let mut founders = self.peers();
         founders.push(Peer { id: self.id, urls: self.own_urls() });
 
-        backup::restore(backup.as_ref(), &self.data_dir, identity, Peer::voters(founders))
+        backup_file::restore(backup.as_ref(), &self.data_dir, identity, Peer::voters(founders))
     }
 
     /// Opens or creates the log and starts the member. `machine` must be in its initial state,

@@ -49,7 +49,7 @@ pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
 pub use membership::join::{JoinError, Joined, StoredIdentity, is_vacant, rejoin_urls};
 pub use membership::survivors::ForceError;
-pub use node::backup::BackupError;
+pub use node::backup_file::BackupError;
 pub use node::client::Client;
 pub use node::typed::Node;
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, RawNode};

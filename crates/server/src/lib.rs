@@ -19,8 +19,8 @@ mod grpc;
 mod limits;
 mod member;
 mod metrics;
-mod net;
 mod rest;
+mod router;
 mod server;
 mod status;
 mod tasks;
@@ -34,15 +34,15 @@ pub use limits::memory::Memory;
 pub use limits::volume::Volume;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use member::parts::DevUrls;
-pub use net::cors::WebAccess;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use net::fuzzing;
-#[doc(hidden)]
-pub use net::listing::Route;
 pub use quorate_http::listen::{ClientListener, Scope};
 pub use quorate_state::tasks::AutoCompaction;
 pub use quorate_state::time::CLOCK_TOLERANCE;
+pub use router::cors::WebAccess;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use router::fuzzing;
+#[doc(hidden)]
+pub use router::listing::Route;
 pub use server::first_start::FirstStartError;
 pub use server::host::Host;
 pub use server::{Server, ServerConfig, ServerError};

@@ -14,7 +14,7 @@ const SERVER: &str = "crates/server/src";
 /// The server's folders from top to bottom. Tests may use any folder.
 const ROWS: [&[&str]; 9] = [
     &["server"],
-    &["net"],
+    &["router"],
     &["status"],
     &["grpc", "rest", "gateway"],
     &["api", "tasks"],
@@ -177,7 +177,7 @@ fn tokens(text: &str, depth: usize) -> Vec<Token<'_>> {
 mod tests {
     use super::*;
 
-    const LIB: &str = "mod net;\npub use net::listen::{Listener, Scope as Range};\n\
+    const LIB: &str = "mod router;\npub use router::listen::{Listener, Scope as Range};\n\
                        pub use self::common::Error;\npub const VERSION: &str = \"1\";\n";
 
     /// Returns the line and the cause of each finding in one file of the server.
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_folder_may_use_itself_and_lower_rows() {
-        let text = "use crate::api::{kv, net};\nuse crate::{Error, VERSION, member::server};\n\
+        let text = "use crate::api::{kv, router};\nuse crate::{Error, VERSION, member::server};\n\
                     use super::grpc;\nuse std::net;\npub(crate) fn f() {}\npub(super) fn g() {}\n";
         assert_eq!(found("api/kv.rs", text), [""; 0]);
     }
@@ -197,19 +197,19 @@ mod tests {
     #[test]
     fn every_form_of_an_upward_path_is_found() {
         for (file, text) in [
-            ("api/kv.rs", "use crate::net;"),
-            ("api/kv.rs", "pub(crate) use crate::net::router::Router as R;"),
-            ("api/kv.rs", "fn f() { g(crate::net::h::<u8>()) }"),
-            ("api/kv.rs", "use crate::{common::{a, b}, net::{self}, member};"),
-            ("api/kv.rs", "use {crate::net, std::fs};"),
-            ("api/kv.rs", "use super::super::net;"),
-            ("api/kv.rs", "use self::super::{super::net, leases};"),
-            ("api/mod.rs", "type T = super::net::T;"),
-            ("api/a/b.rs", "use super::super::super::{net, common};"),
+            ("api/kv.rs", "use crate::router;"),
+            ("api/kv.rs", "pub(crate) use crate::router::Router as R;"),
+            ("api/kv.rs", "fn f() { g(crate::router::h::<u8>()) }"),
+            ("api/kv.rs", "use crate::{common::{a, b}, router::{self}, member};"),
+            ("api/kv.rs", "use {crate::router, std::fs};"),
+            ("api/kv.rs", "use super::super::router;"),
+            ("api/kv.rs", "use self::super::{super::router, leases};"),
+            ("api/mod.rs", "type T = super::router::T;"),
+            ("api/a/b.rs", "use super::super::super::{router, common};"),
             ("api/kv.rs", "use crate::Listener;"),
             ("api/kv.rs", "fn f(_: crate::Range) {}"),
         ] {
-            assert_eq!(found(file, text), ["1: api uses net, which is not below it"], "{text}");
+            assert_eq!(found(file, text), ["1: api uses router, which is not below it"], "{text}");
         }
     }
 
@@ -227,7 +227,8 @@ mod tests {
 
     #[test]
     fn an_inline_module_is_one_level_deeper() {
-        let text = "mod a {\n    use super::net;\n    use super::super::grpc;\n}\nuse super::rest;";
+        let text =
+            "mod a {\n    use super::router;\n    use super::super::grpc;\n}\nuse super::rest;";
         let lines: Vec<_> = found("api/mod.rs", text).iter().map(|it| it[..1].to_owned()).collect();
         assert_eq!(lines, ["3", "5"]);
     }
@@ -241,9 +242,9 @@ mod tests {
 
     #[test]
     fn comments_and_tests_may_name_any_folder() {
-        let text = "//! [`crate::net`]\n#[cfg(test)]\nmod tests {\n    use crate::net;\n}\n";
+        let text = "//! [`crate::router`]\n#[cfg(test)]\nmod tests {\n    use crate::router;\n}\n";
         assert_eq!(found("api/kv.rs", text), [""; 0]);
-        assert_eq!(found("api/tests.rs", "use crate::net;"), [""; 0]);
+        assert_eq!(found("api/tests.rs", "use crate::router;"), [""; 0]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The public handles of a node.
 
-pub(crate) mod backup;
+pub(crate) mod backup_file;
 pub(crate) mod client;
 mod proposal;
 pub(crate) mod typed;
@@ -26,13 +26,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use self::backup::BackupError;
+use self::backup_file::BackupError;
 use self::proposal::Proposal;
 #[cfg(doc)]
 use crate::NodeBuilder;
-use crate::Storage;
 use crate::config::{NodeConfig, peer_url};
-use crate::driver;
 use crate::driver::inbox::{Event, Inbox};
 use crate::driver::replies::{Outbox, Query, new_query};
 use crate::driver::timeline::Stages;
@@ -43,6 +41,7 @@ use crate::metrics::{Attempt, NodeMetrics, PeerMetrics, READ_SLOW};
 use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
 use crate::transport::calls::{self, CallError, PeerCall};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, member_number, members};
+use crate::{Storage, driver};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
 /// must take far less than an election timeout.
@@ -712,7 +711,7 @@ where
         self.linearize().await?;
         let (last, version, state) = self.capture().await?;
 
-        let writing = spawn_blocking(move || backup::write(&path, last, version, state));
+        let writing = spawn_blocking(move || backup_file::write(&path, last, version, state));
         match writing.await {
             Ok(result) => result,
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),

@@ -3,7 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod auth;
 pub(crate) mod availability;
-pub(crate) mod backup;
+pub(crate) mod backup_status;
 mod call;
 pub(crate) mod clock;
 pub(crate) mod hashes;
@@ -30,7 +30,7 @@ use quorate_replica::EnqueueError;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::auth::AccessControl;
-use self::backup::BackupState;
+use self::backup_status::BackupState;
 pub(crate) use self::call::{Arrival, Call};
 use self::clock::SharedClock;
 use self::machine::MeasuredState;

@@ -10,7 +10,7 @@
 //! - Request bodies have a size limit, and share the memory budget with gRPC
 //!   ([`quorate_http::upload`]).
 //! - A request with an unknown or repeated query parameter is rejected, unless it is a probe.
-//! - Third-party pages cannot use a member through a browser (`net::cors`).
+//! - Third-party pages cannot use a member through a browser (`router::cors`).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
 //! - The OpenAPI document lists exactly the [`routes`] and those of the status.
 

@@ -27,7 +27,7 @@ use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
 use crate::member::auth::{AccessControl, marker};
-use crate::member::backup::BackupState;
+use crate::member::backup_status::BackupState;
 use crate::member::clock::SharedClock;
 use crate::member::hashes::RecentHashes;
 use crate::member::machine::MeasuredState;

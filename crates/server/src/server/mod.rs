@@ -43,10 +43,9 @@ use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;
 use crate::member::parts::DevUrls;
 use crate::member::{LocalMember, availability};
-use crate::net::cors::WebAccess;
-use crate::net::handler::ClientHandler;
-use crate::net::peer_calls;
-use crate::net::router::Router;
+use crate::router::cors::WebAccess;
+use crate::router::handler::ClientHandler;
+use crate::router::{Router, peer_calls};
 use crate::status::recorder;
 use crate::{AuthConfig, tasks};
 
@@ -296,8 +295,8 @@ impl Server {
         self.tasks.spawn(tasks::quota::run(member.clone()));
         self.tasks.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
 
-        self.tasks.spawn(tasks::backup::announce_settings(member.clone()));
-        tasks::backup::start(member, directory).map_err(ServerError::Backup)
+        self.tasks.spawn(tasks::uploader::announce_settings(member.clone()));
+        tasks::uploader::start(member, directory).map_err(ServerError::Backup)
     }
 
     /// Starts the client listeners, and the tasks that publish whether the member can serve.

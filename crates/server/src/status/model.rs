@@ -7,7 +7,7 @@
 use quorate_node::Impairment;
 use serde::{Deserialize, Serialize};
 
-pub use crate::member::backup::BackupStatus;
+pub use crate::member::backup_status::BackupStatus;
 
 /// The cluster, as one member sees it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

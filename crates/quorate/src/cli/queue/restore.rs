@@ -16,8 +16,8 @@ use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::Outcome;
-use crate::cli::snapshot::archive::{KeyFile, is_archive};
 use crate::cli::snapshot::load_file;
+use crate::cli::snapshot::replay::{KeyFile, is_archive};
 use crate::cli::snapshot::restore::Loaded;
 use crate::output::note;
 

@@ -1,7 +1,7 @@
 //! `snapshot`: backup and restore.
 
-pub(super) mod archive;
 mod part;
+pub(super) mod replay;
 pub(super) mod restore;
 mod salvage;
 pub(super) mod save;
@@ -16,11 +16,11 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_server::backup::{Backup, HashCheck, Scratch};
 use quorate_server::data_dir;
+pub(super) use save::progress_bar;
 
-use self::archive::{KeyFile, is_archive};
+use self::replay::{KeyFile, is_archive};
 use super::failure::Failure;
 use super::options::{ClientOptions, WithOptions};
-pub(super) use save::progress_bar;
 
 /// Back up and restore the cluster
 #[derive(Debug, Subcommand)]

@@ -11,7 +11,7 @@ use quorate_server::backup::{self, Backup, HashCheck, RestoreOptions, Scratch};
 use quorate_server::{Cluster, ServerConfig};
 use tokio::task::spawn_blocking;
 
-use super::archive::{self, KeyFile};
+use super::replay::{self, KeyFile};
 use super::{BACKUP_HELP, ReadOptions, Source, load_file, with_spinner};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment};
@@ -274,7 +274,7 @@ async fn load_initial(
     let at = settings.initial_restore_at.as_deref().map(str::parse::<Moment>).transpose();
     let at = at.map_err(|fix| Failure::new(format!("--initial-restore-at is invalid; {fix}")))?;
 
-    if archive::is_archive(source) {
+    if replay::is_archive(source) {
         let key = KeyFile { key_file: settings.backup_key_file.clone() };
         let restored = key.restore(source, at, scratch).await?;
         tracing::info!("restoring {} from the archive", restored.point);

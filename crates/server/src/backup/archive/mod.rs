@@ -1,7 +1,7 @@
 //! The targets and the key of a continuous backup (`docs/internals/archive.md`).
 //!
 //! The crate `quorate_archive` decides what is written, read and deleted. This module performs those
-//! steps in a directory or an S3 bucket. The leader's runner is `tasks/backup.rs`.
+//! steps in a directory or an S3 bucket. The leader's runner is `tasks/uploader.rs`.
 //!
 //! **Invariant:** the target is untrusted. Each answer has a bound on its size, and no error
 //! contains a part of an answer or a secret.

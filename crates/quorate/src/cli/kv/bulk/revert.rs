@@ -27,7 +27,7 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment, Selected};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, cell, confirm};
-use crate::cli::snapshot::archive::{KeyFile, is_archive};
+use crate::cli::snapshot::replay::{KeyFile, is_archive};
 use crate::cli::snapshot::{load_file, save};
 use crate::cli::{Session, kv};
 use crate::output::note;

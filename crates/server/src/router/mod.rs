@@ -1,11 +1,12 @@
 //! The way of a request from its socket to its protocol's adapter.
 //!
-//! A listener of `quorate_http` accepts connections, and passes each request to the [`router`]. The
+//! A listener of `quorate_http` accepts connections, and passes each request to the [`Router`]. The
 //! router finds its protocol. [`grpc`] and [`http`] then apply the limits and check the headers
 //! ([`cors`], [`authenticate`]), before any body is read.
 
 mod authenticate;
 pub(crate) mod cors;
+mod dispatch;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grpc;
@@ -13,4 +14,5 @@ pub(crate) mod handler;
 mod http;
 pub(crate) mod listing;
 pub(crate) mod peer_calls;
-pub(crate) mod router;
+
+pub(crate) use self::dispatch::Router;

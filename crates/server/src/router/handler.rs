@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tonic::body::Body;
 
 use super::cors::is_cross_origin;
-use super::router::{Router, refusal};
+use super::dispatch::{Router, refusal};
 use crate::gateway::Route;
 
 /// The handler of all client listeners.
