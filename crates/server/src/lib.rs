@@ -12,7 +12,6 @@
 //! - Invalid input from a client can at worst close that client's connection.
 
 mod api;
-pub mod backup;
 mod common;
 mod gateway;
 mod grpc;
@@ -25,9 +24,8 @@ mod server;
 mod status;
 mod tasks;
 
+pub use common::diagnostics;
 pub use common::duration::parse_duration;
-pub use common::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
-pub use common::{data_dir, diagnostics};
 #[doc(hidden)]
 pub use limits::inline::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 pub use limits::memory::Memory;

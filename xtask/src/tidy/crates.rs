@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 31] = [
+const ARROWS: [(&str, &[&str]); 32] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -21,6 +21,13 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ("proto", &[]),
     ("wire", &["raft", "log", "replica"]),
     ("node", &["codec", "raft", "log", "replica", "wire", "tls", "net"]),
+    (
+        "backup",
+        &[
+            "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state",
+            "archive", "proto", "tls", "net",
+        ],
+    ),
     ("http", &["tls", "net"]),
     ("command", &[]),
     ("os", &[]),
@@ -28,11 +35,11 @@ const ARROWS: [(&str, &[&str]); 31] = [
         "server",
         &[
             "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls",
-            "proto", "command", "os", "archive", "http", "net",
+            "proto", "command", "os", "archive", "backup", "http", "net",
         ],
     ),
     ("client", &["proto", "tls", "net"]),
-    ("config", &["node", "server", "tls", "net"]),
+    ("config", &["node", "backup", "server", "tls", "net"]),
     (
         "sim",
         &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "archive", "proto"],
@@ -49,11 +56,12 @@ const ARROWS: [(&str, &[&str]); 31] = [
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 14] = [
+const ASYNCHRONOUS: [&str; 15] = [
     "http",
     "tls",
     "net",
     "node",
+    "backup",
     "server",
     "client",
     "quorate",

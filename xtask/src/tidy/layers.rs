@@ -19,7 +19,7 @@ const ROWS: [&[&str]; 9] = [
     &["grpc", "rest", "gateway"],
     &["api", "tasks"],
     &["member"],
-    &["limits", "backup"],
+    &["limits"],
     &["metrics"],
     &["common"],
 ];

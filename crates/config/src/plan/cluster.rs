@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_server::Cluster;
+use quorate_backup::initial_cluster::Cluster;
 
 use super::listen::{checked_urls, is_same_address, required_urls};
 use crate::{ClusterState, Problem, Settings};

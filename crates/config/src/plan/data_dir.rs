@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_server::data_dir::{WAL, files, is_vacant};
+use quorate_backup::data_dir::{WAL, files, is_vacant};
 
 use crate::{Problem, Settings};
 

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_server::backup::archive::{ArchiveConfig, BackupConfig, Key, Location};
+use quorate_backup::continuous::{ArchiveConfig, BackupConfig, Key, Location};
 use quorate_server::{AutoCompaction, ServerConfig};
 
 use crate::{Problem, Problems, Settings, duration};

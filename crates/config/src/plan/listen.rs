@@ -5,8 +5,9 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
+use quorate_backup::initial_cluster::check_url;
 use quorate_net::{Address, Listener, Url, is_tls_url};
-use quorate_server::{ClientListener, Scope, check_url};
+use quorate_server::{ClientListener, Scope};
 
 use crate::{Problem, Problems, Settings};
 

@@ -15,10 +15,10 @@ mod web_access;
 
 use std::time::Duration;
 
+use quorate_backup::continuous::BackupConfig;
+use quorate_backup::data_dir::is_vacant;
 use quorate_net::is_tls_url;
 use quorate_node::{SnapshotPolicy, UpgradePolicy};
-use quorate_server::backup::archive::BackupConfig;
-use quorate_server::data_dir::is_vacant;
 use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
 use quorate_tls::TlsConfig;
 

@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_backup::continuous::{BackupConfig, Key};
 use quorate_net::is_tls_url;
-use quorate_server::backup::archive::{BackupConfig, Key};
 use quorate_server::{AuthConfig, Password, ServerConfig, TokenProvider};
 use quorate_tls::Tls;
 

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_server::data_dir::is_vacant;
+use quorate_backup::data_dir::is_vacant;
 
 use super::setting::{Origin, Setting};
 use super::{CommandLine, Configuration, Environment};
@@ -103,7 +103,7 @@ fn is_on_volume(path: &Path, mounts: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_server::data_dir::files;
+    use quorate_backup::data_dir::files;
 
     use super::*;
     use crate::Settings;

@@ -12,9 +12,10 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::future::select_all;
+use quorate_backup::initial_cluster::Cluster;
 use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
 use quorate_node::{Halted, StoredIdentity};
-use quorate_server::{Cluster, DevUrls, Host, Server, ServerConfig};
+use quorate_server::{DevUrls, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
@@ -419,7 +420,7 @@ impl Dev {
     /// Refuses to found an empty cluster in the directory of one member, such as a restored one.
     fn check_layout(&self, members: &[Member]) -> Result<()> {
         let has_own_data = members.iter().any(|member| self.data_dir.join(&member.name).exists());
-        let has_member_data = quorate_server::data_dir::files(&self.data_dir).exists();
+        let has_member_data = quorate_backup::data_dir::files(&self.data_dir).exists();
         ensure!(
             has_own_data || !has_member_data,
             "{0} has the data of a single member, which 'dev' would ignore; \
@@ -443,7 +444,7 @@ impl Dev {
         let other_scheme_id = cluster_id(founders, other_scheme)?;
 
         // A new member has no identity yet. The member's start reports an unreadable one.
-        let files = quorate_server::data_dir::files(&self.data_dir.join(&member.name));
+        let files = quorate_backup::data_dir::files(&self.data_dir.join(&member.name));
         let Ok(Some(stored)) = StoredIdentity::load(&files, Some(own_id)) else { return Ok(()) };
 
         ensure!(

@@ -10,10 +10,11 @@ use std::{env, fs};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use quorate_backup::data_dir;
 use quorate_config::{Configuration, Plan, Problems, ServeFlags, address_of};
 use quorate_node::Halted;
 use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
-use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, data_dir};
+use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig};
 
 pub(crate) use self::preparation::Refusal;
 use self::preparation::{Peers, Preparation, check_writable, discard};

@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_backup::data_dir::{files, is_vacant};
+use quorate_backup::initial_cluster::Cluster;
 use quorate_config::{Settings, address_of};
 use quorate_node::{Joined, StoredIdentity, Timing};
-use quorate_server::data_dir::{files, is_vacant};
-use quorate_server::{Cluster, Host, Server, ServerConfig};
+use quorate_server::{Host, Server, ServerConfig};
 use quorate_tls::Tls;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;

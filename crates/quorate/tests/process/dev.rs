@@ -277,7 +277,7 @@ fn a_restart_with_other_ports_explains_the_missing_leader() {
 #[test]
 fn the_directory_of_a_single_member_gets_no_empty_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(quorate_server::data_dir::files(directory.path())).unwrap();
+    std::fs::create_dir_all(quorate_backup::data_dir::files(directory.path())).unwrap();
 
     let ports = three_ports().iter().map(u16::to_string).collect::<Vec<_>>().join(",");
     let path = directory.path().to_str().unwrap();

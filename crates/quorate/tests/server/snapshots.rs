@@ -4,9 +4,9 @@ use std::io::Cursor;
 use std::ops::Range;
 use std::path::Path;
 
+use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions, SnapshotFormat};
 use quorate_cluster::process::WAIT_MAX;
-use quorate_server::backup::{Backup, HashCheck, Scratch};
 
 use crate::cluster::{Cluster, Member, logs};
 use crate::values::value;

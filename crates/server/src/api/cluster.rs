@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_auth::Access;
+use quorate_backup::initial_cluster::check_url;
 use quorate_net::{Address, Url};
 use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade, random_bytes};
 use quorate_proto::ErrorKind;
@@ -23,8 +24,7 @@ use quorate_raft::VOTERS_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::common::Error;
-use crate::common::initial_cluster::{check_url, hex_id};
+use crate::common::{Error, hex_id};
 use crate::member::auth::audit;
 use crate::member::{Call, LocalMember};
 use crate::metrics::slow::Part;

@@ -1,11 +1,9 @@
 //! Definitions that all layers share.
 
-pub mod data_dir;
 pub mod diagnostics;
 pub(crate) mod duration;
 mod error;
 mod grpc_status;
-pub(crate) mod initial_cluster;
 pub(crate) mod json;
 pub(crate) mod methods;
 pub(crate) mod routes;
@@ -20,6 +18,12 @@ pub(crate) use self::grpc_status::status_of;
 /// The HTTP header with the name of an error's [`quorate_proto::ErrorKind`]. The console and the
 /// Python package react to it, so that they need no copy of the texts.
 pub(crate) const ERROR_KIND: &str = "quorate-error-kind";
+
+/// Formats a member or cluster id in hexadecimal, as etcd does. JSON responses use this form too,
+/// because some parsers cannot represent 64-bit integers.
+pub(crate) fn hex_id(id: u64) -> String {
+    format!("{id:x}")
+}
 
 /// A half-open range of keys.
 pub(crate) struct KeyRange {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_backup::etcd::STORAGE_VERSION;
 use quorate_proto::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, RangeRequest, RangeResponse, RangeStreamResponse,
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
@@ -17,7 +18,6 @@ use crate::CLUSTER_VERSION;
 use crate::api::maintenance::leader::{self, Move};
 use crate::api::maintenance::snapshot::{self, Format};
 use crate::api::{Responses, elections, kv, maintenance};
-use crate::backup::etcd::STORAGE_VERSION;
 use crate::common::{Error, session};
 use crate::member::Call;
 

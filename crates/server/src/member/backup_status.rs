@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use quorate_archive::{Error, Observations, Problem, Progress, Target, Task};
+use quorate_backup::continuous::{ArchiveConfig, BackupConfig};
 use quorate_state::Backups;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::backup::archive::{ArchiveConfig, BackupConfig};
 use crate::metrics::events::millis;
 
 /// The state that the thread of the backup shares with the rest of the member.

@@ -4,12 +4,12 @@ use std::io;
 
 use http::HeaderMap;
 use prost_reflect::MessageDescriptor;
+use quorate_backup::etcd::{Export, STORAGE_VERSION};
+use quorate_backup::{BackupInfo, Content};
 pub use quorate_http::listen::filter_authority;
 use quorate_replica::sessions::RequestHeader;
 use quorate_store::check::Limits;
 
-use crate::backup::etcd::{Export, STORAGE_VERSION};
-use crate::backup::{BackupInfo, Content};
 use crate::gateway::from_json;
 use crate::gateway::to_json::Converter;
 use crate::limits::lists::Lists;

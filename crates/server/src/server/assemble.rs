@@ -3,6 +3,9 @@
 use std::sync::{Arc, PoisonError};
 
 use quorate_auth::Auth;
+use quorate_backup::data_dir::files;
+use quorate_backup::initial_cluster::Cluster;
+use quorate_backup::load_store;
 use quorate_http::listen::Scope;
 use quorate_net::Listener;
 use quorate_node::Names;
@@ -18,9 +21,6 @@ use super::host::Host;
 use super::node::node_config;
 use super::watchdog::LoadWatchdog;
 use super::{ServerConfig, ServerError};
-use crate::backup::load_store;
-use crate::common::data_dir::files;
-use crate::common::initial_cluster::Cluster;
 use crate::common::security::Security;
 use crate::limits::volume::Volume;
 use crate::member::auth::audit::AuditLog;

@@ -15,15 +15,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_backup::data_dir::{ORIGINAL, PARTIAL, files, is_vacant, wal_files};
+use quorate_backup::initial_cluster::{Cluster, InitialMember};
+use quorate_backup::restored::Restored;
 use quorate_node::{Change, NodeId};
 use quorate_state::{REVISION_BUMP, bump_at};
 use tokio::time::sleep;
 
 use super::ServerConfig;
-use crate::backup::restored::Restored;
 use crate::common::Error;
-use crate::common::data_dir::{ORIGINAL, PARTIAL, files, is_vacant, wal_files};
-use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::member::LocalMember;
 
 /// The advice for a member that finds the remains of other data.

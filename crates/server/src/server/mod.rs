@@ -16,6 +16,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup::ImportError;
+use quorate_backup::continuous::BackupConfig;
+use quorate_backup::data_dir::{files, is_vacant};
+use quorate_backup::initial_cluster::{Cluster, ClusterError};
 use quorate_http::listen::{self, ClientListener, Scope};
 use quorate_net::Listener;
 use quorate_node::{
@@ -34,10 +38,6 @@ use self::first_start::{FirstStart, FirstStartError};
 use self::host::Host;
 use self::node::prepare_data_dir;
 use self::probes::ProbeThread;
-use crate::backup::ImportError;
-use crate::backup::archive::BackupConfig;
-use crate::common::data_dir::{files, is_vacant};
-use crate::common::initial_cluster::{Cluster, ClusterError};
 use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;

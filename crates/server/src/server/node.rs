@@ -2,6 +2,9 @@
 
 use std::{fs, io, mem};
 
+use quorate_backup::data_dir::{self, files};
+use quorate_backup::etcd::import_directory;
+use quorate_backup::initial_cluster::{Cluster, InitialMember};
 use quorate_node::{
     JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
 };
@@ -9,9 +12,6 @@ use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
 
 use super::{ServerConfig, ServerError};
-use crate::backup::etcd::import_directory;
-use crate::common::data_dir::{self, files};
-use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::limits::memory::Memory;
 
 /// Creates the data directory, and finishes an installation of files that a crash has interrupted.

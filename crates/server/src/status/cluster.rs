@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::model::{ClusterStatus, Member};
 use super::verdict::Verdict;
 use super::{Shared, collect, gather, redaction};
-use crate::common::initial_cluster::hex_id;
+use crate::common::hex_id;
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_auth::{Command, PasswordHash};
+use quorate_backup::data_dir::files;
 use quorate_log::{Disk, IDENTITY_FILE, RealDisk};
 
 use crate::AuthConfig;
 use crate::common::Error;
-use crate::common::data_dir::files;
 use crate::member::LocalMember;
 use crate::member::auth::passwords::{self, PASSWORD_BYTES_MAX};
 

@@ -16,6 +16,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_archive::{Error, Gap, Limits, Notice, Progress, Settings, Target, Values, View};
+use quorate_backup::continuous::{ArchiveConfig, BackupConfig};
 use quorate_log::{Block, ReadError};
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::{ArchiveRecord, BackupProgress, BackupSettings};
@@ -26,7 +27,6 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::backup::archive::{ArchiveConfig, BackupConfig};
 use crate::common::diagnostics::{contain, contain_thread};
 use crate::member::LocalMember;
 use crate::member::machine::MeasuredState;

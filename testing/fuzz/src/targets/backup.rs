@@ -3,9 +3,9 @@
 use std::io::Cursor;
 use std::path::Path;
 
+use quorate_backup::{Backup, BackupError, BackupInfo, Content, HashCheck, Scratch};
 use quorate_raft::EntryId;
 use quorate_replica::{RawStateMachine, ReplyMode};
-use quorate_server::backup::{self, Backup, BackupError, BackupInfo, Content, HashCheck, Scratch};
 use quorate_state::ServerState;
 use sha2::{Digest, Sha256};
 
@@ -55,7 +55,7 @@ fn content(backup: &Backup) -> Content {
 }
 
 fn write(content: &Content) -> Vec<u8> {
-    backup::write(content, info(), Vec::new()).expect("a backup can be written")
+    quorate_backup::write(content, info(), Vec::new()).expect("a backup can be written")
 }
 
 pub(super) fn info() -> BackupInfo {

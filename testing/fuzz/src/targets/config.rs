@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use quorate_backup::initial_cluster::check_url;
 use quorate_config::{Configuration, Environment, Invocation, Plan};
-use quorate_server::check_url;
 
 use super::{tagged, with_directory};
 
@@ -38,7 +38,7 @@ fn plan(input: &[u8], directory: &Path) -> Result<Plan> {
     let [source, text @ ..] = input else { bail!("the input is empty") };
     let file = directory.join("file");
     fs::write(&file, text)?;
-    let files = quorate_server::data_dir::files(directory);
+    let files = quorate_backup::data_dir::files(directory);
     fs::create_dir_all(&files)?;
     fs::write(files.join(quorate_log::IDENTITY_FILE), "")?;
 

@@ -1,6 +1,6 @@
 //! etcd's snapshot files. Each part of an input is a page without its trailing zeros.
 
-use quorate_server::backup::HashCheck;
+use quorate_backup::HashCheck;
 use quorate_server::fuzzing;
 
 use super::{backup, join, split, without_trailing_zeros};

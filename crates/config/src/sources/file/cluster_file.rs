@@ -24,7 +24,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use quorate_server::check_url;
+use quorate_backup::initial_cluster::check_url;
 use serde::Deserialize;
 use toml::Spanned;
 

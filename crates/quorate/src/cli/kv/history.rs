@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 
 use clap::Args;
+use quorate_backup::continuous::format_time;
 use quorate_client::message::{Event, EventType, KeyValue};
 use quorate_client::{Client, Code};
-use quorate_server::backup::archive::format_time;
 use serde::Serialize;
 
 use crate::cli::failure::Failure;

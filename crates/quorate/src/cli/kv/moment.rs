@@ -4,11 +4,11 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use quorate_backup::continuous::{self, Point, format_time};
 use quorate_client::Client;
 use quorate_client::message::TimesResponse;
 use quorate_config::duration;
 use quorate_server::CLOCK_TOLERANCE;
-use quorate_server::backup::archive::{self, Point, format_time};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -130,10 +130,10 @@ impl Moment {
         }
     }
 
-    pub(in crate::cli) fn in_archive(self) -> archive::Moment {
+    pub(in crate::cli) fn in_archive(self) -> continuous::Moment {
         match self {
-            Self::Revision(revision) => archive::Moment::Revision(revision),
-            Self::Time(time) => archive::Moment::Time(time),
+            Self::Revision(revision) => continuous::Moment::Revision(revision),
+            Self::Time(time) => continuous::Moment::Time(time),
         }
     }
 }

@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use quorate_backup::{Backup, Estimate};
 use quorate_client::message::{self, AlarmMember, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions, SnapshotFormat};
 use quorate_config::Problem;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_server::backup::{Backup, Estimate};
 use quorate_server::{Memory, Volume};
 
 use super::Level::{Differs, Refused};

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use quorate_backup::initial_cluster::Cluster;
+use quorate_backup::{Backup, RestoreOptions, restore_member};
 use quorate_config::{Configuration, Problem, Settings};
 use quorate_net::{Url, is_tls_url};
-use quorate_server::backup::{Backup, RestoreOptions, restore_member};
-use quorate_server::{Cluster, ServerConfig};
+use quorate_server::ServerConfig;
 use quorate_tls::Tls;
 
 use super::Level::{Differs, Refused, Unchecked};

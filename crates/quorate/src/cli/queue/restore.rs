@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use quorate_backup::continuous::Restored;
+use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::message::{Message, Topic};
 use quorate_client::{Client, Error, ErrorKind, QueueTxn, TopicOptions, Txn};
 use quorate_proto::v1::TopicSettings;
-use quorate_server::backup::archive::Restored;
-use quorate_server::backup::{Backup, HashCheck, Scratch};
 
 use super::{MESSAGES_MAX, in_words, progress, settings};
 use crate::cli::Session;

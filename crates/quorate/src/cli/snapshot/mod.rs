@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_server::backup::{Backup, HashCheck, Scratch};
-use quorate_server::data_dir;
+use quorate_backup::{Backup, HashCheck, Scratch, data_dir};
 pub(super) use save::progress_bar;
 
 use self::replay::{KeyFile, is_archive};

@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_server::backup::Scratch;
-use quorate_server::backup::archive::{
-    self, ArchiveError, Key, Point, Progress, Restored, Verified,
-};
+use quorate_backup::Scratch;
+use quorate_backup::continuous::{self, ArchiveError, Key, Point, Progress, Restored, Verified};
 use tokio::task::spawn_blocking;
 
 use super::progress_bar;
@@ -33,8 +31,10 @@ impl KeyFile {
         scratch: Scratch,
     ) -> Result<Restored, Failure> {
         let at = at.map(Moment::in_archive);
-        self.read(url, move |url, key, progress| archive::restore(url, key, at, &scratch, progress))
-            .await
+        self.read(url, move |url, key, progress| {
+            continuous::restore(url, key, at, &scratch, progress)
+        })
+        .await
     }
 
     /// Runs a function that reads an archive, and shows its progress.
@@ -72,7 +72,7 @@ impl KeyFile {
         // The verification may take long, but only sees the points that existed at its start. The
         // age of the last point is therefore measured at the start.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let mut verified = self.read(url, archive::verify).await?;
+        let mut verified = self.read(url, continuous::verify).await?;
 
         if let Some(max_age) = max_age
             && let Some([_, last]) = verified.periods.last()
@@ -89,7 +89,7 @@ impl KeyFile {
 /// Returns whether a path or a URL names an archive, and not a backup file.
 pub(in crate::cli) fn is_archive(location: &str) -> bool {
     // A branch has no directory of its own, so it would otherwise be reported as a missing file.
-    location.contains("://") || Path::new(location).is_dir() || archive::is_branch(location)
+    location.contains("://") || Path::new(location).is_dir() || continuous::is_branch(location)
 }
 
 /// Describes the periods and the faults that a verification has found.

@@ -5,10 +5,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_backup::continuous::Point;
+use quorate_backup::initial_cluster::Cluster;
+use quorate_backup::{Backup, HashCheck, RestoreOptions, Scratch};
 use quorate_config::{Configuration, Settings};
-use quorate_server::backup::archive::Point;
-use quorate_server::backup::{self, Backup, HashCheck, RestoreOptions, Scratch};
-use quorate_server::{Cluster, ServerConfig};
+use quorate_server::ServerConfig;
 use tokio::task::spawn_blocking;
 
 use super::replay::{self, KeyFile};
@@ -130,8 +131,9 @@ impl Restore {
         let Loaded { backup, point } = loaded;
 
         let defers_bump = options.defers_bump();
-        let status =
-            with_spinner("writing the data directory", || backup::restore_member(backup, &options));
+        let status = with_spinner("writing the data directory", || {
+            quorate_backup::restore_member(backup, &options)
+        });
         let status = status.map_err(Failure::new)?;
 
         let summary = Summary {
@@ -257,7 +259,8 @@ pub(crate) async fn restore_founder(
     }
 
     // The member's thread must stay free for a shutdown signal.
-    let writer = spawn_blocking(move || backup::restore_marked_member(backup, &options, marker));
+    let writer =
+        spawn_blocking(move || quorate_backup::restore_marked_member(backup, &options, marker));
     let written = writer.await.map_err(|error| error.to_string())?;
     let status = written.map_err(|error| error.to_string())?;
 

@@ -4,7 +4,6 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_server::backup;
 
 use super::part::PartFile;
 use crate::cli::failure::Failure;
@@ -49,7 +48,7 @@ impl Salvage {
         // The file is created first, so that a wrong path fails before the data is loaded.
         self.check_file()?;
         let part = PartFile::create(&self.file, self.force)?;
-        let salvage = backup::Salvage::load(&self.data_dir).map_err(Failure::new)?;
+        let salvage = quorate_backup::Salvage::load(&self.data_dir).map_err(Failure::new)?;
 
         let written = salvage.write(BufWriter::new(part.file())).and_then(|mut out| out.flush());
         written.map_err(|error| part.failure(&error))?;
@@ -94,7 +93,7 @@ fn canonical_folder(file: &Path) -> Option<PathBuf> {
 }
 
 /// Describes the backup in `file`. `missing` describes the writes that it lacks.
-fn outcome(file: &Path, salvage: &backup::Salvage, missing: Option<&str>) -> Outcome {
+fn outcome(file: &Path, salvage: &quorate_backup::Salvage, missing: Option<&str>) -> Outcome {
     let file = file.display().to_string();
     let warnings = salvage.warnings();
 

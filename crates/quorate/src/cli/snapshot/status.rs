@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_backup::{Backup, BackupInfo, Scratch, hash_kv};
 use quorate_config::duration;
-use quorate_server::backup::{Backup, BackupInfo, Scratch, hash_kv};
 
 use super::{BACKUP_HELP, ReadOptions, Source, load_file};
 use crate::cli::cluster::status::size;

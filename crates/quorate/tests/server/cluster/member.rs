@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_backup::initial_cluster::InitialMember;
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options, SnapshotFormat};
 use quorate_cluster::clients::http::{Answer, Request};
@@ -14,7 +15,7 @@ use quorate_config::{Configuration, Environment, Invocation};
 use quorate_net::{Address, Connector};
 use quorate_node::Halted;
 use quorate_node::testing::Network;
-use quorate_server::{Host, InitialMember, Memory, Server, ServerConfig, Volume};
+use quorate_server::{Host, Memory, Server, ServerConfig, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::transport::Channel;

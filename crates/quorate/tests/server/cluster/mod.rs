@@ -75,7 +75,8 @@ impl Cluster {
         // The peer URLs only determine the ids of the members.
         let pairs = (1..=size).map(|number| format!("n{number}=http://127.0.0.1:{number}"));
         let initial_cluster = Vec::from_iter(pairs).join(",");
-        let founders = quorate_server::Cluster::parse(&initial_cluster, TOKEN).unwrap();
+        let founders =
+            quorate_backup::initial_cluster::Cluster::parse(&initial_cluster, TOKEN).unwrap();
         let network = Network::with_members(founders.members.iter().map(|member| member.id));
 
         // The path of a socket has at most 107 bytes, and `TMPDIR` may be longer.

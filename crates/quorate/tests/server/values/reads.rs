@@ -3,6 +3,7 @@
 use std::io::Cursor;
 use std::path::Path;
 
+use quorate_backup::{Backup, HashCheck, Scratch, hash_kv};
 use quorate_client::{
     CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, SnapshotFormat,
     SortBy, SortOrder, Txn, WatchOptions,
@@ -12,7 +13,6 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_server::backup::{Backup, HashCheck, Scratch, hash_kv};
 
 use super::{KEYS, VALUE_BYTES, file_reads, key, start_filled, value};
 use crate::cluster::Cluster;

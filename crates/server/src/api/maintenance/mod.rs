@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 use super::cluster::describe_upgrade;
 use crate::common::Error;
 use crate::member::{Call, LocalMember};
-use crate::{API_VERSION, CLUSTER_VERSION, backup};
+use crate::{API_VERSION, CLUSTER_VERSION};
 
 /// Returns the local status, which needs no leader. As in etcd, a restarted member first catches
 /// up, because tools would mistake its old revision for the current one. With `allows_stale`, it
@@ -278,7 +278,7 @@ pub(crate) async fn hash_kv(
     let hashing = spawn_blocking(move || {
         // The scan continues if the call is cancelled, so the thread holds the permit.
         let _permit = permit;
-        backup::hash_kv(&view, revision)
+        quorate_backup::hash_kv(&view, revision)
     });
     // Joining the task can fail only while the process exits.
     let hash = hashing.await.map_err(|_| Error::Stopped)??;

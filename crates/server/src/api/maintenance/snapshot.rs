@@ -14,6 +14,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use quorate_auth::Access;
+use quorate_backup::etcd::Export;
+use quorate_backup::{BackupInfo, Content};
 use quorate_http::budget::Charge;
 use quorate_http::slow_clients::{self, Delay, Holder};
 use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
@@ -23,8 +25,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::api::Responses;
-use crate::backup::etcd::Export;
-use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
 use crate::member::quota::overdue;
 use crate::member::{Call, LocalMember};
@@ -55,7 +55,7 @@ impl Format {
     fn version(self) -> &'static str {
         match self {
             Self::Etcd { storage_version, .. } => storage_version,
-            Self::Native => backup::WRITTEN_BY,
+            Self::Native => quorate_backup::WRITTEN_BY,
         }
     }
 
@@ -185,7 +185,7 @@ fn write(
         }
         Format::Native => {
             let writer = ChunkWriter::with_estimate(chunks, content.bytes_estimate());
-            let mut writer = backup::write(content, info, writer)?;
+            let mut writer = quorate_backup::write(content, info, writer)?;
             writer.send_chunk(true)
         }
     }

@@ -121,7 +121,7 @@ async fn start_from_etcdutl(release: &Release) {
     let first = &cluster.members[0];
     let list = first.initial_cluster.clone();
     let token = first.token.clone();
-    let restored = quorate_server::Cluster::parse(&list, &token).unwrap();
+    let restored = quorate_backup::initial_cluster::Cluster::parse(&list, &token).unwrap();
     for member in &mut cluster.members {
         release.restore(&file, &member.identity());
         member.token = "old".into();

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
+use quorate_backup::continuous::Restored;
+use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::message::{KeyValue, StatusResponse};
 use quorate_client::{Client, ErrorKind, RangeOptions, prefix_end};
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_server::backup::archive::Restored;
-use quorate_server::backup::{Backup, HashCheck, Scratch};
 use quorate_store::RangeCursor;
 
 use super::change::Change;

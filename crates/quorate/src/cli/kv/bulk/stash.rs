@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt;
 
-use quorate_server::backup::Scratch;
+use quorate_backup::Scratch;
 
 use super::change::Change;
 use super::write::Write;

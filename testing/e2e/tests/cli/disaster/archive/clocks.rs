@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::UNIX_EPOCH;
 
+use quorate_backup::continuous::format_time;
 use quorate_cluster::wait_for;
-use quorate_server::backup::archive::format_time;
 
 use super::site::Site;
 use crate::disaster::runtime;

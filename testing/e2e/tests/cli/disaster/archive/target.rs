@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use quorate_archive::Key as _;
+use quorate_backup::continuous::Key;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, quorate, run_command};
 use quorate_cluster::{ports, wait_for};
-use quorate_server::backup::archive::Key;
 
 use super::site::Site;
 use crate::disaster::runtime;

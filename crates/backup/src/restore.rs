@@ -26,8 +26,8 @@ use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
 use super::restored::Restored;
-use crate::common::data_dir::{self, PARTIAL, files};
-use crate::common::initial_cluster::{Cluster, ClusterError};
+use crate::data_dir::{self, PARTIAL, files};
+use crate::initial_cluster::{Cluster, ClusterError};
 
 /// The log position of the restored snapshot. The new cluster's log starts after it.
 const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));

@@ -16,7 +16,7 @@ use super::credentials::CredentialsFile;
 use super::transport::Connector;
 
 /// The environment variables by name.
-pub(in crate::backup::archive) type Variables = BTreeMap<String, String>;
+pub(in crate::continuous) type Variables = BTreeMap<String, String>;
 
 /// The variables with the server's URL. The first one that is set applies.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
@@ -38,7 +38,7 @@ const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the variables of this process that concern S3.
-pub(in crate::backup::archive) fn variables() -> Variables {
+pub(in crate::continuous) fn variables() -> Variables {
     let mut variables = Variables::new();
     for (name, value) in std::env::vars_os() {
         // The default credentials file is in the home directory.

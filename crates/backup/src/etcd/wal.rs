@@ -5,9 +5,8 @@
 //! skipping it could hide a write.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use bytes::{Buf, Bytes};
 use prost::Message;

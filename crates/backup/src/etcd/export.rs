@@ -7,14 +7,15 @@ use quorate_store::Snapshot;
 
 use super::bolt::{Layout, Writer};
 use super::{Lease, RecordKey, Source, bucket, field};
-use crate::backup::checksum::Hashing;
-use crate::backup::{BackupInfo, Content, WRITTEN_BY};
+use crate::checksum::Hashing;
+use crate::{BackupInfo, Content, WRITTEN_BY};
 
 /// The maximum size of one value in the bucket of the topics.
 const PART_BYTES_MAX: usize = 1 << 18;
 
 /// A backup whose size is known.
-pub(crate) struct Export<'a> {
+#[derive(Debug)]
+pub struct Export<'a> {
     content: &'a Content,
     source: Source,
     storage_version: &'a str,
@@ -24,7 +25,7 @@ pub(crate) struct Export<'a> {
 
 impl<'a> Export<'a> {
     /// Measures a backup with this storage version, which requires encoding all of it once.
-    pub(crate) fn new(
+    pub fn new(
         content: &'a Content,
         info: BackupInfo,
         storage_version: &'a str,
@@ -44,12 +45,12 @@ impl<'a> Export<'a> {
     }
 
     /// Returns the size without the SHA-256.
-    pub(crate) fn database_bytes(&self) -> u64 {
+    pub fn database_bytes(&self) -> u64 {
         self.layout.bytes()
     }
 
     /// Writes the database, flushes `out`, and writes the SHA-256.
-    pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut hashing = Hashing::new(out);
         let layout = self.write_database(&mut hashing)?;
         assert_eq!(layout, self.layout, "the content is immutable");

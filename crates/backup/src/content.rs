@@ -91,7 +91,7 @@ impl Content {
     }
 
     /// Returns the approximate encoded size.
-    pub(crate) fn bytes_estimate(&self) -> u64 {
+    pub fn bytes_estimate(&self) -> u64 {
         let large = self.store.view().status().large;
         let store_bytes = self.store.bytes_estimate() + large.bytes;
         store_bytes.saturating_add(self.topics.bytes_estimate() + self.auth.usage())

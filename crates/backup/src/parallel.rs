@@ -13,7 +13,7 @@ const BATCHES_AHEAD: usize = 2;
 
 /// Loads the store by merging `deltas` and `last`, the newest part of the snapshot. Each delta is
 /// read, verified and decoded on its own thread.
-pub(crate) fn load_store(
+pub fn load_store(
     deltas: Vec<DeltaReader>,
     last: &mut dyn Read,
     values: Values,

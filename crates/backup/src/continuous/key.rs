@@ -70,12 +70,13 @@ impl Key {
         key
     }
 
-    pub(crate) fn is_secret(&self) -> bool {
+    /// Returns true if the objects are encrypted.
+    pub fn is_secret(&self) -> bool {
         !self.secret.is_empty()
     }
 
     /// Reads the file again. Returns true if it could no longer restore what this key seals.
-    pub(crate) fn is_replaced(&self) -> bool {
+    pub fn is_replaced(&self) -> bool {
         let Some(file) = &self.file else { return false };
 
         match read(file) {

@@ -5,22 +5,24 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::common::initial_cluster::Cluster;
+use crate::initial_cluster::Cluster;
 
 /// The settings of a restore. The file has one line for each field.
-pub(crate) struct Restored {
+#[derive(Debug)]
+pub struct Restored {
     /// The member's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The member's id.
-    pub(crate) id: u64,
+    pub id: u64,
     /// The new cluster. The file keeps only its list of members.
-    pub(crate) cluster: Cluster,
+    pub cluster: Cluster,
     /// The revision that the cluster must exceed, if the backup is an archive.
-    pub(crate) revision_max: Option<i64>,
+    pub revision_max: Option<i64>,
 }
 
 impl Restored {
-    pub(crate) const FILE: &str = "restored";
+    /// The name of the file, which lies among the member's files.
+    pub const FILE: &str = "restored";
 
     /// Durably creates the file in `directory`.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
@@ -35,7 +37,7 @@ impl Restored {
     }
 
     /// Reads the file at `path`. Fails if it is unreadable or damaged.
-    pub(crate) fn read(path: &Path) -> io::Result<Self> {
+    pub fn read(path: &Path) -> io::Result<Self> {
         let text = fs::read_to_string(path)?;
         Self::parse(&text).ok_or_else(|| io::Error::other("it is damaged"))
     }

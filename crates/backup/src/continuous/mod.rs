@@ -1,7 +1,7 @@
 //! The targets and the key of a continuous backup (`docs/internals/archive.md`).
 //!
-//! The crate `quorate_archive` decides what is written, read and deleted. This module performs those
-//! steps in a directory or an S3 bucket. The leader's runner is `tasks/uploader.rs`.
+//! The crate `quorate_archive` decides what is written, read and deleted. This module performs
+//! those steps in a directory or an S3 bucket. The leader's runner is in the server.
 //!
 //! **Invariant:** the target is untrusted. Each answer has a bound on its size, and no error
 //! contains a part of an answer or a secret.
@@ -56,7 +56,7 @@ pub struct ArchiveConfig {
 
 impl ArchiveConfig {
     /// Returns a number that is equal on members with the same URL and key, but reveals neither.
-    pub(crate) fn target_hash(&self) -> u64 {
+    pub fn target_hash(&self) -> u64 {
         let target = match &self.location.storage {
             Storage::Directory(directory) => directory.path().display().to_string(),
             Storage::Bucket(_) => self.location.url.clone(),
@@ -122,7 +122,7 @@ impl Location {
     }
 
     /// Returns the time between two checks of the leader. Only the requests to S3 cost money.
-    pub(crate) fn check_interval(&self) -> Duration {
+    pub fn check_interval(&self) -> Duration {
         match self.storage {
             Storage::Directory(_) => Duration::from_secs(2),
             Storage::Bucket(_) => Duration::from_mins(1),

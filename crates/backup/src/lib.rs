@@ -2,7 +2,10 @@
 //! (`docs/reference/backup-formats.md`).
 //!
 //! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`restore_member`]
-//! turns a backup into a data directory for a new cluster. The module `etcd` adds etcd's format.
+//! turns a backup into a data directory for a new cluster. [`data_dir`] has the layout of that
+//! directory, and [`initial_cluster`] has the ids of its members.
+//!
+//! [`etcd`] adds etcd's formats. [`continuous`] stores an archive in a directory or an S3 bucket.
 //!
 //! Invariants:
 //! - Writing uses little memory and never blocks the state machine.
@@ -10,15 +13,17 @@
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
-pub mod archive;
 mod checksum;
 mod content;
+pub mod continuous;
+pub mod data_dir;
 mod error;
-pub(crate) mod etcd;
+pub mod etcd;
+pub mod initial_cluster;
 mod load;
 mod parallel;
 mod restore;
-pub(crate) mod restored;
+pub mod restored;
 mod salvage;
 mod scratch;
 #[cfg(test)]
@@ -29,7 +34,7 @@ pub use content::Content;
 pub use error::BackupError;
 pub use etcd::{ImportError, hash_kv};
 pub use load::{Backup, HashCheck};
-pub(crate) use parallel::load_store;
+pub use parallel::load_store;
 pub use quorate_store::Estimate;
 pub use restore::{RestoreError, RestoreOptions, restore_marked_member, restore_member};
 pub use salvage::{Salvage, SalvageError};
@@ -37,7 +42,7 @@ pub use scratch::Scratch;
 pub use write::{BackupInfo, write};
 
 /// The name and version of the program that writes the backup.
-pub(crate) const WRITTEN_BY: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));
+pub const WRITTEN_BY: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));
 
 /// The highest cluster version of a backup that this program can read.
 const SUPPORTED: quorate_replica::Version =

@@ -19,11 +19,11 @@ use serde::Deserialize;
 use super::bolt::Reader;
 use super::wal::Wal;
 use super::{bucket, decode_number, field};
-use crate::backup::error::Problem;
-use crate::backup::restore::{bootstrap, lock_database, write_member};
-use crate::backup::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions, Scratch};
-use crate::common::data_dir::{ORIGINAL, SNAP, files, wal_files};
-use crate::common::initial_cluster::{Cluster, InitialMember};
+use crate::data_dir::{ORIGINAL, SNAP, files, wal_files};
+use crate::error::Problem;
+use crate::initial_cluster::{Cluster, InitialMember};
+use crate::restore::{bootstrap, lock_database, write_member};
+use crate::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions, Scratch};
 
 /// The cluster that `etcdutl` restores without `--initial-cluster`.
 const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
@@ -76,10 +76,7 @@ pub enum ImportError {
 }
 
 /// If `data_dir` holds etcd's database, replaces it with a member's files, and returns the members.
-pub(crate) fn import_directory(
-    data_dir: &Path,
-    wal_dir: &Path,
-) -> Result<Option<Cluster>, ImportError> {
+pub fn import_directory(data_dir: &Path, wal_dir: &Path) -> Result<Option<Cluster>, ImportError> {
     // The open file holds the lock, which keeps etcd out until the import has ended.
     let Some(file) = lock_database(data_dir)? else { return Ok(None) };
     let database_path = files(data_dir);

@@ -14,7 +14,7 @@ use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META_BYTES, PLAIN,
     VERSION,
 };
-use crate::backup::error::Problem;
+use crate::error::Problem;
 
 /// The accepted page sizes. bbolt uses the page size of the system that created the file.
 const PAGE_BYTES: RangeInclusive<usize> = 512..=1 << 24;

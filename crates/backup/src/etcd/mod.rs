@@ -1,7 +1,7 @@
 //! etcd's snapshot files and data directories, and the hash of their keys
 //! (`docs/reference/backup-formats.md`).
 //!
-//! A snapshot is a bbolt database, followed by its SHA-256. [`bolt`] handles the pages, and the
+//! A snapshot is a bbolt database, followed by its SHA-256. `bolt` handles the pages, and the
 //! other modules handle the content of the buckets.
 
 mod bolt;
@@ -17,14 +17,13 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_store::{Record, View};
 
 pub(super) use self::bolt::is_database;
-pub use self::directory::ImportError;
-pub(crate) use self::directory::import_directory;
-pub(crate) use self::export::Export;
+pub use self::directory::{ImportError, import_directory};
+pub use self::export::Export;
 pub(super) use self::import::{Keys, read};
 
 /// The storage version that all releases accept. etcd 3.7 has the same schema, but 3.6 rejects
 /// "3.7.0".
-pub(crate) const STORAGE_VERSION: &str = "3.6.0";
+pub const STORAGE_VERSION: &str = "3.6.0";
 
 /// The names of the buckets.
 mod bucket {

@@ -9,8 +9,8 @@ use quorate_store::Store;
 
 use super::bolt::{Layout, Writer};
 use super::{Export, Keys, Lease, RecordKey, bucket, field, read};
-use crate::backup::tests::{content, info, store, topics};
-use crate::backup::{Backup, HashCheck, Scratch};
+use crate::tests::{content, info, store, topics};
+use crate::{Backup, HashCheck, Scratch};
 
 /// A key and its value in a bucket.
 struct Row {

@@ -12,7 +12,7 @@ use quorate_state::ServerState;
 use quorate_store::{LostValue, Status, View};
 
 use super::{BackupInfo, Content, Scratch, write};
-use crate::common::data_dir::files;
+use crate::data_dir::files;
 
 /// The reason why a directory yields no backup.
 #[derive(Debug, thiserror::Error)]

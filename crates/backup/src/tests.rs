@@ -1,9 +1,8 @@
 //! Tests of writing, loading and restoring valid and invalid backups.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quorate_log::SnapshotSource;
 use quorate_proto::entry::RaiseAlarm;
@@ -16,12 +15,13 @@ use quorate_state::{Entry, ServerState, snapshot};
 use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;
 
-use super::Content;
 use super::error::Problem;
 use super::restore::write_member;
-use super::{Backup, BackupError, BackupInfo, HashCheck, RestoreError, RestoreOptions, write};
-use crate::common::data_dir::{PARTIAL, SNAP, files, is_vacant};
-use crate::common::initial_cluster::Cluster;
+use super::{
+    Backup, BackupError, BackupInfo, Content, HashCheck, RestoreError, RestoreOptions, write,
+};
+use crate::data_dir::{PARTIAL, SNAP, files, is_vacant};
+use crate::initial_cluster::Cluster;
 
 const CLUSTER: u64 = 0xc1;
 const LEASE: i64 = 9;

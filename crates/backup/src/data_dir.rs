@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use quorate_log::RealDisk;
 
 /// The name under which a restore writes its files.
-pub(crate) const PARTIAL: &str = "member/snap/db.part";
+pub const PARTIAL: &str = "member/snap/db.part";
 
 /// The name of a restore that is complete and durable, but not yet installed.
 const COMPLETE: &str = "member/snap/db.new";
 
 /// The name under which etcd's database is kept after a restore has replaced it.
-pub(crate) const ORIGINAL: &str = "member/snap/db.etcd";
+pub const ORIGINAL: &str = "member/snap/db.etcd";
 
 /// The directory of etcd's snapshots.
 pub(crate) const SNAP: &str = "member/snap";
@@ -75,7 +75,7 @@ pub(crate) fn directories(data_dir: &Path) -> [PathBuf; 4] {
 }
 
 /// Durably creates the missing directories.
-pub(crate) fn create(data_dir: &Path) -> io::Result<()> {
+pub fn create(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
 
     for directory in directories(data_dir) {
@@ -84,8 +84,8 @@ pub(crate) fn create(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Finishes an [`install`] that a crash has interrupted.
-pub(crate) fn resume(data_dir: &Path) -> io::Result<()> {
+/// Finishes the installation of a restore, if a crash has interrupted it.
+pub fn resume(data_dir: &Path) -> io::Result<()> {
     let complete = data_dir.join(COMPLETE);
     let files = files(data_dir);
 

@@ -14,10 +14,10 @@ use quorate_store::{Estimate, Import, Record, Store};
 
 use super::bolt::Reader;
 use super::{Lease, RecordKey, Source, bucket, decode_number, field};
-use crate::backup::checksum::Hashing;
-use crate::backup::error::Problem;
-use crate::backup::scratch::LIMITS;
-use crate::backup::{
+use crate::checksum::Hashing;
+use crate::error::Problem;
+use crate::scratch::LIMITS;
+use crate::{
     BUFFER_BYTES, Backup, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES, SUPPORTED, Scratch,
 };
 

@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     /// Formats the members for [`Self::parse`].
-    pub(crate) fn list(&self) -> String {
+    pub fn list(&self) -> String {
         let mut pairs: Vec<String> = Vec::new();
         for InitialMember { name, peer_urls, .. } in &self.members {
             pairs.extend(peer_urls.iter().map(|url| format!("{name}={url}")));
@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// Returns the member with this name, or an error that lists the known names.
-    pub(crate) fn require(&self, name: &str) -> Result<&InitialMember, ClusterError> {
+    pub fn require(&self, name: &str) -> Result<&InitialMember, ClusterError> {
         self.member(name).ok_or_else(|| {
             let known: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
             ClusterError::UnknownName { name: name.to_owned(), known: known.join(", ") }
@@ -113,12 +113,6 @@ impl Cluster {
 /// Fails if the URL names neither a host and a port, nor a Unix socket.
 pub fn check_url(url: &str) -> Result<Url<'_>, ClusterError> {
     Url::parse(url).map_err(|reason| ClusterError::BadUrl { url: url.to_owned(), reason })
-}
-
-/// Formats a member or cluster id in hexadecimal, as etcd does. JSON responses use this form too,
-/// because some parsers cannot represent 64-bit integers.
-pub(crate) fn hex_id(id: u64) -> String {
-    format!("{id:x}")
 }
 
 /// Parses a list of `name=URL`, and returns the URLs of each name.
@@ -177,8 +171,8 @@ mod tests {
     fn ids_are_those_that_etcd_computes() {
         // As printed by etcd 3.5 for its default member: --name default, token etcd-cluster.
         let cluster = Cluster::parse("default=http://localhost:2380", "etcd-cluster").unwrap();
-        assert_eq!(hex_id(cluster.members[0].id), "8e9e05c52164694d");
-        assert_eq!(hex_id(cluster.id), "cdf818194e3a8c32");
+        assert_eq!(cluster.members[0].id, 0x8e9e_05c5_2164_694d);
+        assert_eq!(cluster.id, 0xcdf8_1819_4e3a_8c32);
     }
 
     #[test]
