@@ -163,7 +163,7 @@ impl Backup {
         topics.replace(loaded.topics);
         check_metadata(&meta, &store, &topics)?;
 
-        // A checksum covers the files, so only a faulty writer can have left one without a table.
+        // The store only marks an invalid value file, and would fail later at a read of it.
         if 0 < store.reader().files_status().damaged_files {
             return Err(Problem::content("a section with values is invalid"));
         }

@@ -22,7 +22,7 @@ use quorate_replica::{
     Checkpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
 };
 use quorate_state::{Attributes, ServerState};
-use quorate_store::{AdvanceError, Status};
+use quorate_store::{AdvanceError, Status, Store};
 
 use super::Backup;
 use super::restored::Restored;
@@ -92,6 +92,14 @@ pub enum RestoreError {
     },
 }
 
+impl RestoreError {
+    /// Converts the error from writing about `bytes` bytes into `data_dir`.
+    fn of_write(error: io::Error, data_dir: &Path, bytes: u64) -> Self {
+        let path = data_dir.to_owned();
+        if is_full(&error) { Self::NoSpace { path, bytes } } else { Self::Write { path, error } }
+    }
+}
+
 impl RestoreOptions {
     /// Returns true if the restored cluster chooses its revision itself.
     #[must_use]
@@ -159,12 +167,7 @@ pub(super) fn write_member(
     let member = cluster.require(name)?;
     ensure_empty(data_dir)?;
 
-    // Any bump except 0 compacts the history. If the running cluster chooses the revision, even a
-    // read before that choice therefore reuses nothing.
-    let bump = options.revision_bump.unwrap_or(1);
-    if bump != 0 {
-        backup.store.advance(bump)?;
-    }
+    bump_revision(&mut backup.store, options.revision_bump)?;
     let status = backup.store.status();
     let bytes = status.bytes.unsigned_abs() + backup.topics.usage();
 
@@ -177,7 +180,7 @@ pub(super) fn write_member(
         revision_max: if awaits_bump { backup.revision_max } else { None },
     };
 
-    // Founders that have restored different states refuse each other.
+    // Without the fingerprint, members that have restored different files could found one cluster.
     let version = backup.version;
     let mut machine = state_machine(backup, cluster, awaits_bump);
     let fingerprint = [machine.digest(), status.revision.cast_unsigned()];
@@ -195,15 +198,21 @@ pub(super) fn write_member(
         }
         Ok(())
     };
-    install_or_clean_up(data_dir, write_files).map_err(|error| {
-        let path = data_dir.clone();
-        if is_full(&error) {
-            return RestoreError::NoSpace { path, bytes };
-        }
-        RestoreError::Write { path, error }
-    })?;
+    install_or_clean_up(data_dir, write_files)
+        .map_err(|error| RestoreError::of_write(error, data_dir, bytes))?;
 
     Ok(status)
+}
+
+/// Applies [`RestoreOptions::revision_bump`]. Any bump except 0 also compacts the history.
+fn bump_revision(store: &mut Store, bump: Option<i64>) -> Result<(), AdvanceError> {
+    // A cluster that chooses its own revision may be read before that choice. The smallest bump
+    // keeps the old history from such a read.
+    let amount = bump.unwrap_or(1);
+    if amount != 0 {
+        store.advance(amount)?;
+    }
+    Ok(())
 }
 
 /// Fails if the data directory already holds a member's files.

@@ -134,6 +134,7 @@ impl Salvage {
         let mut warnings: Vec<_> =
             skipped.iter().map(|reason| format!("skipped a checkpoint: {reason}")).collect();
 
+        // A lost entry may have revoked an access, which a restore would silently grant again.
         if loss.is_some() {
             let state = if self.content.auth.is_enabled() { "enabled" } else { "DISABLED" };
             warnings.push(format!(

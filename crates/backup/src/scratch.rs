@@ -108,10 +108,24 @@ struct State {
     temporary: Option<Arc<Temporary>>,
 }
 
+impl State {
+    /// Returns the temporary file, which the first call creates.
+    fn temporary(&mut self, scratch: &Scratch) -> io::Result<Arc<Temporary>> {
+        if let Some(temporary) = &self.temporary {
+            return Ok(temporary.clone());
+        }
+
+        let temporary = Arc::new(scratch.create()?);
+        self.temporary = Some(temporary.clone());
+        Ok(temporary)
+    }
+}
+
 impl Spool for FileSpool {
     fn copy(&self, body: &mut dyn Read) -> io::Result<Arc<dyn ValueFileBody>> {
         let mut state = self.state.lock();
 
+        // The length is unknown in advance. One further byte shows that the body does not fit.
         let bytes_left = MEMORY_BYTES_MAX - state.memory_bytes;
         let mut head = Vec::new();
         body.take(bytes_left + 1).read_to_end(&mut head)?;
@@ -120,24 +134,24 @@ impl Spool for FileSpool {
             return MemorySpool.copy(&mut &head[..]);
         }
 
-        let temporary = match &state.temporary {
-            Some(temporary) => temporary.clone(),
-            None => state.temporary.insert(Arc::new(self.scratch.create()?)).clone(),
-        };
+        // The lock is held until the end, so that two bodies cannot interleave in the file.
+        let temporary = state.temporary(&self.scratch)?;
+        let start = (&temporary.file).stream_position()?;
+        let bytes = temporary.append(head.chain(body)).map_err(|error| temporary.explain(error))?;
 
-        let mut file = &temporary.file;
-        let start = file.stream_position()?;
-        let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let copied = io::copy(&mut head.chain(body), &mut out);
-        let flushed = copied.and_then(|bytes| out.flush().map(|()| bytes));
-        let bytes = flushed.map_err(|error| temporary.explain(error))?;
-
-        drop(out);
         Ok(Arc::new(Part { temporary, start, bytes, is_damaged: AtomicBool::new(false) }))
     }
 }
 
 impl Temporary {
+    /// Appends `body`, and returns its length.
+    fn append(&self, mut body: impl Read) -> io::Result<u64> {
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, &self.file);
+        let bytes = io::copy(&mut body, &mut out)?;
+        out.flush()?;
+        Ok(bytes)
+    }
+
     /// Adds the remedy to the error of a full volume.
     fn explain(&self, error: io::Error) -> io::Error {
         if !quorate_log::is_full(&error) {

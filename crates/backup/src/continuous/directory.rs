@@ -72,6 +72,7 @@ impl Directory {
 
         let mut entries = Vec::new();
         for (position, entry) in Dir::read_from(&folder)?.enumerate() {
+            // Anyone who can write to the share could otherwise exhaust the memory.
             if LISTING_MAX < position {
                 return Err(io::Error::other(format!(
                     "it has over {LISTING_MAX} entries; remove the files that are no part of the \

@@ -95,10 +95,11 @@ pub fn import_directory(data_dir: &Path, wal_dir: &Path) -> Result<Option<Cluste
     // etcd stores only the ids that it has derived from the token, so the token is unknown.
     let cluster = Cluster { id: wal.cluster, token: 0, members: metadata.members };
 
-    // If the restore had a list, the operator has chosen the members, so the settings may differ.
+    // A restore without `--initial-cluster` yields a cluster of one, which may be a mistake. The
+    // first start then compares it with the settings. Any other list was the operator's choice.
     let checks_settings = !wal.has_run() && cluster.list() == DEFAULT_CLUSTER;
 
-    // An import keeps the revision and the history.
+    // etcd would continue at this revision, so a bump would only break the watches of its clients.
     let options =
         RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: Some(0) };
     let status =

@@ -44,26 +44,10 @@ pub(crate) fn read(
     check: HashCheck,
     keys: Keys<'_>,
 ) -> Result<Backup, Problem> {
-    // A database consists of whole sectors, so the length shows whether a SHA-256 follows it.
     let bytes = file.seek(SeekFrom::End(0))?;
-    let has_sum = bytes % SECTOR_BYTES == SHA_BYTES;
-    let database_bytes = if has_sum { bytes - SHA_BYTES } else { bytes };
-    if check == HashCheck::Verify && has_sum {
-        file.rewind()?;
-        let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, &mut file));
+    let mut database = Database::open(file, bytes, check)?;
 
-        // Nothing is hashed yet, and the checksum directly follows the database.
-        let unread = database_bytes;
-        hashing.verify(unread, database_bytes)?;
-    }
-
-    // A truncated file lacks its checksum too. Opening it first reports the truncation instead.
-    let reader = Reader::open(file, database_bytes)?;
-    if check == HashCheck::Verify && !has_sum {
-        return Err(Problem::NoChecksum);
-    }
-
-    let mut database = Database { reader, warnings: Vec::new() };
+    // An unknown schema is rejected first, because its other buckets would seem damaged.
     let meta = database.read_meta()?;
     let auth = database.read_auth()?;
     let author = database.read_author()?;
@@ -102,6 +86,29 @@ struct Database<R> {
 }
 
 impl<R: Read + Seek> Database<R> {
+    /// Opens a file of `bytes` bytes, and verifies its checksum if `check` requires that.
+    fn open(mut file: R, bytes: u64, check: HashCheck) -> Result<Self, Problem> {
+        // A database consists of whole sectors, so the length shows whether a SHA-256 follows it.
+        let has_sum = bytes % SECTOR_BYTES == SHA_BYTES;
+        let database_bytes = if has_sum { bytes - SHA_BYTES } else { bytes };
+        if check == HashCheck::Verify && has_sum {
+            file.rewind()?;
+            let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, &mut file));
+
+            // Nothing is hashed yet, and the checksum directly follows the database.
+            let unread = database_bytes;
+            hashing.verify(unread, database_bytes)?;
+        }
+
+        // A truncated file lacks its checksum too. Opening it first reports the truncation instead.
+        let reader = Reader::open(file, database_bytes)?;
+        if check == HashCheck::Verify && !has_sum {
+            return Err(Problem::NoChecksum);
+        }
+
+        Ok(Self { reader, warnings: Vec::new() })
+    }
+
     /// Returns the bucket of the metadata, if the schema is known.
     fn read_meta(&mut self) -> Result<BTreeMap<Bytes, Bytes>, Problem> {
         // Other programs use bbolt too, but their databases lack these buckets.
@@ -133,7 +140,7 @@ impl<R: Read + Seek> Database<R> {
             None => 0,
         };
 
-        // Each user and each role is stored under its own name.
+        // etcd stores each user and role under its name, so any other key proves damage.
         let mut users = Vec::new();
         self.reader.for_each(bucket::USERS, |name, value| {
             let user = User::decode(value).ok().filter(|user| user.name == name);
@@ -183,6 +190,7 @@ impl<R: Read + Seek> Database<R> {
         self.import_leases(&mut import)?;
         let is_bumped = self.import_keys(&mut import, compacted)?;
 
+        // A dry run has kept no keys, so it has no store to finish.
         if let Keys::Measure(estimate) = keys
             && let Some(measured) = import.estimate()
         {

@@ -114,6 +114,7 @@ impl Wal {
             return Ok(());
         }
 
+        // A missing entry could hide a write or a change of the members.
         if index - 1 != self.last_index {
             return Err(io::Error::other(format!("the entries before {index} are missing")));
         }

@@ -64,7 +64,8 @@ impl Settings {
     /// Checks the variables, and derives the endpoint, the credentials and the TLS settings from
     /// them. An error names the invalid variable.
     pub(super) fn new(bucket: &str, mut variables: Variables) -> Result<Self, Error> {
-        // With an empty endpoint, the backup would go to Amazon instead of the intended server.
+        // An empty variable counts as unset. An empty endpoint stays and is rejected, because the
+        // backup would otherwise go to Amazon instead of the intended server.
         variables.retain(|name, value| !value.is_empty() || ENDPOINTS.contains(&name.as_str()));
         for (name, value) in &variables {
             check(name, value).map_err(|problem| Error::new(format!("{name} {problem}")))?;
@@ -225,12 +226,7 @@ fn parse_url(text: &str) -> Option<Url> {
 
 /// Returns the server's URL in the form that the library needs.
 fn endpoint(bucket: &str, variables: &Variables) -> Result<Option<String>, Error> {
-    // `check` has already rejected an invalid URL, so only unset variables are skipped.
-    let first_set = ENDPOINTS.iter().find_map(|name| {
-        let url = parse_url(variables.get(*name)?)?;
-        Some((name, url))
-    });
-    let Some((name, mut url)) = first_set else { return Ok(None) };
+    let Some((name, mut url)) = find_endpoint(variables) else { return Ok(None) };
 
     // S3 has no use for a user and a password, and each error would show them.
     if !url.username().is_empty() || url.password().is_some() {
@@ -254,6 +250,15 @@ fn endpoint(bucket: &str, variables: &Variables) -> Result<Option<String>, Error
     }
 
     Ok(Some(url.as_str().trim_end_matches('/').to_owned()))
+}
+
+/// Returns the name and the value of the variable with the server's URL.
+fn find_endpoint(variables: &Variables) -> Option<(&'static str, Url)> {
+    // `check` has already rejected an invalid URL, so only unset variables are skipped.
+    ENDPOINTS.into_iter().find_map(|name| {
+        let url = parse_url(variables.get(name)?)?;
+        Some((name, url))
+    })
 }
 
 /// Returns true if a variable has credentials, or names their source.

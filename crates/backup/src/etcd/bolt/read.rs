@@ -37,7 +37,7 @@ impl<R: Read + Seek> Reader<R> {
         let mut reader =
             Self { file, offset: 0, page_bytes: 0, is_read: Vec::new(), buckets: BTreeMap::new() };
 
-        // Both meta pages must be valid. The other one might silently lack the latest writes.
+        // If one meta page is damaged, the other may lack the latest writes. So both must be valid.
         let first = reader.read_meta(0, bytes)?;
         let second = reader.read_meta(first.page_bytes as u64, bytes)?;
         let meta = if first.transaction < second.transaction { second } else { first };
@@ -115,6 +115,7 @@ impl<R: Read + Seek> Reader<R> {
                     self.push_elements(&mut stack, &page, flags)?;
                 }
                 Element::Pair { key, value } => {
+                    // Callers rely on the order, for example to import the revisions in sequence.
                     if key <= previous_key {
                         return Err(self.damaged("keys are out of order"));
                     }
