@@ -133,17 +133,22 @@ impl Observations<'_> {
 
     fn has(&self, problem: Problem) -> bool {
         let settings = self.backups.settings();
-        let leader = |has: &dyn Fn(&Progress) -> bool| self.progress.is_some_and(has);
+        let progress = self.progress;
 
         match problem {
             Problem::Unset => self.target.is_none() && !settings.is_empty(),
-            Problem::Target => self.cannot_see_archive || leader(&|it| !it.errors.is_empty()),
+            Problem::Target => {
+                let has_errors = progress.is_some_and(|progress| !progress.errors.is_empty());
+                self.cannot_see_archive || has_errors
+            }
             Problem::KeyReplaced => self.is_key_replaced,
-            Problem::Differs => leader(&|_| settings.iter().any(|it| it.target != self.target)),
-            Problem::Lost => leader(&|it| it.has_lost_objects),
-            Problem::Late => leader(&|it| self.is_late(it)),
-            Problem::Pending => leader(&|it| it.promise.is_none()),
-            Problem::Gap => leader(&|it| it.has_gap),
+            Problem::Differs => {
+                progress.is_some() && settings.iter().any(|member| member.target != self.target)
+            }
+            Problem::Lost => progress.is_some_and(|progress| progress.has_lost_objects),
+            Problem::Late => progress.is_some_and(|progress| self.is_late(progress)),
+            Problem::Pending => progress.is_some_and(|progress| progress.promise.is_none()),
+            Problem::Gap => progress.is_some_and(|progress| progress.has_gap),
         }
     }
 

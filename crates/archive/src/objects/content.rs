@@ -169,7 +169,9 @@ impl Manifest {
                 [size.bytes, size.part_bytes, version.to_number(), (*begins_period).into()],
             );
             state.encode(&mut out);
-            values.iter().for_each(|values| values.encode(&mut out));
+            for file in values {
+                file.encode(&mut out);
+            }
         }
         out
     }

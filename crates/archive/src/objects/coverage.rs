@@ -11,6 +11,7 @@ impl Coverage {
     pub(crate) fn add(&mut self, range: RangeInclusive<u64>) {
         let (mut first, mut last) = range.into_inner();
 
+        // `end_after` reads only one range, so the new one absorbs all that it overlaps or touches.
         while let Some((&other_first, &other_last)) = self.0.range(..=last + 1).next_back()
             && first <= other_last + 1
         {

@@ -45,6 +45,13 @@ impl Listing {
         let checkpoints = self.checkpoints.iter().chain(&self.incomplete);
         checkpoints.chain(&self.segments).chain(&self.values).copied()
     }
+
+    fn add_unknown(&mut self, name: &str) {
+        // Temporary files, and those of file managers, begin with a dot.
+        if self.unknown.len() < UNKNOWN_NAMES_MAX && !name.starts_with('.') {
+            self.unknown.push(name.escape_debug().to_string());
+        }
+    }
 }
 
 /// A log object in a listing.
@@ -84,26 +91,32 @@ impl<'a, T: Target> Archive<'a, T> {
         self.target.create(&self.name).await
     }
 
+    /// Lists the folders whose names are authentic.
     pub(crate) async fn list(&self) -> Result<Listing, Error> {
         let mut listing = Listing::default();
         let mut folders = BTreeSet::new();
-        let mut manifests = BTreeSet::new();
+        let mut with_manifest = BTreeSet::new();
 
+        // A manifest lies beside its folder, and either of them can exist without the other.
         for entry in self.target.list(&self.name).await? {
-            let name = entry.name.strip_suffix(MANIFEST);
-            let stem = self.untag(&self.name, name.unwrap_or(&entry.name));
-            if let Some(folder) = stem.and_then(Folder::parse) {
-                folders.insert(folder);
-                manifests.extend(name.map(|_| folder));
-            } else if listing.unknown.len() < UNKNOWN_NAMES_MAX && !entry.name.starts_with('.') {
-                // Temporary files, and those of file managers, begin with a dot.
-                listing.unknown.push(entry.name.escape_debug().to_string());
+            let folder_name = entry.name.strip_suffix(MANIFEST).unwrap_or(&entry.name);
+            let Some(folder) = self.untag(&self.name, folder_name).and_then(Folder::parse) else {
+                listing.add_unknown(&entry.name);
+                continue;
+            };
+
+            folders.insert(folder);
+            if entry.name.ends_with(MANIFEST) {
+                with_manifest.insert(folder);
             }
         }
 
+        // The target lists in any order, but the set has sorted the folders by index.
         for folder in folders {
             match folder.kind {
-                Kind::Checkpoint if manifests.contains(&folder) => listing.checkpoints.push(folder),
+                Kind::Checkpoint if with_manifest.contains(&folder) => {
+                    listing.checkpoints.push(folder)
+                }
                 Kind::Checkpoint => listing.incomplete.push(folder),
                 Kind::Segment => listing.segments.push(folder),
                 Kind::Values => listing.values.push(folder),
@@ -133,7 +146,8 @@ impl<'a, T: Target> Archive<'a, T> {
         Content { folder, size }: Content,
     ) -> Result<bool, Error> {
         let entries = self.target.list(&self.folder_path(folder)).await?;
-        let found = BTreeSet::from_iter(entries.iter().map(|it| (it.name.as_str(), it.bytes)));
+        let found =
+            BTreeSet::from_iter(entries.iter().map(|entry| (entry.name.as_str(), entry.bytes)));
 
         Ok((0..size.parts()).all(|part| {
             let bytes = size.bytes_of(part) + self.key.overhead();
@@ -176,8 +190,12 @@ impl<'a, T: Target> Archive<'a, T> {
         Ok(content.and_then(|content| Log::decode(object, &content)))
     }
 
-    pub(crate) async fn put_manifest(&self, folder: Folder, it: &Manifest) -> Result<(), Error> {
-        self.put(&self.manifest_path(folder), it.encode()).await
+    pub(crate) async fn put_manifest(
+        &self,
+        folder: Folder,
+        manifest: &Manifest,
+    ) -> Result<(), Error> {
+        self.put(&self.manifest_path(folder), manifest.encode()).await
     }
 
     pub(crate) async fn put_part(
@@ -213,7 +231,8 @@ impl<'a, T: Target> Archive<'a, T> {
     }
 
     pub(crate) async fn delete_logs(&self, objects: &[LogObject]) -> Result<(), Error> {
-        self.delete_all(&Vec::from_iter(objects.iter().map(|it| self.log_path(*it)))).await
+        let paths: Vec<_> = objects.iter().map(|object| self.log_path(*object)).collect();
+        self.delete_all(&paths).await
     }
 
     /// Deletes a folder with all its objects, but not its manifest.

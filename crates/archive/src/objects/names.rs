@@ -43,6 +43,10 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    fn parse(word: &str) -> Option<Self> {
+        [Self::Checkpoint, Self::Segment, Self::Values].into_iter().find(|kind| kind.word() == word)
+    }
+
     fn word(self) -> &'static str {
         match self {
             Self::Checkpoint => "checkpoint",
@@ -86,9 +90,7 @@ impl Folder {
         Some(Self {
             index: parse_index(index)?,
             uptime_ms: uptime_ms.parse().ok()?,
-            kind: [Kind::Checkpoint, Kind::Segment, Kind::Values]
-                .into_iter()
-                .find(|it| it.word() == kind)?,
+            kind: Kind::parse(kind)?,
             term: u64::from_str_radix(term, 16).ok()?,
             revision: revision.parse().ok()?,
             nonce: u32::from_str_radix(nonce, 16).ok()?,

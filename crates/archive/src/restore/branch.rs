@@ -49,6 +49,10 @@ impl StoredCheckpoint {
         Point { index: self.folder.index, revision: self.folder.revision, time }
     }
 
+    pub(super) fn begins_period(&self) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| manifest.begins_period)
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.manifest.as_ref().map_or(0, Checkpoint::bytes)
     }
@@ -56,7 +60,7 @@ impl StoredCheckpoint {
 
 impl<T> Branch<'_, T> {
     pub(super) fn last_index(&self) -> u64 {
-        let checkpoints = self.checkpoints.iter().map(|it| it.folder.index);
+        let checkpoints = self.checkpoints.iter().map(|checkpoint| checkpoint.folder.index);
         checkpoints.chain(self.logs.iter().map(|log| log.last)).max().unwrap_or(0)
     }
 
@@ -65,11 +69,15 @@ impl<T> Branch<'_, T> {
         self.logs.iter().filter(|log| start < log.last && log.first <= end).copied().collect()
     }
 
+    /// Returns the first checkpoint that is too late for a replay to `goal`.
+    pub(super) fn checkpoint_after(&self, goal: Goal) -> Option<&StoredCheckpoint> {
+        self.checkpoints.iter().find(|checkpoint| !goal.follows(checkpoint.folder))
+    }
+
     /// Returns an upper bound on the downloads of a replay.
     pub(super) fn bytes_between(&self, start: &StoredCheckpoint, goal: Goal) -> u64 {
-        let next = self.checkpoints.iter().find(|it| !goal.follows(it.folder));
-        let logs =
-            self.logs_between(start.folder.index, next.map_or(u64::MAX, |it| it.folder.index));
+        let end = self.checkpoint_after(goal).map_or(u64::MAX, |next| next.folder.index);
+        let logs = self.logs_between(start.folder.index, end);
         logs.iter().fold(start.bytes(), |sum, log| sum.saturating_add(log.bytes))
     }
 
@@ -116,12 +124,24 @@ struct TermInfo {
     ancestors: BTreeMap<u64, u64>,
 }
 
+impl TermInfo {
+    /// Returns true if this term's log has the entry of an earlier term at `index`.
+    fn inherits(&self, term: u64, index: u64) -> bool {
+        self.ancestors.get(&term).is_some_and(|last| index <= *last)
+    }
+}
+
 impl Tree {
+    /// Returns the terms that no other one continues to their end.
     fn tips(&self) -> Vec<u64> {
-        let is_continued = |id: &u64, term: &TermInfo| {
-            self.terms.values().any(|other| Some(&term.last) <= other.ancestors.get(id))
-        };
-        self.terms.iter().filter(|(id, term)| !is_continued(id, term)).map(|(id, _)| *id).collect()
+        let mut tips = Vec::new();
+        for (&id, term) in &self.terms {
+            let is_continued = self.terms.values().any(|other| other.inherits(id, term.last));
+            if !is_continued {
+                tips.push(id);
+            }
+        }
+        tips
     }
 }
 
@@ -159,10 +179,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             None => self.archive_names()?,
         };
 
-        let mut found = Found { branches: Vec::new(), notes: Vec::new() };
+        // An unusable archive yields a note. An error would hide the other archives from the user.
+        let mut branches = Vec::new();
+        let mut notes = Vec::new();
         for name in names {
             if let Some(mismatch) = self.key_mismatch(&name) {
-                found.notes.push(format!("{url}/{name} {mismatch}"));
+                notes.push(format!("{url}/{name} {mismatch}"));
                 continue;
             }
 
@@ -172,23 +194,25 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             // The objects of an earlier release would otherwise be reported as damaged.
             let version = self.executor.block_on(archive.first_version(&listing))?;
             if version.is_some_and(|version| !version.covers(Version::FIRST)) {
-                found.notes.push(format!("{} is from {EARLIER_RELEASE}", archive.url()));
+                notes.push(format!("{} is from {EARLIER_RELEASE}", archive.url()));
                 continue;
             }
 
-            let branches = self.branches(&archive, listing, source.term)?;
-            if branches.is_empty() {
-                found.notes.push(format!("{} has no checkpoint and no log", archive.url()));
+            let in_archive = self.branches(&archive, listing, source.term)?;
+            if in_archive.is_empty() {
+                notes.push(format!("{} has no checkpoint and no log", archive.url()));
             }
-            found.branches.extend(branches);
+            branches.extend(in_archive);
         }
 
-        if found.branches.is_empty() {
-            let none = || format!("{url} has no archive; use the members' --backup-url");
-            return Err(Error::new(found.notes.pop().unwrap_or_else(none)));
+        if branches.is_empty() {
+            let no_archive = format!("{url} has no archive; use the members' --backup-url");
+            return Err(Error::new(notes.last().unwrap_or(&no_archive)));
         }
-        found.branches.sort_by_key(|it| (it.end.time, it.end.revision, it.end.index));
-        Ok(found)
+
+        // Each restored cluster begins its indexes anew, so the time decides first.
+        branches.sort_by_key(|branch| (branch.end.time, branch.end.revision, branch.end.index));
+        Ok(Found { branches, notes })
     }
 
     /// Returns the highest revision in the names of all archives that have this reader's key.
@@ -243,32 +267,45 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         term: Option<u64>,
     ) -> Result<Vec<Branch<'a, T>>, Error> {
         let tree = self.read_tree(archive, listing)?;
-        let tips = term.map_or_else(|| tree.tips(), |term| vec![term]);
+        let tips = match term {
+            Some(term) => vec![term],
+            None => tree.tips(),
+        };
+        let is_whole_archive = term.is_none() && tips.len() == 1;
 
         let mut branches = Vec::new();
-        for &tip in &tips {
-            let Some(TermInfo { ancestors, .. }) = tree.terms.get(&tip) else { continue };
-            let has = |term, index| term == tip || Some(&index) <= ancestors.get(&term);
+        for tip in tips {
+            // The user may have named a term that this archive lacks.
+            let Some(info) = tree.terms.get(&tip) else { continue };
 
+            // An earlier term may have continued in another copy of the cluster. Those objects have
+            // different entries at the same indexes, and must stay out of the replay.
+            let is_on_branch = |term, index| term == tip || info.inherits(term, index);
             let mut checkpoints = tree.checkpoints.clone();
-            checkpoints.retain(|it| has(it.folder.term, it.folder.index));
+            checkpoints.retain(|stored| is_on_branch(stored.folder.term, stored.folder.index));
             let mut logs = tree.logs.clone();
-            logs.retain(|log| has(log.segment.term, log.last));
+            logs.retain(|log| is_on_branch(log.segment.term, log.last));
 
-            let is_whole_archive = term.is_none() && tips.len() == 1;
-            let suffix = if is_whole_archive { String::new() } else { format!("/{tip:016x}") };
+            let end = self.read_end(archive, &checkpoints, &logs)?;
+            let url = if is_whole_archive {
+                archive.url()
+            } else {
+                format!("{}/{tip:016x}", archive.url())
+            };
+            let unknown = tree.listing.unknown.clone();
             branches.push(Branch {
                 archive: archive.clone(),
-                url: archive.url() + &suffix,
-                end: self.read_end(archive, &checkpoints, &logs)?,
+                url,
                 checkpoints,
                 logs,
-                unknown: tree.listing.unknown.clone(),
+                end,
+                unknown,
             });
         }
         Ok(branches)
     }
 
+    /// Lists all objects of an archive, and reads the ancestors of each term from its manifests.
     fn read_tree(&self, archive: &Archive<'a, T>, listing: Listing) -> Result<Tree, Error> {
         let logs = self.list_logs(archive, &listing.segments)?;
 
@@ -278,17 +315,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             checkpoints.push(StoredCheckpoint { folder, manifest });
         }
 
-        let mut terms = BTreeMap::<u64, TermInfo>::new();
-        let ends = listing.checkpoints.iter().map(|folder| (folder.term, folder.index));
-        for (id, last) in ends.chain(logs.iter().map(|log| (log.segment.term, log.last))) {
-            let term = terms.entry(id).or_default();
-            term.last = term.last.max(last);
-        }
-
+        let mut terms = find_terms(&listing.checkpoints, &logs);
         let ids = BTreeSet::from_iter(terms.keys().copied());
         for (&id, term) in &mut terms {
             let lineage = self.read_lineage(archive, &listing, id)?;
-            let earlier = lineage.spans().iter().filter(|it| it.id != id && ids.contains(&it.id));
+            let earlier =
+                lineage.spans().iter().filter(|span| span.id != id && ids.contains(&span.id));
             term.ancestors = earlier.map(|span| (span.id, span.last.value())).collect();
         }
         Ok(Tree { listing, checkpoints, logs, terms })
@@ -338,7 +370,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         checkpoints: &[StoredCheckpoint],
         logs: &[LogObject],
     ) -> Result<Summary, Error> {
-        let manifest = checkpoints.iter().rev().find_map(|it| it.manifest.as_ref());
+        let manifest = checkpoints.iter().rev().find_map(|checkpoint| checkpoint.manifest.as_ref());
         let checkpoint = manifest.map(|manifest| manifest.state.clone()).unwrap_or_default();
 
         // If the tail is damaged, the checkpoint alone could hide that the time went back after it.
@@ -353,6 +385,20 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     }
 }
 
+/// Returns the terms that have uploaded these objects, without their ancestors.
+fn find_terms(checkpoints: &[Folder], logs: &[LogObject]) -> BTreeMap<u64, TermInfo> {
+    let mut terms = BTreeMap::<u64, TermInfo>::new();
+    for checkpoint in checkpoints {
+        let term = terms.entry(checkpoint.term).or_default();
+        term.last = term.last.max(checkpoint.index);
+    }
+    for log in logs {
+        let term = terms.entry(log.segment.term).or_default();
+        term.last = term.last.max(log.last);
+    }
+    terms
+}
+
 /// Lists a segment, to which its leader may be adding objects.
 async fn list_settled(
     archive: &Archive<'_, impl Target>,
@@ -362,9 +408,11 @@ async fn list_settled(
 
     // A listing can miss an object that is added meanwhile, and yet include a later one.
     if listed.windows(2).any(|pair| pair[0].object.last + 1 < pair[1].object.first) {
-        let last = listed.iter().map(|it| it.object.last).max();
+        let end = listed.iter().map(|entry| entry.object.last).max().unwrap_or(0);
         listed = archive.list_segment(segment).await?;
-        listed.retain(|it| Some(it.object.last) <= last);
+
+        // Beyond the end of the first listing, the second one can have the same fault.
+        listed.retain(|entry| entry.object.last <= end);
     }
-    Ok(listed.into_iter().map(|it| it.object).collect())
+    Ok(listed.into_iter().map(|entry| entry.object).collect())
 }

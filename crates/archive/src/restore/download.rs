@@ -37,12 +37,19 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     }
 }
 
-/// Log objects in order, each with its content unless it is damaged.
+/// A log object after its download.
+pub(super) struct Downloaded {
+    pub(super) object: LogObject,
+    /// The content, unless it is damaged.
+    pub(super) log: Option<Log>,
+}
+
+/// A sequence of log objects, which are downloaded in batches.
 pub(super) struct Logs<'r, 'a, T, E> {
     reader: &'r Reader<'a, T, E>,
     archive: &'r Archive<'a, T>,
     waiting: VecDeque<LogObject>,
-    downloaded: VecDeque<(LogObject, Option<Log>)>,
+    downloaded: VecDeque<Downloaded>,
 }
 
 impl<'r, 'a, T: Target, E: Executor> Logs<'r, 'a, T, E> {
@@ -54,7 +61,7 @@ impl<'r, 'a, T: Target, E: Executor> Logs<'r, 'a, T, E> {
         Self { reader, archive, waiting: objects.into(), downloaded: VecDeque::new() }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<(LogObject, Option<Log>)>, Error> {
+    pub(super) fn next(&mut self) -> Result<Option<Downloaded>, Error> {
         if self.downloaded.is_empty() {
             self.download()?;
         }
@@ -74,7 +81,7 @@ impl<'r, 'a, T: Target, E: Executor> Logs<'r, 'a, T, E> {
 
         let logs = join_all(batch.iter().map(|object| self.reader.get_log(self.archive, *object)));
         for (object, log) in batch.iter().zip(self.reader.executor.block_on(logs)) {
-            self.downloaded.push_back((*object, log?));
+            self.downloaded.push_back(Downloaded { object: *object, log: log? });
         }
         self.reader.on_download(bytes);
         Ok(())
@@ -105,18 +112,26 @@ impl<'r, 'a, T: Target, E: Executor> Parts<'r, 'a, T, E> {
         Self { reader, archive, content, waiting, downloaded, failure: None, is_damaged: false }
     }
 
+    /// Downloads the next few parts.
     fn download(&mut self) -> io::Result<()> {
         let batch = Vec::from_iter(self.waiting.by_ref().take(PARTS_MAX));
         let get = |number: &u64| self.archive.get_part(self.content, *number);
         let parts = self.reader.executor.block_on(join_all(batch.iter().map(get)));
 
         for (number, part) in batch.iter().zip(parts) {
-            let part =
-                part.map_err(|error| io::Error::other(self.failure.insert(error).clone()))?;
-            let damaged =
-                || io::Error::other(format!("part {number} is unreadable, damaged or forged"));
-            self.is_damaged = part.is_none();
-            let part = part.ok_or_else(damaged)?;
+            // The decoder may keep only the text of an error, so the fields record its cause.
+            let part = match part {
+                Ok(Some(part)) => part,
+                Ok(None) => {
+                    self.is_damaged = true;
+                    let text = format!("part {number} is unreadable, damaged or forged");
+                    return Err(io::Error::other(text));
+                }
+                Err(error) => {
+                    self.failure = Some(error.clone());
+                    return Err(io::Error::other(error));
+                }
+            };
 
             self.reader.on_download(part.len() as u64);
             self.downloaded.push_back(part);

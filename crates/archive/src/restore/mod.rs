@@ -15,7 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_state::ServerState;
 
 use self::branch::Branch;
-use self::replay::{Fault, Goal, Replay};
+use self::replay::{Fault, Goal, Replay, ReplayError};
 pub use self::verify::Verified;
 use crate::{Error, Key, Target};
 
@@ -125,23 +125,13 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         replayed.and_then(|replay| self.confirm(&branch, replay)).map_err(in_branch)
     }
 
+    /// Reproduces the state directly after the write that created `revision`.
     fn replay_revision(&self, branch: &Branch<'a, T>, revision: i64) -> Result<Replay, Error> {
         // Topics and users change without a revision, so a checkpoint with it can be too late.
-        let replayed = self.replay(branch, Goal::Revision(revision));
-        let checkpoint = branch.checkpoints.iter().find(|it| it.folder.revision == revision);
-        let replay = match (replayed, checkpoint) {
-            (Ok(replay), _) => replay,
-            (Err(error), None) => return Err(error),
-            (Err(_), Some(checkpoint)) => {
-                let mut replay = self.replay(branch, Goal::Index(checkpoint.folder.index))?;
-                if 1 < revision {
-                    replay.warnings.push(format!(
-                        "only a checkpoint has revision {revision}, so topics, leases and users \
-                         may be newer than that write"
-                    ));
-                }
-                replay
-            }
+        // It is used only if the log does not lead there.
+        let replay = match self.replay(branch, Goal::Revision(revision)) {
+            Ok(replay) => replay,
+            Err(error) => self.replay_checkpoint_of(branch, revision)?.ok_or(error)?,
         };
 
         let point = replay.point();
@@ -154,32 +144,69 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         Ok(replay)
     }
 
+    /// Reproduces the first checkpoint with `revision`, if the branch has one.
+    fn replay_checkpoint_of(
+        &self,
+        branch: &Branch<'a, T>,
+        revision: i64,
+    ) -> Result<Option<Replay>, Error> {
+        let found = branch.checkpoints.iter().find(|stored| stored.folder.revision == revision);
+        let Some(checkpoint) = found else { return Ok(None) };
+        let mut replay = self.replay(branch, Goal::Index(checkpoint.folder.index))?;
+
+        // An empty store has revision 1, which no write has created.
+        if 1 < revision {
+            replay.warnings.push(format!(
+                "only a checkpoint has revision {revision}, so topics, leases and users may be \
+                 newer than that write"
+            ));
+        }
+        Ok(Some(replay))
+    }
+
     /// Loads the newest intact checkpoint before `goal`, and applies the log up to there.
     fn replay(&self, branch: &Branch<'a, T>, goal: Goal) -> Result<Replay, Error> {
-        let mut damage = Vec::new();
-        for checkpoint in branch.checkpoints.iter().rev().filter(|it| goal.follows(it.folder)) {
-            self.expect_downloads(branch.bytes_between(checkpoint, goal));
-            let mut replay = match self.load(branch, checkpoint)? {
-                Ok(replay) => replay,
-                Err(fault) => {
-                    damage.push(fault.to_string());
-                    continue;
-                }
+        let mut faults = Vec::new();
+        let Some(mut replay) = self.load_newest(branch, goal, &mut faults)? else {
+            let alternative = match branch.checkpoint_after(goal) {
+                Some(later) => too_early(later.point()),
+                None => "no point can be restored".to_owned(),
             };
+            faults.push(alternative);
+            return Err(Error::new(faults.join("; ")));
+        };
 
-            if let Err(fault) = self.advance(branch, &mut replay, goal)? {
-                let last = replay.last_good_point(&fault);
-                damage.push(fault.to_string());
-                return Err(unreachable_point(&damage.join("; "), last));
+        match self.advance(branch, &mut replay, goal) {
+            Ok(()) => {
+                replay.warnings.append(&mut faults);
+                Ok(replay)
             }
-            replay.warnings.append(&mut damage);
-            return Ok(replay);
+            // An older checkpoint would need the same part of the log, so none is tried.
+            Err(ReplayError::Fault(fault)) => {
+                faults.push(fault.to_string());
+                Err(unreachable_point(&faults.join("; "), replay.last_good_point(&fault)))
+            }
+            Err(ReplayError::Failed(error)) => Err(error),
         }
+    }
 
-        let later = branch.checkpoints.iter().find(|it| !goal.follows(it.folder));
-        damage
-            .push(later.map_or("no point can be restored".to_owned(), |it| too_early(it.point())));
-        Err(Error::new(damage.join("; ")))
+    /// Loads the newest intact checkpoint before `goal`. Describes each skipped one in `faults`.
+    fn load_newest(
+        &self,
+        branch: &Branch<'a, T>,
+        goal: Goal,
+        faults: &mut Vec<String>,
+    ) -> Result<Option<Replay>, Error> {
+        let candidates = branch.checkpoints.iter().filter(|stored| goal.follows(stored.folder));
+        for checkpoint in candidates.rev() {
+            self.expect_downloads(branch.bytes_between(checkpoint, goal));
+            match self.load(branch, checkpoint) {
+                Ok(replay) => return Ok(Some(replay)),
+                Err(ReplayError::Fault(fault)) => faults.push(fault.to_string()),
+                Err(ReplayError::Failed(error)) => return Err(error),
+            }
+        }
+        Ok(None)
     }
 
     /// Continues a replay until the next digest of the leader has confirmed it.
@@ -192,14 +219,19 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         // Only a later state has a digest, so the wanted one is saved meanwhile.
         let saved = replay.save()?;
-        match self.advance(branch, &mut replay, Goal::Index(index))? {
+        match self.advance(branch, &mut replay, Goal::Index(index)) {
             Ok(()) => {}
-            Err(fault @ Fault::Differs(_)) => {
+            Err(ReplayError::Fault(fault @ Fault::Differs(_))) => {
                 return Err(unreachable_point(&fault.to_string(), replay.last_good_point(&fault)));
             }
-            Err(fault) => warnings.push(format!("no digest confirms this state: {fault}")),
+            // Damage after the wanted point does not make its state wrong.
+            Err(ReplayError::Fault(fault)) => {
+                warnings.push(format!("no digest confirms this state: {fault}"));
+            }
+            Err(ReplayError::Failed(error)) => return Err(error),
         }
 
+        // Two loaded states may not fit into the memory.
         drop(replay);
         let state = saved.load((self.new_state)())?;
         Ok(Restored { state, point, warnings })

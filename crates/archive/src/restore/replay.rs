@@ -1,7 +1,4 @@
 //! Applying the log of a branch to one of its checkpoints.
-//!
-//! The methods return two results. The outer one fails if the target does, which ends the command.
-//! The inner one has a [`Fault`] of the archive, which another checkpoint may bypass.
 
 use std::io::Read;
 
@@ -11,10 +8,10 @@ use quorate_state::{RELEASE, ServerState};
 use quorate_store::Spool;
 
 use super::branch::{Branch, StoredCheckpoint};
-use super::download::{Logs, Parts};
+use super::download::{Downloaded, Logs, Parts};
 use super::{Executor, Point, Reader};
 use crate::objects::content::{Checkpoint, Content, Log};
-use crate::objects::names::Folder;
+use crate::objects::names::{Folder, LogObject};
 use crate::{Error, Target};
 
 /// The point at which a replay ends.
@@ -37,6 +34,17 @@ impl Goal {
 }
 
 /// A reason why a replay cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReplayError {
+    /// The target or this host has failed. That proves no damage, and ends the command.
+    #[error(transparent)]
+    Failed(#[from] Error),
+    /// The archive has a fault, which another checkpoint may bypass.
+    #[error(transparent)]
+    Fault(#[from] Fault),
+}
+
+/// A defect of an archive.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
     #[error("the log has a gap after entry {0}")]
@@ -88,41 +96,33 @@ impl Saved {
 }
 
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
+    /// Loads a checkpoint, and compares it with the digest in its manifest.
     pub(super) fn load(
         &self,
         branch: &Branch<'a, T>,
         checkpoint: &StoredCheckpoint,
-    ) -> Result<Result<Replay, Fault>, Error> {
+    ) -> Result<Replay, ReplayError> {
         let path = branch.archive.folder_path(checkpoint.folder);
-        let Some(manifest) = &checkpoint.manifest else { return Ok(Err(Fault::damaged(path))) };
+        let Some(manifest) = &checkpoint.manifest else { return Err(Fault::damaged(path).into()) };
 
+        // The state refers to its large values, so their files are needed first.
         let empty = (self.new_state)();
-        let values = match self.load_values(branch, manifest, &*empty.store().spool())? {
-            Ok(values) => values,
-            Err(fault) => return Ok(Err(fault)),
-        };
+        let values = self.load_values(branch, manifest, &*empty.store().spool())?;
 
         let content = Content { folder: checkpoint.folder, size: manifest.size };
         let mut parts = Parts::new(self, &branch.archive, content);
         let loaded = load_state(empty, manifest.version, values, &mut parts);
+
+        // An outage of the target also fails the decoder, but must not be reported as damage.
         if let Some(error) = parts.failure {
-            return Err(error);
+            return Err(error.into());
         }
 
-        let point = checkpoint.point();
-        Ok(match loaded {
-            Err(cause) => Err(Fault::Unusable { path, cause }),
-            Ok(state) if state.digest() != manifest.state.digest => Err(Fault::Differs(path)),
-            Ok(state) => Ok(Replay {
-                state,
-                index: point.index,
-                time: point.time,
-                confirmed: point,
-                expected: None,
-                digests: 1,
-                warnings: Vec::new(),
-            }),
-        })
+        let state = loaded.map_err(|cause| Fault::Unusable { path: path.clone(), cause })?;
+        if state.digest() != manifest.state.digest {
+            return Err(Fault::Differs(path).into());
+        }
+        Ok(Replay::new(state, checkpoint.point()))
     }
 
     /// Copies the value files of a checkpoint to a spool.
@@ -131,7 +131,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         branch: &Branch<'a, T>,
         checkpoint: &Checkpoint,
         spool: &dyn Spool,
-    ) -> Result<Result<Vec<ValueFile>, Fault>, Error> {
+    ) -> Result<Vec<ValueFile>, ReplayError> {
         let mut files: Vec<ValueFile> = Vec::new();
 
         for stored in &checkpoint.values {
@@ -140,16 +140,21 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 Ok(body) => body,
                 Err(error) if parts.is_damaged => {
                     let path = branch.archive.folder_path(stored.content.folder);
-                    return Ok(Err(Fault::Unusable { path, cause: error.to_string() }));
+                    return Err(Fault::Unusable { path, cause: error.to_string() }.into());
                 }
-                Err(error) => return Err(parts.failure.unwrap_or_else(|| Error::new(error))),
+                // The target or the spool has failed, so another checkpoint would not help.
+                Err(error) => {
+                    let cause = parts.failure.unwrap_or_else(|| Error::new(error));
+                    return Err(cause.into());
+                }
             };
 
+            // The manifest has only the end of each range, because the files leave no gaps.
             let after = files.last().map_or(0, |file| file.through);
             files.push(ValueFile { after, through: stored.through.cast_unsigned(), body });
         }
 
-        Ok(Ok(files))
+        Ok(files)
     }
 
     /// Applies the log until the replay has reached `goal`.
@@ -158,42 +163,76 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         branch: &Branch<'a, T>,
         replay: &mut Replay,
         goal: Goal,
-    ) -> Result<Result<(), Fault>, Error> {
+    ) -> Result<(), ReplayError> {
         let end = match goal {
             Goal::Index(index) => index,
             Goal::Revision(_) => branch.last_index(),
         };
 
+        let damaged = self.apply_logs(branch, replay, goal, end)?;
+        let is_done = replay.has_reached(goal) || end <= replay.index;
+
         // Objects may overlap, so a damaged one is a fault only if no other has its entries.
-        let mut damaged = Vec::new();
+        for object in damaged {
+            let fault = Fault::damaged(branch.archive.log_path(object));
+            if !is_done && replay.index < object.last {
+                return Err(fault.into());
+            }
+            replay.warnings.push(format!("{fault}, but another object has its entries"));
+        }
+
+        if !is_done {
+            return Err(Fault::Gap(replay.index).into());
+        }
+        Ok(())
+    }
+
+    /// Applies the intact objects up to `goal`, the index `end` or a gap. Returns the damaged ones.
+    fn apply_logs(
+        &self,
+        branch: &Branch<'a, T>,
+        replay: &mut Replay,
+        goal: Goal,
+        end: u64,
+    ) -> Result<Vec<LogObject>, ReplayError> {
         let mut logs = Logs::new(self, &branch.archive, branch.logs_between(replay.index, end));
-        while !replay.has_reached(goal)
-            && let Some((object, log)) = logs.next()?
-            && object.first <= replay.index + 1
-        {
+        let mut damaged = Vec::new();
+
+        while !replay.has_reached(goal) {
+            let Some(Downloaded { object, log }) = logs.next()? else { break };
+
+            // The objects are ordered by their first entries, so no later one can fill this gap.
+            if replay.index + 1 < object.first {
+                break;
+            }
+
             let Some(log) = log else {
                 damaged.push(object);
                 continue;
             };
-            if let Err(fault) = replay.apply(&log, &branch.archive.log_path(object), goal) {
-                return Ok(Err(fault));
-            }
+            replay.apply(&log, &branch.archive.log_path(object), goal)?;
+
+            // A replay takes no checkpoints, so its large values would otherwise fill the memory.
             replay.state.spill().map_err(Error::new)?;
         }
-
-        let is_done = replay.has_reached(goal) || end <= replay.index;
-        for object in damaged {
-            let fault = Fault::damaged(branch.archive.log_path(object));
-            if !is_done && replay.index < object.last {
-                return Ok(Err(fault));
-            }
-            replay.warnings.push(format!("{fault}, but another object has its entries"));
-        }
-        Ok(if is_done { Ok(()) } else { Err(Fault::Gap(replay.index)) })
+        Ok(damaged)
     }
 }
 
 impl Replay {
+    /// Begins at a checkpoint whose digest has matched.
+    fn new(state: ServerState, point: Point) -> Self {
+        Self {
+            state,
+            index: point.index,
+            time: point.time,
+            confirmed: point,
+            expected: None,
+            digests: 1,
+            warnings: Vec::new(),
+        }
+    }
+
     pub(super) fn point(&self) -> Point {
         Point { index: self.index, revision: self.state.store().status().revision, time: self.time }
     }
@@ -238,10 +277,12 @@ impl Replay {
     /// Applies the new entries of the object at `path`, up to `goal`.
     fn apply(&mut self, log: &Log, path: &str, goal: Goal) -> Result<(), Fault> {
         for entry in log.blocks.iter().flat_map(Block::entries) {
-            let index = entry.id.index.value();
             if self.has_reached(goal) {
                 break;
             }
+
+            // An object may overlap the checkpoint, or an object of another leader.
+            let index = entry.id.index.value();
             if index <= self.index {
                 continue;
             }
@@ -259,6 +300,7 @@ impl Replay {
             self.compare_digest()?;
         }
 
+        // A compaction frees its memory only in these steps.
         while self.state.maintain() {}
         Ok(())
     }
@@ -288,7 +330,7 @@ impl Replay {
     }
 
     fn compare_digest(&mut self) -> Result<(), Fault> {
-        let Some(digest) = self.expected.take_if(|it| it.index <= self.index) else {
+        let Some(digest) = self.expected.take_if(|digest| digest.index <= self.index) else {
             return Ok(());
         };
         if self.state.digest() != digest.value {

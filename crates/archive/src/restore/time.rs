@@ -5,9 +5,9 @@ use quorate_state::Entry;
 use quorate_state::time::{Bounds, Timeline};
 
 use super::branch::{Branch, StoredCheckpoint};
-use super::download::Logs;
+use super::download::{Downloaded, Logs};
 use super::replay::{Goal, Replay};
-use super::{Executor, Reader, format_time, too_early, unreachable_point};
+use super::{Executor, Point, Reader, format_time, too_early, unreachable_point};
 use crate::objects::content::Log;
 use crate::{Error, Target};
 
@@ -22,6 +22,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             return Err(Error::new("no point can be restored"));
         };
 
+        // The wanted state lies between two indexes. They differ if entries are missing, have no
+        // time, or have times that are out of order.
         let Scan { bounds, last_command, .. } = self.scan(branch, first, time)?;
         let lowest = bounds.lower().unwrap_or(0);
         let highest = bounds.upper().unwrap_or(last_command);
@@ -29,12 +31,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             return Err(Error::new(too_early(first.point())));
         }
         if lowest < first.folder.index {
-            return Err(Error::new(format!(
-                "the state at {} is ambiguous, because {AMBIGUITY}. It may precede {}, the first \
-                 point that can be restored; pass that revision or a later one. {ADVICE}",
-                format_time(time),
-                first.point()
-            )));
+            return Err(ambiguous_start(time, first.point()));
         }
 
         let earliest = self.replay(branch, Goal::Index(lowest))?;
@@ -42,23 +39,20 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             return Ok(earliest);
         }
 
-        // Only one state is in memory at a time.
-        let point = earliest.point();
-        let digest = earliest.digest();
+        // The range is harmless if both ends have the same state. Two states may not fit into the
+        // memory, so only the digest of the first one is kept.
+        let earliest_point = earliest.point();
+        let earliest_digest = earliest.digest();
         drop(earliest);
-        let latest = self.replay(branch, Goal::Index(highest))?;
 
-        let time = format_time(time);
-        if latest.digest() != digest {
-            return Err(Error::new(format!(
-                "the state at {time} is ambiguous, because {AMBIGUITY}. It lies between {point} \
-                 and {}; pass a revision in that range. {ADVICE}",
-                latest.point()
-            )));
+        let latest = self.replay(branch, Goal::Index(highest))?;
+        if latest.digest() != earliest_digest {
+            return Err(ambiguous_range(time, earliest_point, latest.point()));
         }
 
         // Only a later entry proves that the archive has all writes up to that time.
         if bounds.upper().is_none() {
+            let time = format_time(time);
             let cause = format!("it ends before {time}; omit the time to restore its end");
             return Err(unreachable_point(&cause, latest.point()));
         }
@@ -74,9 +68,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     ) -> Result<Scan, Error> {
         // Unless the time has gone back, the entries between two checkpoints are enough.
         let is_ordered = branch.end.last_regression <= first.folder.index;
-        let precedes = |stored: &&StoredCheckpoint| stored.point().time.is_some_and(|at| at < time);
-        let start = branch.checkpoints.iter().rev().find(precedes).filter(|_| is_ordered);
-        let start = start.unwrap_or(first);
+        let start = if is_ordered {
+            last_before(&branch.checkpoints, time).unwrap_or(first)
+        } else {
+            first
+        };
 
         let mut scan = Scan::new(time);
         scan.on_checkpoint(start);
@@ -84,25 +80,44 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         let objects = branch.logs_between(start.folder.index, u64::MAX);
         let mut logs = Logs::new(self, &branch.archive, objects);
-        while !(is_ordered && scan.bounds.upper().is_some()) {
-            let next = logs.next()?;
-            let first_missing = next.as_ref().map_or(u64::MAX, |(object, _)| object.first);
-
-            // The checkpoints within a gap of the log narrow down its times.
-            for checkpoint in &branch.checkpoints {
-                if (scan.position + 1..first_missing).contains(&checkpoint.folder.index) {
-                    scan.on_checkpoint(checkpoint);
-                }
+        loop {
+            // If the times are in order, no later entry can move the upper bound.
+            if is_ordered && scan.bounds.upper().is_some() {
+                return Ok(scan);
             }
 
-            match next {
-                Some((_, Some(log))) => scan.on_log(&log),
-                Some((_, None)) => {}
-                None => break,
+            let Some(Downloaded { object, log }) = logs.next()? else { break };
+            scan.fill_gap(&branch.checkpoints, object.first);
+            if let Some(log) = log {
+                scan.on_log(&log);
             }
         }
+
+        // The newest checkpoints may be ahead of the log.
+        scan.fill_gap(&branch.checkpoints, u64::MAX);
         Ok(scan)
     }
+}
+
+/// Returns the last checkpoint that is known to precede `time`.
+fn last_before(checkpoints: &[StoredCheckpoint], time: u64) -> Option<&StoredCheckpoint> {
+    checkpoints.iter().rfind(|stored| stored.point().time.is_some_and(|taken| taken < time))
+}
+
+fn ambiguous_start(time: u64, first: Point) -> Error {
+    Error::new(format!(
+        "the state at {} is ambiguous, because {AMBIGUITY}. It may precede {first}, the first \
+         point that can be restored; pass that revision or a later one. {ADVICE}",
+        format_time(time)
+    ))
+}
+
+fn ambiguous_range(time: u64, earliest: Point, latest: Point) -> Error {
+    Error::new(format!(
+        "the state at {} is ambiguous, because {AMBIGUITY}. It lies between {earliest} and \
+         {latest}; pass a revision in that range. {ADVICE}",
+        format_time(time)
+    ))
 }
 
 /// A pass over the entries in order. Some are missing, and some have no time.
@@ -122,6 +137,15 @@ impl Scan {
             timeline: Timeline::default(),
             position: 0,
             last_command: 0,
+        }
+    }
+
+    /// Adds the checkpoints among the missing entries before `end`, which narrow down their times.
+    fn fill_gap(&mut self, checkpoints: &[StoredCheckpoint], end: u64) {
+        for checkpoint in checkpoints {
+            if (self.position + 1..end).contains(&checkpoint.folder.index) {
+                self.on_checkpoint(checkpoint);
+            }
         }
     }
 

@@ -4,7 +4,7 @@
 //! has begun a new period, or if other objects replace the damaged one, it is only a warning.
 
 use super::branch::{Branch, Found, StoredCheckpoint};
-use super::replay::{Fault, Goal, Replay};
+use super::replay::{Fault, Goal, Replay, ReplayError};
 use super::{Executor, Point, Reader, Source};
 use crate::{Error, Target};
 
@@ -30,26 +30,52 @@ pub struct Verified {
 #[derive(Default)]
 struct Verification {
     result: Verified,
-    /// The first point of the current period, and the replay that has continued it.
-    current: Option<(Point, Replay)>,
-    /// The faults that have ended or prevented a period, each with the last index before it.
-    losses: Vec<(u64, String)>,
+    current: Option<Period>,
+    losses: Vec<Loss>,
+}
+
+/// A period whose end is not known yet.
+struct Period {
+    first: Point,
+    replay: Replay,
+}
+
+/// A fault that has ended or prevented a period.
+struct Loss {
+    /// The last index before the fault.
+    index: u64,
+    text: String,
 }
 
 impl Verification {
-    /// Ends the current replay, and keeps its findings.
-    fn take_replay(&mut self) -> Option<(Point, Replay)> {
-        let (first, mut replay) = self.current.take()?;
-        self.result.digests += replay.digests;
-        self.result.warnings.append(&mut replay.warnings);
-        Some((first, replay))
+    /// Removes the current period, and keeps the findings of its replay.
+    fn take_period(&mut self) -> Option<Period> {
+        let mut period = self.current.take()?;
+        self.result.digests += period.replay.digests;
+        self.result.warnings.append(&mut period.replay.warnings);
+        Some(period)
+    }
+
+    /// Adds the current period to the result, with `last` as its end.
+    fn end_period(&mut self, last: Point) {
+        let Some(period) = self.take_period() else { return };
+        self.result.periods.push([period.first, last]);
+    }
+
+    /// Records an unusable checkpoint at `index`. It costs no point if the log leads past it.
+    fn on_checkpoint_fault(&mut self, index: u64, fault: &Fault) {
+        if matches!(fault, Fault::Unusable { .. }) && self.current.is_some() {
+            self.result.warnings.push(format!("{fault}, but the log replaces it"));
+        } else {
+            self.on_fault(index.saturating_sub(1), fault, fault.to_string());
+        }
     }
 
     /// Records a fault. A different digest is always an error, because no new period explains it.
     fn on_fault(&mut self, index: u64, fault: &Fault, text: String) {
         match fault {
             Fault::Differs(_) => self.result.errors.push(text),
-            Fault::Gap(_) | Fault::Unusable { .. } => self.losses.push((index, text)),
+            Fault::Gap(_) | Fault::Unusable { .. } => self.losses.push(Loss { index, text }),
         }
     }
 }
@@ -66,25 +92,24 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     pub fn verify(&self, source: &Source, now: u64) -> Result<Verified, Error> {
         let Found { mut branches, mut notes } = self.find(source)?;
 
-        let has_known_age = |branch: &Branch<'a, T>| {
-            !branch.is_unreadable() && branch.end.time <= Some(now.saturating_add(SKEW_MAX))
-        };
-        let position = branches.iter().rposition(has_known_age).unwrap_or(branches.len() - 1);
-        let latest = branches.remove(position);
+        // A branch that ends in the future would otherwise hide the one that is in use.
+        let position = branches.iter().rposition(|branch| has_plausible_end(branch, now));
+        let latest = branches.remove(position.unwrap_or(branches.len() - 1));
         let mut result = self.verify_branch(&latest)?;
 
         // The latest archive may only seem so because of a fast clock, within that tolerance.
         let obsolete_before = latest.end.time.map(|time| time.saturating_sub(SKEW_MAX));
         for other in &branches {
-            if has_known_age(other) && other.end.time < obsolete_before {
+            if has_plausible_end(other, now) && other.end.time < obsolete_before {
                 notes.push(format!("{}; it is older, and not verified", other.describe()));
                 continue;
             }
 
             notes.push(format!("{}; it may be in use, so it is verified too", other.describe()));
             let advice = "if that archive is obsolete, delete it";
-            let errors = self.verify_branch(other)?.errors.into_iter();
-            result.errors.extend(errors.map(|error| format!("{}: {error}; {advice}", other.url)));
+            for error in self.verify_branch(other)?.errors {
+                result.errors.push(format!("{}: {error}; {advice}", other.url));
+            }
         }
 
         result.warnings.append(&mut notes);
@@ -105,8 +130,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             self.verify_checkpoint(branch, &mut verification, checkpoint)?;
         }
         self.verify_log(branch, &mut verification, branch.last_index())?;
-        if let Some((first, replay)) = verification.take_replay() {
-            verification.result.periods.push([first, replay.point()]);
+        if let Some(period) = &verification.current {
+            verification.end_period(period.replay.point());
         }
 
         self.conclude(branch, verification)
@@ -119,12 +144,15 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         verification: &mut Verification,
         end: u64,
     ) -> Result<(), Error> {
-        let Some((first, replay)) = &mut verification.current else { return Ok(()) };
-        let Err(fault) = self.advance(branch, replay, Goal::Index(end))? else { return Ok(()) };
+        let Some(Period { replay, .. }) = &mut verification.current else { return Ok(()) };
+        let fault = match self.advance(branch, replay, Goal::Index(end)) {
+            Ok(()) => return Ok(()),
+            Err(ReplayError::Fault(fault)) => fault,
+            Err(ReplayError::Failed(error)) => return Err(error),
+        };
 
         let last = replay.last_good_point(&fault);
-        verification.result.periods.push([*first, last]);
-        verification.take_replay();
+        verification.end_period(last);
 
         let text = format!("{fault}; the last point before that is {last}");
         verification.on_fault(last.index, &fault, text);
@@ -138,28 +166,27 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         verification: &mut Verification,
         checkpoint: &StoredCheckpoint,
     ) -> Result<(), Error> {
-        let loaded = match self.load(branch, checkpoint)? {
+        let loaded = match self.load(branch, checkpoint) {
             Ok(loaded) => loaded,
-            Err(fault @ Fault::Unusable { .. }) if verification.current.is_some() => {
-                verification.result.warnings.push(format!("{fault}, but the log replaces it"));
+            Err(ReplayError::Fault(fault)) => {
+                verification.on_checkpoint_fault(checkpoint.folder.index, &fault);
                 return Ok(());
             }
-            Err(fault) => {
-                let before = checkpoint.folder.index.saturating_sub(1);
-                verification.on_fault(before, &fault, fault.to_string());
-                return Ok(());
-            }
+            Err(ReplayError::Failed(error)) => return Err(error),
         };
 
-        let mut first = loaded.point();
-        if let Some((start, replayed)) = verification.take_replay() {
-            first = start;
-            if replayed.digest() != loaded.digest() {
-                let path = branch.archive.folder_path(checkpoint.folder);
-                verification.result.errors.push(format!("{path} differs from the log"));
-            }
+        let Some(Period { first, replay }) = verification.take_period() else {
+            verification.current = Some(Period { first: loaded.point(), replay: loaded });
+            return Ok(());
+        };
+
+        if replay.digest() != loaded.digest() {
+            let path = branch.archive.folder_path(checkpoint.folder);
+            verification.result.errors.push(format!("{path} differs from the log"));
         }
-        verification.current = Some((first, loaded));
+
+        // A restore of a later point begins at this checkpoint, so the verification does too.
+        verification.current = Some(Period { first, replay: loaded });
         Ok(())
     }
 
@@ -172,30 +199,41 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let Verification { mut result, losses, .. } = verification;
         result.url.clone_from(&branch.url);
 
-        let begins =
-            |it: &&StoredCheckpoint| it.manifest.as_ref().is_some_and(|it| it.begins_period);
-        let latest_period = branch.checkpoints.iter().rfind(begins).map(|it| it.folder.index);
-
-        // The leader may have deleted expired objects since the listing.
-        let listing = self.executor.block_on(branch.archive.list())?;
-        let oldest = listing.checkpoints.first().map(|folder| folder.index);
-        let has_expired = branch.checkpoints.first().map(|it| it.folder.index) < oldest;
-
-        for (index, text) in losses {
-            if has_expired && Some(index) < oldest {
+        // The cluster promises only its latest period, without the part that has expired.
+        let expired_before = self.expired_before(branch)?;
+        let latest_period = branch.checkpoints.iter().rfind(|stored| stored.begins_period());
+        for Loss { index, text } in losses {
+            if expired_before.is_some_and(|oldest| index < oldest) {
                 result.warnings.push(format!("a part has expired meanwhile: {text}"));
-            } else if Some(index) < latest_period {
+            } else if latest_period.is_some_and(|start| index < start.folder.index) {
                 result.warnings.push(text);
             } else {
                 result.errors.push(text);
             }
         }
 
-        let reaches_end =
-            result.periods.last().is_some_and(|it| it[1].index == branch.last_index());
-        if !reaches_end && result.errors.is_empty() {
+        // Even if every fault is only a warning, the latest writes must be restorable.
+        let restorable_end = result.periods.last().map(|[_, last]| last.index);
+        if restorable_end != Some(branch.last_index()) && result.errors.is_empty() {
             result.errors.push("the end of the archive has no usable checkpoint".to_owned());
         }
         Ok(result)
     }
+
+    /// Lists the archive again. If the leader has deleted the start of the branch meanwhile,
+    /// returns the index of the oldest remaining checkpoint.
+    fn expired_before(&self, branch: &Branch<'a, T>) -> Result<Option<u64>, Error> {
+        let listing = self.executor.block_on(branch.archive.list())?;
+        let Some(oldest) = listing.checkpoints.first() else { return Ok(None) };
+
+        let has_expired =
+            branch.checkpoints.first().is_none_or(|first| first.folder.index < oldest.index);
+        Ok(has_expired.then_some(oldest.index))
+    }
+}
+
+/// Returns true if the end of a branch is readable, and not in the future.
+fn has_plausible_end<T>(branch: &Branch<'_, T>, now: u64) -> bool {
+    let is_in_future = branch.end.time.is_some_and(|time| now.saturating_add(SKEW_MAX) < time);
+    !branch.is_unreadable() && !is_in_future
 }

@@ -17,7 +17,7 @@ use super::member::{Member, Notice};
 use super::{Interrupt, UPLOAD_INTERVAL, Uploader};
 use crate::Target;
 use crate::objects::Listing;
-use crate::objects::content::{Content, StoredValues};
+use crate::objects::content::{Checkpoint, Content, StoredValues};
 use crate::objects::coverage::Coverage;
 use crate::objects::names::{Folder, Kind, LogObject};
 
@@ -37,15 +37,29 @@ const FOLDERS_PER_INTERVAL: usize = 1000;
 pub(super) struct Audit {
     listing: Option<ListingPass>,
     reading: ReadingPass,
-    /// The folders of the previous check, and the first index of the period at that time.
-    known: (BTreeSet<Folder>, u64),
+    previous: Seen,
+}
+
+/// The archive as one check has seen it.
+#[derive(Debug, Default)]
+struct Seen {
+    folders: BTreeSet<Folder>,
+    /// The start of the period, which the retention moves before it deletes anything.
+    first_index: u64,
+}
+
+/// A value file, and one checkpoint that lists it.
+#[derive(Clone, Copy, Debug)]
+struct ListedValues {
+    checkpoint: Folder,
+    content: Content,
 }
 
 #[derive(Debug)]
 struct ListingPass {
     folders: Vec<Folder>,
-    /// The value files that remain, each with a checkpoint that lists it.
-    values: Vec<(Folder, Content)>,
+    /// The value files that remain.
+    values: Vec<ListedValues>,
     /// The value files that this pass has taken on. Many checkpoints share them.
     known_values: BTreeSet<Folder>,
     coverage: Coverage,
@@ -54,6 +68,16 @@ struct ListingPass {
 }
 
 impl ListingPass {
+    fn new(listing: &Listing, period: &RestorablePeriod) -> Self {
+        Self {
+            folders: promised_folders(listing, period),
+            values: Vec::new(),
+            known_values: BTreeSet::new(),
+            coverage: Coverage::default(),
+            promised: period.last_index,
+        }
+    }
+
     fn is_finished(&self) -> bool {
         self.folders.is_empty() && self.values.is_empty()
     }
@@ -74,27 +98,63 @@ struct ReadingPass {
 #[derive(Debug)]
 struct Parts {
     checkpoint: Folder,
-    /// Each folder, with the number of its first parts that remain. None has 0.
-    unread: Vec<(Content, u64)>,
+    unread: Vec<Unread>,
+}
+
+/// A folder that is read from its last part to its first.
+#[derive(Debug)]
+struct Unread {
+    content: Content,
+    /// The number of remaining parts, which is never 0.
+    count: u64,
+}
+
+impl ReadingPass {
+    fn is_finished(&self) -> bool {
+        self.logs.is_empty() && self.parts.is_none() && self.folders.is_empty()
+    }
+
+    /// Schedules the parts of a checkpoint, and of the value files that are new to this pass.
+    fn begin_checkpoint(&mut self, folder: Folder, checkpoint: &Checkpoint) {
+        let mut unread = Vec::new();
+        for content in checkpoint.contents(folder) {
+            if self.values.contains(&content.folder) {
+                continue;
+            }
+            if content.folder.kind == Kind::Values {
+                self.values.insert(content.folder);
+            }
+
+            let count = content.size.parts();
+            if 0 < count {
+                unread.push(Unread { content, count });
+            }
+        }
+
+        self.parts = (!unread.is_empty()).then_some(Parts { checkpoint: folder, unread });
+    }
 }
 
 impl Audit {
     /// Forgets the listings, because the promise or even the archive may be another one now.
     pub(super) fn on_interrupt(&mut self) {
         self.listing = None;
-        self.known = Default::default();
+        self.previous = Seen::default();
         self.reading.logs.clear();
         self.reading.parts = None;
         self.reading.values.clear();
     }
+}
 
-    /// Returns true if a folder has disappeared, although the retention has not deleted anything.
-    fn misses_folder(&mut self, listing: &Listing, period: &RestorablePeriod) -> bool {
+impl Seen {
+    fn new(listing: &Listing, period: &RestorablePeriod) -> Self {
         let folders = listing.checkpoints.iter().chain(&listing.segments).chain(&listing.values);
-        let folders = folders.copied().collect();
-        let (before, first_index) =
-            std::mem::replace(&mut self.known, (folders, period.first_index));
-        first_index == period.first_index && !before.is_subset(&self.known.0)
+        Self { folders: folders.copied().collect(), first_index: period.first_index }
+    }
+
+    /// Returns true if a folder has disappeared, although the period has not moved.
+    fn has_lost_folder(&self, earlier: &Self) -> bool {
+        self.first_index == earlier.first_index && !earlier.folders.is_subset(&self.folders)
     }
 }
 
@@ -118,30 +178,37 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         self.check_open_segment().await?;
         let Some(period) = period else { return Ok(()) };
 
-        if let Some(newest) = self.newest_folder().filter(|it| !listing.checkpoints.contains(it)) {
+        // A missing checkpoint must not count as the newest one, or nothing would replace it.
+        if let Some(newest) = self.newest_folder()
+            && !listing.checkpoints.contains(&newest)
+        {
             self.on_damaged_checkpoint(newest)?;
         }
 
-        let has_found_damage = self.advance_reading(&mut audit.reading, listing).await?;
-        let is_urgent = audit.misses_folder(listing, &period) || has_found_damage;
+        let is_intact = self.advance_reading(&mut audit.reading, listing).await?;
+        let seen = Seen::new(listing, &period);
+        let suspects_loss = !is_intact || seen.has_lost_folder(&audit.previous);
+        audit.previous = seen;
 
-        let unfinished = audit.listing.take().filter(|_| !is_urgent);
-        let pass = audit.listing.insert(unfinished.unwrap_or_else(|| ListingPass {
-            folders: promised_folders(listing, &period),
-            values: Vec::new(),
-            known_values: BTreeSet::new(),
-            coverage: Coverage::default(),
-            promised: period.last_index,
-        }));
+        // The current pass may already have counted the lost object, and would miss the hole.
+        if suspects_loss {
+            audit.listing = None;
+        }
 
+        // One folder for each check keeps the requests few. After a loss, the whole pass runs now,
+        // because the repair needs entries that the member's log may soon drop.
+        let pass = audit.listing.get_or_insert_with(|| ListingPass::new(listing, &period));
         self.list_next_folder(pass).await?;
-        while is_urgent && !pass.is_finished() {
+        while suspects_loss && !pass.is_finished() {
             self.list_next_folder(pass).await?;
         }
-        if let Some(pass) = audit.listing.take_if(|pass| pass.is_finished()) {
-            self.check_coverage(&pass.coverage, 0, pass.promised)?;
+
+        // Any segment may have a given entry, so only a finished pass can prove a hole.
+        let finished = audit.listing.take_if(|pass| pass.is_finished());
+        match finished {
+            Some(pass) => self.check_coverage(&pass.coverage, 0, pass.promised),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     fn newest_folder(&self) -> Option<Folder> {
@@ -177,11 +244,10 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Err(Interrupt::LostLog { after })
     }
 
+    /// Lists one folder of the pass. If the target fails, that folder remains for the next check.
     async fn list_next_folder(&self, pass: &mut ListingPass) -> Result<(), Interrupt> {
-        if let Some(&(checkpoint, content)) = pass.values.last() {
-            if self.is_promised(checkpoint) && !self.archive().has_all_parts(content).await? {
-                self.on_damaged_content(checkpoint, content.folder).await?;
-            }
+        if let Some(&values) = pass.values.last() {
+            self.list_values(values).await?;
             pass.values.pop();
             return Ok(());
         }
@@ -194,13 +260,22 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
                 }
             }
             Kind::Checkpoint if self.is_promised(folder) => {
-                self.list_checkpoint(pass, folder).await?
+                self.list_checkpoint(pass, folder).await?;
             }
+            // A checkpoint that has expired during the pass may be deleted, which is no damage.
             Kind::Checkpoint | Kind::Values => {}
         }
 
-        // After a failure of the target, the folder is listed again.
         pass.folders.pop();
+        Ok(())
+    }
+
+    /// Lists the parts of a value file, unless its checkpoint has expired.
+    async fn list_values(&self, values: ListedValues) -> Result<(), Interrupt> {
+        let ListedValues { checkpoint, content } = values;
+        if self.is_promised(checkpoint) && !self.archive().has_all_parts(content).await? {
+            self.on_damaged_content(checkpoint, content.folder).await?;
+        }
         Ok(())
     }
 
@@ -219,47 +294,74 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         }
 
         for StoredValues { content, .. } in checkpoint.values {
-            if pass.known_values.insert(content.folder) {
-                pass.values.push((folder, content));
+            let is_new = pass.known_values.insert(content.folder);
+            if is_new {
+                pass.values.push(ListedValues { checkpoint: folder, content });
             }
         }
         Ok(())
     }
 
-    /// Reads the next few objects. Returns true if one is damaged.
+    /// Reads the next few objects. Returns false if one is damaged.
     async fn advance_reading(
         &self,
         pass: &mut ReadingPass,
         listing: &Listing,
     ) -> Result<bool, Interrupt> {
+        // At a fixed rate, the pass would fall ever further behind a busy cluster.
         let uploads = std::mem::take(&mut self.state.borrow_mut().log.unchecked);
+
         for _ in 0..READS_MIN + uploads {
-            if let Some(&object) = pass.logs.last() {
-                let is_intact = self.read_log(object).await?;
-                pass.logs.pop();
-                if !is_intact {
-                    return Ok(true);
+            if pass.is_finished() {
+                let has_begun = self.begin_reading_pass(pass, listing);
+                if !has_begun {
+                    break;
                 }
-            } else if let Some(parts) = &mut pass.parts {
-                let is_intact = self.read_part(parts).await?;
-                pass.parts.take_if(|parts| parts.unread.is_empty());
+            } else {
+                let is_intact = self.read_next(pass, listing).await?;
                 if !is_intact {
-                    return Ok(true);
+                    return Ok(false);
                 }
-            } else if let Some(&folder) = pass.folders.last() {
-                self.begin_folder(pass, folder, listing).await?;
-                pass.folders.pop();
-            } else if !self.begin_reading_pass(pass, listing) {
-                break;
             }
         }
-        Ok(false)
+        Ok(true)
+    }
+
+    /// Reads one object, or begins the next folder. Returns false if that object is damaged.
+    ///
+    /// An item leaves the pass only after its request, so a failure of the target skips nothing.
+    async fn read_next(
+        &self,
+        pass: &mut ReadingPass,
+        listing: &Listing,
+    ) -> Result<bool, Interrupt> {
+        if let Some(&object) = pass.logs.last() {
+            let is_intact = self.read_log(object).await?;
+            pass.logs.pop();
+            return Ok(is_intact);
+        }
+
+        if let Some(parts) = &mut pass.parts {
+            let is_intact = self.read_part(parts).await?;
+            pass.parts.take_if(|parts| parts.unread.is_empty());
+            return Ok(is_intact);
+        }
+
+        if let Some(&folder) = pass.folders.last() {
+            self.begin_folder(pass, folder, listing).await?;
+            pass.folders.pop();
+        }
+        Ok(true)
     }
 
     /// Begins a reading pass, and returns true, if one is due.
     fn begin_reading_pass(&self, pass: &mut ReadingPass, listing: &Listing) -> bool {
         let now = self.member.now();
-        let Some(period) = self.period().filter(|_| pass.next_pass_at <= now) else { return false };
+        let Some(period) = self.period() else { return false };
+        if now < pass.next_pass_at {
+            return false;
+        }
+
         pass.next_pass_at = now.saturating_add(self.retention() / READING_PASSES_MAX);
         pass.folders = promised_folders(listing, &period);
         pass.values.clear();
@@ -270,6 +372,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         true
     }
 
+    /// Adds the objects of a folder to the pass.
     async fn begin_folder(
         &self,
         pass: &mut ReadingPass,
@@ -284,15 +387,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         match folder.kind {
             Kind::Segment => pass.logs = self.list_segment(folder).await?,
             Kind::Checkpoint => match self.archive().get_checkpoint(folder).await? {
-                Some(checkpoint) => {
-                    let contents = checkpoint.contents(folder);
-                    let new = contents
-                        .filter(|new| new.folder == folder || pass.values.insert(new.folder));
-                    let counted = new.map(|content| (content, content.size.parts()));
-                    let unread: Vec<_> = counted.filter(|(_, parts)| 0 < *parts).collect();
-                    pass.parts =
-                        (!unread.is_empty()).then_some(Parts { checkpoint: folder, unread });
-                }
+                Some(checkpoint) => pass.begin_checkpoint(folder, &checkpoint),
                 None => self.on_damaged_checkpoint(folder)?,
             },
             Kind::Values => {}
@@ -316,15 +411,15 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     /// Reads the next part. Returns false if the period needs it, and it is damaged.
     async fn read_part(&self, parts: &mut Parts) -> Result<bool, Interrupt> {
         let Parts { checkpoint, unread } = parts;
-        let Some((content, count)) = unread.last_mut().filter(|_| self.is_promised(*checkpoint))
-        else {
+        if !self.is_promised(*checkpoint) {
+            // The retention may have deleted the remaining parts, which is no damage.
             unread.clear();
-            return Ok(true);
-        };
+        }
+        let Some(Unread { content, count }) = unread.last_mut() else { return Ok(true) };
 
         if self.archive().get_part(*content, *count - 1).await?.is_some() {
             *count -= 1;
-            unread.pop_if(|(_, count)| *count == 0);
+            unread.pop_if(|folder| folder.count == 0);
             return Ok(true);
         }
 
@@ -343,7 +438,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     pub(super) fn on_damaged_checkpoint(&self, folder: Folder) -> Result<(), Interrupt> {
         let path = self.archive().folder_path(folder);
         let mut state = self.state.borrow_mut();
-        if state.damaged_checkpoints.insert(folder) {
+        let is_new = state.damaged_checkpoints.insert(folder);
+        if is_new {
             self.member.notice(Notice::Lost(path));
         }
         state.newest.take_if(|newest| newest.folder == folder);
@@ -357,6 +453,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
 /// Returns the folders that may have a part of the period.
 fn promised_folders(listing: &Listing, period: &RestorablePeriod) -> Vec<Folder> {
-    let checkpoints = listing.checkpoints.iter().filter(|it| period.first_index <= it.index);
+    let checkpoints =
+        listing.checkpoints.iter().filter(|folder| period.first_index <= folder.index);
     checkpoints.chain(&listing.segments).copied().collect()
 }

@@ -60,7 +60,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
     /// Deletes the parts of uploads that a failure or an election has interrupted.
     async fn delete_incomplete(&self) -> Result<(), Interrupt> {
-        let (listing, _) = self.list().await?;
+        let listing = self.list().await?;
 
         // A target that forbids deletions must still receive checkpoints.
         for &folder in &listing.incomplete {
@@ -70,17 +70,20 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Ok(())
     }
 
+    /// Uploads the current state, and records it as the newest checkpoint.
     async fn upload_checkpoint(&self) -> Result<(), Interrupt> {
-        let archive = self.archive();
         let values = self.upload_values().await?;
-        let last_covered = values.last().map_or(0, |values| values.through);
+        let values_end = values.last().map_or(0, |file| file.through);
 
-        let covered = self.state.borrow().log.since_checkpoint;
-        let (view, content) = self.member.capture(last_covered).await?;
+        // The log grows during the upload. That part must still count towards the next checkpoint.
+        let covered_log = self.state.borrow().log.since_checkpoint;
+        let (view, snapshot) = self.member.capture(values_end).await?;
         let folder = self.new_folder(Kind::Checkpoint, view.index(), &view)?;
+        let content = self.upload_parts(folder, snapshot).await?;
 
+        // A restore may select any checkpoint with a manifest, so the manifest comes last.
         let checkpoint = Checkpoint {
-            size: self.upload_parts(folder, content).await?.size,
+            size: content.size,
             values,
             version: view.version,
             begins_period: self.period().is_none(),
@@ -88,20 +91,27 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         };
         let newest = Newest::new(folder, &checkpoint);
         let manifest = Manifest { lineage: view.lineage, checkpoint: Some(checkpoint) };
-        archive.put_manifest(folder, &manifest).await?;
+        self.archive().put_manifest(folder, &manifest).await?;
 
         // The upload may have taken hours, in which the target was replaced or got another writer.
-        self.list().await?;
-        if !self.is_complete(folder).await? {
-            archive.delete_manifest(folder).await?;
-            let text = "a checkpoint lost parts during its upload; check who changes the target";
-            return Err(Error::new(text).into());
-        }
+        self.confirm_upload(folder).await?;
 
-        self.on_uploaded(newest, covered);
+        self.on_uploaded(newest, covered_log);
         self.publish();
         self.record().await?;
         Ok(())
+    }
+
+    /// Fails if the archive has another writer. Withdraws a checkpoint that has lost parts.
+    async fn confirm_upload(&self, folder: Folder) -> Result<(), Interrupt> {
+        self.list().await?;
+        if self.is_complete(folder).await? {
+            return Ok(());
+        }
+
+        self.archive().delete_manifest(folder).await?;
+        let text = "a checkpoint lost parts during its upload; check who changes the target";
+        Err(Error::new(text).into())
     }
 
     /// Returns true if a checkpoint and its value files have their manifests and all their parts.
@@ -123,23 +133,21 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         folder: Folder,
         mut content: impl Read,
     ) -> Result<Content, Error> {
-        let mut total = 0;
+        let part_bytes = self.settings.limits.part_bytes;
+        let unreadable = |error| Error::new(format!("cannot read the checkpoint: {error}"));
+
+        let mut bytes = 0;
         for number in 0.. {
             let mut part = Vec::new();
-            let read =
-                content.by_ref().take(self.settings.limits.part_bytes).read_to_end(&mut part);
-            let unreadable = |error| Error::new(format!("cannot read the checkpoint: {error}"));
-            if read.map_err(unreadable)? == 0 {
+            content.by_ref().take(part_bytes).read_to_end(&mut part).map_err(unreadable)?;
+            if part.is_empty() {
                 break;
             }
 
-            total += part.len() as u64;
+            bytes += part.len() as u64;
             self.archive().put_part(folder, number, part).await?;
         }
-        Ok(Content {
-            folder,
-            size: Size { bytes: total, part_bytes: self.settings.limits.part_bytes },
-        })
+        Ok(Content { folder, size: Size { bytes, part_bytes } })
     }
 
     /// Adopts a checkpoint. `covered` is the part of the log that it replaces.

@@ -48,6 +48,18 @@ pub(super) struct Volume {
     pub(super) objects: u64,
 }
 
+impl Position {
+    /// Records that `object` was added to `segment`.
+    fn on_upload(&mut self, segment: OpenSegment, object: LogObject) {
+        // A checkpoint may have moved the position past this object during its upload.
+        self.uploaded = self.uploaded.max(object.last);
+        self.segment =
+            Some(OpenSegment { objects: segment.objects + 1, last: object.last, ..segment });
+        self.since_checkpoint.add(object);
+        self.unchecked += 1;
+    }
+}
+
 impl Volume {
     pub(super) fn add(&mut self, object: LogObject) {
         self.bytes = self.bytes.saturating_add(object.bytes);
@@ -86,6 +98,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         self.advance_uptime();
         self.follow_retention(&view);
 
+        // A new checkpoint can move the position at each await, so every round reads it again.
         while let Some(first) = self.next_entry(end) {
             let range = Index::new(first)..Index::new(end + 1);
             let Some(blocks) = self.member.read_log(range).await? else {
@@ -93,27 +106,31 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
                 continue;
             };
 
-            let mut segment = self.open_segment(first, &view).await?;
+            let segment = self.open_segment(first, &view).await?;
             let log = Log { state: Summary::of(&view), blocks };
             let object = self.archive().put_log(segment.folder, &log).await?;
-            segment.objects += 1;
-            segment.last = object.last;
-
-            let position = &mut self.state.borrow_mut().log;
-            position.uploaded = position.uploaded.max(object.last);
-            position.segment = Some(segment);
-            position.since_checkpoint.add(object);
-            position.unchecked += 1;
+            self.state.borrow_mut().log.on_upload(segment, object);
         }
 
+        // The archive lacks the writes that arrived during the upload, so its age counts from the
+        // start.
+        self.on_log_complete(&view, begun);
+        Ok(())
+    }
+
+    /// Extends the period to `view`, which was the member's state at `time`.
+    fn on_log_complete(&self, view: &View, time: Duration) {
         let mut state = self.state.borrow_mut();
-        state.log.complete_at = Some(begun);
+        state.log.complete_at = Some(time);
         state.log.digest = Some(view.digest);
-        if let Some(period) = state.record.period.as_mut().filter(|it| it.last_index <= end) {
-            period.last_index = end;
+
+        // A later checkpoint may have begun the period meanwhile, whose end must not move back.
+        if let Some(period) = &mut state.record.period
+            && period.last_index <= view.index()
+        {
+            period.last_index = view.index();
             period.last_revision = view.revision;
         }
-        Ok(())
     }
 
     /// Returns the first entry that needs an upload, unless it follows `end`.

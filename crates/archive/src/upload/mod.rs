@@ -47,6 +47,7 @@ pub async fn lead(
     let uploader = Uploader { member, target, key, settings, state: RefCell::new(state) };
     uploader.publish();
 
+    // The audit outlives each opening, so that interruptions do not restart its reading.
     let mut audit = Audit::default();
     let mut pause = UPLOAD_INTERVAL;
     loop {
@@ -60,6 +61,7 @@ pub async fn lead(
         uploader.on_interrupt(interrupt);
         audit.on_interrupt();
 
+        // The pause doubles while the opening fails. Its bound lets the uploads resume soon.
         member.sleep(pause).await;
         pause = (2 * pause).min(OPEN_PAUSE_MAX).min(settings.check_interval);
     }
@@ -133,7 +135,29 @@ impl State {
 
     /// Withdraws the promise. The next checkpoint begins a new period.
     fn end_period(&mut self) {
-        self.record.has_gap |= self.record.period.take().is_some();
+        self.record.has_gap |= self.record.period.is_some();
+        self.record.period = None;
+    }
+
+    /// Shortens the period to the entry `after`, from which the log must be uploaded again.
+    fn on_lost_log(&mut self, after: u64) {
+        self.progress.has_lost_objects = true;
+        self.lost_after = Some(after);
+
+        // The period keeps at least its checkpoint. Only the revision of that one is known.
+        if let Some(period) = &mut self.record.period {
+            period.last_index = period.last_index.min(after).max(period.first_index);
+            period.last_revision = period.first_revision;
+        }
+    }
+
+    /// Continues in an empty archive, and forgets the objects of the old one.
+    fn switch_archive(&mut self, record: ArchiveRecord) {
+        self.record = ArchiveRecord { has_gap: true, ..record };
+        self.lost_after = None;
+        self.damaged_logs.clear();
+        self.damaged_checkpoints.clear();
+        self.values = values::Known::default();
     }
 }
 
@@ -159,20 +183,30 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
             }
 
             if !self.needs_checkpoint() {
+                // The error of an earlier attempt would otherwise stay in the status.
                 self.settle(Task::Checkpoint, Ok(()))?;
             } else if checkpoint.is_due(self.member.now()) {
-                let begun = self.member.now();
-                let added = self.add_checkpoint().await;
-                let now = self.member.now();
-                match self.settle(Task::Checkpoint, added)? {
-                    Some(()) => checkpoint.on_success(now),
-                    // A large state is expensive to capture, so at most half the time goes to that.
-                    None => checkpoint.on_failure(now + (now - begun), self.check_interval(None)),
-                }
+                self.try_checkpoint(&mut checkpoint).await?;
             }
 
             self.member.sleep(UPLOAD_INTERVAL).await;
         }
+    }
+
+    /// Adds a checkpoint, and schedules the next attempt.
+    async fn try_checkpoint(&self, schedule: &mut Schedule) -> Result<(), Interrupt> {
+        let begun = self.member.now();
+        let added = self.add_checkpoint().await;
+        let now = self.member.now();
+
+        if added.is_ok() {
+            schedule.on_success(now);
+        } else {
+            // A large state is expensive to capture, so at most half the time goes to that.
+            let elapsed = now - begun;
+            schedule.on_failure(now + elapsed, self.check_interval(None));
+        }
+        self.settle(Task::Checkpoint, added)
     }
 
     /// Performs one check, and schedules the next one. See [`Self::expire`] for `expired_before`.
@@ -182,7 +216,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         schedule: &mut Schedule,
         expired_before: &mut Option<Folder>,
     ) -> Result<(), Interrupt> {
-        // A listing has only the objects that were uploaded before it.
+        // The log grows during the listing, so a later promise could name objects that it lacks.
         let period = self.period();
 
         // A stuck share returns no error, and an idle cluster has no upload that could be late.
@@ -191,16 +225,18 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         self.set_listing_since(None);
 
         let listing = match listed {
-            Ok((listing, _)) => listing,
+            Ok(listing) => listing,
             Err(interrupt) => {
                 schedule.on_failure(self.member.now(), self.check_interval(None));
-                return self.settle::<()>(Task::Check, Err(interrupt)).map(drop);
+                return self.settle(Task::Check, Err(interrupt));
             }
         };
 
-        // An object that cannot be checked must not stop the deletions.
         let checked = self.check(audit, &listing, period).await;
-        let is_checked = self.settle(Task::Check, checked)?.is_some();
+        let is_checked = checked.is_ok();
+        self.settle(Task::Check, checked)?;
+
+        // An object that cannot be checked must not stop the deletions, or the target would fill.
         let expired = self.expire(&listing, expired_before).await;
         self.settle(Task::Retention, expired)?;
 
@@ -218,29 +254,27 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         self.publish();
     }
 
-    /// Reports the outcome of a task. Returns `None` after a failure, and passes on all else.
-    fn settle<R>(&self, task: Task, outcome: Result<R, Interrupt>) -> Result<Option<R>, Interrupt> {
-        let mut state = self.state.borrow_mut();
-        let result = match outcome {
-            Ok(result) => {
-                state.progress.errors.remove(&task);
-                Some(result)
+    /// Reports the success or the failure of a task. Returns any other interruption to the caller.
+    fn settle(&self, task: Task, outcome: Result<(), Interrupt>) -> Result<(), Interrupt> {
+        match outcome {
+            Ok(()) => {
+                self.state.borrow_mut().progress.errors.remove(&task);
             }
             Err(Interrupt::Failed(error)) => {
-                state.progress.errors.insert(task, error);
-                None
+                self.state.borrow_mut().progress.errors.insert(task, error);
             }
             Err(other) => return Err(other),
-        };
+        }
 
-        drop(state);
         self.publish();
-        Ok(result)
+        Ok(())
     }
 
     /// Prepares the next opening of the archive.
     fn on_interrupt(&self, interrupt: Interrupt) {
         let mut state = self.state.borrow_mut();
+
+        // Both loops have ended. The status must show neither their promise nor a pending listing.
         state.log.complete_at = None;
         state.progress.listing_since = None;
 
@@ -250,27 +284,18 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         }
 
         match interrupt {
-            Interrupt::Failed(error) => _ = state.progress.errors.insert(Task::Check, error),
-            Interrupt::LostLog { after } => {
-                state.progress.has_lost_objects = true;
-                state.lost_after = Some(after);
-                if let Some(period) = &mut state.record.period {
-                    period.last_index = period.last_index.min(after).max(period.first_index);
-                    period.last_revision = period.first_revision;
-                }
+            Interrupt::Failed(error) => {
+                state.progress.errors.insert(Task::Check, error);
             }
+            Interrupt::LostLog { after } => state.on_lost_log(after),
             Interrupt::LostPeriod => {
                 state.progress.has_lost_objects = true;
                 state.end_period();
             }
             Interrupt::Forked => {
                 self.member.notice(Notice::Forked);
-                let new = self.new_record(state.record.retention);
-                state.record = ArchiveRecord { has_gap: true, ..new };
-                state.lost_after = None;
-                state.damaged_logs.clear();
-                state.damaged_checkpoints.clear();
-                state.values = values::Known::default();
+                let record = self.new_record(state.record.retention);
+                state.switch_archive(record);
             }
         }
 

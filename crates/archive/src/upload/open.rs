@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use quorate_state::Lineage;
 
 use super::checkpoint::Newest;
-use super::log::Position;
+use super::log::{Position, Volume};
 use super::member::{Member, Notice, Task, View};
 use super::retention::{RETENTION_DEFAULT, Uptime};
 use super::{Interrupt, Uploader};
@@ -19,8 +19,9 @@ use crate::objects::names::{Folder, LogObject};
 use crate::{Error, Target};
 
 impl<M: Member, T: Target> Uploader<'_, M, T> {
-    /// Finds the entry after which the uploads resume.
+    /// Opens or creates the archive, and finds the entry after which the uploads resume.
     pub(super) async fn open(&self) -> Result<(), Interrupt> {
+        // After the first opening, the local record is ahead of the replicated one, and must stay.
         if self.state.borrow().uptime.is_none() {
             self.load_record().await?;
         }
@@ -30,6 +31,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             self.record().await?;
         }
 
+        // The folder is created only once. Otherwise, an unmounted share would look like an empty
+        // archive, and the backup would go to the local disk.
         let archive = self.archive();
         if !self.state.borrow().record.is_created {
             archive.create().await?;
@@ -37,7 +40,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             self.record().await?;
         }
 
-        let (listing, view) = self.list().await?;
+        let (listing, view) = self.list_with_view().await?;
         self.check_first_checkpoint(&listing)?;
         let newest = self.find_newest(&listing).await?;
         let log = self.find_position(&listing, &view).await?;
@@ -72,10 +75,17 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     }
 
     /// Lists the archive, and fails if another log has written to it.
-    pub(super) async fn list(&self) -> Result<(Listing, View), Interrupt> {
+    pub(super) async fn list(&self) -> Result<Listing, Interrupt> {
+        let (listing, _) = self.list_with_view().await?;
+        Ok(listing)
+    }
+
+    /// Works like [`Self::list`], and also returns the state with which it has compared the names.
+    async fn list_with_view(&self) -> Result<(Listing, View), Interrupt> {
+        // With an earlier view, this leader's own new folders would seem to be foreign.
         let listing = self.archive().list().await?;
         let view = self.view().await?;
-        if listing.folders().all(|folder| has(&view.lineage, folder.term, folder.index)) {
+        if listing.folders().all(|folder| has_entry(&view.lineage, folder.term, folder.index)) {
             return Ok((listing, view));
         }
 
@@ -90,12 +100,13 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     pub(super) async fn list_segment(&self, segment: Folder) -> Result<Vec<LogObject>, Interrupt> {
         let listed = self.archive().list_segment(segment).await?;
         let view = self.view().await?;
-        if !listed.iter().all(|it| has(&view.lineage, segment.term, it.object.last)) {
+        if !listed.iter().all(|entry| has_entry(&view.lineage, segment.term, entry.object.last)) {
             return Err(Interrupt::Forked);
         }
 
         let damaged = &self.state.borrow().damaged_logs;
-        let usable = listed.into_iter().filter(|it| it.has_its_size).map(|it| it.object);
+        let usable =
+            listed.into_iter().filter(|entry| entry.has_its_size).map(|entry| entry.object);
         Ok(usable.filter(|object| !damaged.contains(object)).collect())
     }
 
@@ -124,20 +135,41 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
     /// Finds the end of the archive's log.
     async fn find_position(&self, listing: &Listing, view: &View) -> Result<Position, Interrupt> {
-        let mut position = Position::default();
         let checkpoint = listing.checkpoints.last().map(|folder| folder.index);
         let promised = self.period().map(|period| period.last_index);
 
         // The log is whole up to the promise, or else the audit finds the hole. The part after the
         // newest checkpoint is listed as well, because its size decides the next checkpoint.
         let start = checkpoint.into_iter().chain(promised).min().unwrap_or(0);
-        let mut coverage = Coverage::default();
-        for segment in newest_first(&listing.segments, &view.lineage) {
+        let segments = newest_first(&listing.segments, &view.lineage);
+        let tail = self.list_tail(&segments, start, checkpoint).await?;
+
+        // Without a checkpoint, no restore could use the earlier entries.
+        let end = if checkpoint.is_some() { tail.coverage.end_after(start) } else { view.index() };
+        if promised.is_some_and(|promised| end < promised) {
+            self.member.notice(Notice::Lost(format!("the log after entry {end}")));
+            return Err(Interrupt::LostLog { after: end });
+        }
+
+        // The audit may have found a hole before the part that was listed here.
+        let uploaded = self.state.borrow().lost_after.map_or(end, |after| after.min(end));
+        Ok(Position { uploaded, since_checkpoint: tail.since_checkpoint, ..Position::default() })
+    }
+
+    /// Lists `segments` until one reaches back to `start`. Measures the log after `checkpoint`.
+    async fn list_tail(
+        &self,
+        segments: &[Folder],
+        start: u64,
+        checkpoint: Option<u64>,
+    ) -> Result<Tail, Interrupt> {
+        let mut tail = Tail::default();
+        for &segment in segments {
             let objects = self.list_segment(segment).await?;
-            for object in &objects {
-                coverage.add(object.entries());
-                if checkpoint < Some(object.last) {
-                    position.since_checkpoint.add(*object);
+            for &object in &objects {
+                tail.coverage.add(object.entries());
+                if checkpoint.is_none_or(|index| index < object.last) {
+                    tail.since_checkpoint.add(object);
                 }
             }
 
@@ -145,20 +177,19 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
                 break;
             }
         }
-
-        let end = if checkpoint.is_some() { coverage.end_after(start) } else { view.index() };
-        if Some(end) < promised {
-            self.member.notice(Notice::Lost(format!("the log after entry {end}")));
-            return Err(Interrupt::LostLog { after: end });
-        }
-
-        position.uploaded = self.state.borrow().lost_after.map_or(end, |after| after.min(end));
-        Ok(position)
+        Ok(tail)
     }
 }
 
+/// The newest part of the archive's log.
+#[derive(Default)]
+struct Tail {
+    coverage: Coverage,
+    since_checkpoint: Volume,
+}
+
 /// Returns true if this log has a term, and that term's entry at `index`.
-fn has(lineage: &Lineage, term: u64, index: u64) -> bool {
+fn has_entry(lineage: &Lineage, term: u64, index: u64) -> bool {
     lineage.span(term).is_some_and(|span| index <= span.last.value())
 }
 

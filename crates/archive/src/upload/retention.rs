@@ -64,7 +64,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
         // The next leader must know a change, even if the flag is gone by then.
         let mut state = self.state.borrow_mut();
-        if std::mem::replace(&mut state.record.retention, seconds) != seconds {
+        if state.record.retention != seconds {
+            state.record.retention = seconds;
             state.recorded_at = None;
         }
     }
@@ -76,25 +77,40 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         finished: &mut Option<Folder>,
     ) -> Result<(), Interrupt> {
         self.maybe_forget_gap(listing);
+        let Some(base) = self.find_base(listing, *finished).await? else { return Ok(()) };
 
-        for &base in listing.checkpoints.iter().rev().filter(|it| self.is_expired(**it)) {
+        // With the old promise, the next leader would take the deletions for a loss.
+        self.shorten_promise(base).await?;
+        self.delete_before(base).await?;
+
+        *finished = Some(base);
+        self.member.notice(Notice::Expired(base.revision));
+        Ok(())
+    }
+
+    /// Returns the base, unless nothing before it remains to be deleted.
+    async fn find_base(
+        &self,
+        listing: &Listing,
+        finished: Option<Folder>,
+    ) -> Result<Option<Folder>, Interrupt> {
+        let expired = listing.checkpoints.iter().filter(|folder| self.is_expired(**folder));
+        for &candidate in expired.rev() {
             // The parts of old checkpoints are deleted last, so they show an unfinished deletion.
             let mut checkpoints = listing.checkpoints.iter().chain(&listing.incomplete);
-            if *finished == Some(base) || checkpoints.all(|other| base.index <= other.index) {
+            let is_oldest = checkpoints.all(|other| candidate.index <= other.index);
+            if is_oldest || finished == Some(candidate) {
                 break;
             }
-            if !self.read_back(base).await? {
-                self.on_damaged_checkpoint(base)?;
-                continue;
-            }
 
-            self.shorten_promise(base).await?;
-            self.delete_before(base).await?;
-            *finished = Some(base);
-            self.member.notice(Notice::Expired(base.revision));
-            break;
+            // If the base were damaged, the deletion would remove the only way to bypass it.
+            let is_intact = self.read_back(candidate).await?;
+            if is_intact {
+                return Ok(Some(candidate));
+            }
+            self.on_damaged_checkpoint(candidate)?;
         }
-        Ok(())
+        Ok(None)
     }
 
     fn is_expired(&self, checkpoint: Folder) -> bool {
@@ -104,7 +120,11 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     /// Ends the report of a gap once the period covers the whole retention.
     fn maybe_forget_gap(&self, listing: &Listing) {
         let Some(period) = self.period() else { return };
-        if listing.checkpoints.iter().any(|it| it.begins(&period) && self.is_expired(*it)) {
+        if listing
+            .checkpoints
+            .iter()
+            .any(|folder| folder.begins(&period) && self.is_expired(*folder))
+        {
             self.state.borrow_mut().record.has_gap = false;
         }
     }
@@ -145,9 +165,10 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         self.record().await
     }
 
+    /// Deletes the checkpoints, the log and the value files that no point from `base` on needs.
     async fn delete_before(&self, base: Folder) -> Result<(), Interrupt> {
         // Reading the base may have taken long, and another copy may have joined meanwhile.
-        let (listing, _) = self.list().await?;
+        let listing = self.list().await?;
         let archive = self.archive();
         let is_earlier = |folder: &&Folder| folder.index < base.index;
 
@@ -156,28 +177,37 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             archive.delete_manifest(folder).await?;
         }
 
-        for &segment in listing.segments.iter().filter(|it| it.index <= base.index) {
-            let is_open = self.state.borrow().log.segment.is_some_and(|it| it.folder == segment);
-            let objects = self.list_segment(segment).await?;
-
-            // A former leader's object may still arrive, but its successor has those entries.
-            if !is_open && objects.iter().all(|object| object.last <= base.index) {
-                archive.delete_folder(segment).await?;
-                archive.delete_manifest(segment).await?;
-            } else {
-                let expired = objects.into_iter().filter(|object| object.last <= base.index);
-                archive.delete_logs(&Vec::from_iter(expired)).await?;
-            }
+        for &segment in listing.segments.iter().filter(|folder| folder.index <= base.index) {
+            self.trim_segment(segment, base.index).await?;
         }
 
+        // The parts outlast the log, so that `find_base` notices an interrupted deletion.
         for &folder in listing.checkpoints.iter().chain(&listing.incomplete).filter(is_earlier) {
             archive.delete_folder(folder).await?;
         }
 
-        let (rest, _) = self.list().await?;
-        self.delete_unused_values(&rest).await?;
+        // Checkpoints share their value files, so the remaining ones decide which are unused.
+        let remaining = self.list().await?;
+        self.delete_unused_values(&remaining).await?;
 
-        self.state.borrow_mut().damaged_checkpoints.retain(|it| base.index <= it.index);
+        self.state.borrow_mut().damaged_checkpoints.retain(|folder| base.index <= folder.index);
+        Ok(())
+    }
+
+    /// Deletes the objects of a segment that have no entry after `index`.
+    async fn trim_segment(&self, segment: Folder, index: u64) -> Result<(), Interrupt> {
+        let archive = self.archive();
+        let is_open = self.state.borrow().log.segment.is_some_and(|open| open.folder == segment);
+        let mut objects = self.list_segment(segment).await?;
+
+        // A former leader's object may still arrive, but its successor has those entries.
+        if !is_open && objects.iter().all(|object| object.last <= index) {
+            archive.delete_folder(segment).await?;
+            archive.delete_manifest(segment).await?;
+        } else {
+            objects.retain(|object| object.last <= index);
+            archive.delete_logs(&objects).await?;
+        }
         Ok(())
     }
 }

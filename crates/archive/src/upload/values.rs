@@ -91,6 +91,11 @@ impl Known {
         self.damaged.insert(folder);
     }
 
+    fn on_deletion(&mut self, folder: Folder) {
+        self.read.remove(&folder);
+        self.damaged.remove(&folder);
+    }
+
     pub(super) fn on_checkpoint(&mut self) {
         self.pending = None;
     }
@@ -108,16 +113,26 @@ struct Candidate {
     is_usable: bool,
 }
 
+impl Candidate {
+    fn needs_replacement(&self) -> bool {
+        let is_sparse = self.live_bytes < self.stored.value_bytes.div_ceil(2);
+        !self.is_usable || is_sparse
+    }
+}
+
 impl<M: Member, T: Target> Uploader<'_, M, T> {
     /// Returns the files for a new checkpoint, and uploads those that the archive lacks.
     pub(super) async fn upload_values(&self) -> Result<Vec<StoredValues>, Interrupt> {
         let previous = self.previous_values().await?;
-        let mut kept = worth_keeping(&self.judge(&previous).await?).into_iter().peekable();
+        let candidates = self.judge(&previous).await?;
+        let mut kept = worth_keeping(&candidates).into_iter().peekable();
 
         // Writes may outpace the upload, which must nevertheless end.
         let last_revision = self.view().await?.revision;
         let mut files: Vec<StoredValues> = Vec::new();
 
+        // The files must cover the revisions without a hole. Each round therefore appends a kept
+        // file that begins at their end, or else a new one for the gap before the next kept file.
         loop {
             let after = files.last().map_or(0, |file| file.through);
             if let Some(next) = kept.next_if(|next| next.after == after) {
@@ -129,10 +144,14 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             if through.is_none() && last_revision <= after {
                 return Ok(files);
             }
+
+            // The rest of the last gap needs no file, because the checkpoint holds those values.
             let Some(new) = self.upload_gap(Gap { after, through }).await? else {
                 return Ok(files);
             };
             files.push(new);
+
+            // If a later upload fails, the next attempt must not repeat this one.
             self.remember(&files, &previous);
         }
     }
@@ -144,7 +163,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         }
 
         // Even a damaged checkpoint may have many intact files.
-        let (listing, _) = self.list().await?;
+        let listing = self.list().await?;
         let Some(&newest) = listing.checkpoints.last() else { return Ok(Vec::new()) };
         let checkpoint = self.archive().get_checkpoint(newest).await?;
         Ok(checkpoint.map(|checkpoint| checkpoint.values).unwrap_or_default())
@@ -205,7 +224,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         self.state.borrow_mut().values.on_damage(content);
 
         // The first checkpoint of the period comes last, because its loss interrupts all work.
-        let (listing, _) = self.list().await?;
+        let listing = self.list().await?;
         for &folder in listing.checkpoints.iter().rev() {
             let listed = self.archive().get_checkpoint(folder).await?;
             let mut values = listed.iter().flat_map(|listed| &listed.values);
@@ -218,7 +237,14 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
     /// Deletes the value files that neither a checkpoint nor the unfinished upload uses.
     pub(super) async fn delete_unused_values(&self, listing: &Listing) -> Result<(), Error> {
-        let archive = self.archive();
+        for folder in self.find_unused_values(listing).await? {
+            self.archive().delete_folder(folder).await?;
+            self.state.borrow_mut().values.on_deletion(folder);
+        }
+        Ok(())
+    }
+
+    async fn find_unused_values(&self, listing: &Listing) -> Result<BTreeSet<Folder>, Error> {
         let mut unused: BTreeSet<_> = listing.values.iter().copied().collect();
         for file in self.state.borrow().values.pending.iter().flatten() {
             unused.remove(&file.content.folder);
@@ -230,20 +256,13 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             }
 
             // A checkpoint with a damaged manifest cannot be restored, so it needs no files.
-            let checkpoint = archive.get_checkpoint(folder).await?;
+            let checkpoint = self.archive().get_checkpoint(folder).await?;
             for file in checkpoint.iter().flat_map(|checkpoint| &checkpoint.values) {
                 unused.remove(&file.content.folder);
             }
         }
 
-        for folder in unused {
-            archive.delete_folder(folder).await?;
-
-            let known = &mut self.state.borrow_mut().values;
-            known.read.remove(&folder);
-            known.damaged.remove(&folder);
-        }
-        Ok(())
+        Ok(unused)
     }
 }
 
@@ -251,21 +270,19 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 fn worth_keeping(files: &[Candidate]) -> Vec<Candidate> {
     let largest = files.iter().map(|file| file.stored.value_bytes).max().unwrap_or(0);
     let is_small = |file: &Candidate| file.live_bytes <= largest / SMALL_DIVISOR;
-    let is_sparse = |file: &Candidate| file.live_bytes < file.stored.value_bytes.div_ceil(2);
-    let is_replaced = |file: &Candidate| !file.is_usable || is_sparse(file);
+    let is_partner = |file: &Candidate| is_small(file) || file.needs_replacement();
 
-    // A small file joins a neighbour that is small or replaced, and the last one joins the new
-    // values. Otherwise their number would grow for ever.
-    let attracts = |neighbour: Option<&Candidate>| {
-        neighbour.is_none_or(|file| is_small(file) || is_replaced(file))
-    };
-    let is_joined = |number: usize| {
-        let has_partner =
-            attracts(files.get(number + 1)) || (0 < number && attracts(files.get(number - 1)));
-        is_small(&files[number]) && has_partner
-    };
+    let mut kept = Vec::new();
+    for (position, file) in files.iter().enumerate() {
+        // A small file joins a neighbour that is small or replaced, and the last one joins the new
+        // values. Otherwise their number would grow for ever.
+        let can_join_previous = files[..position].last().is_some_and(is_partner);
+        let can_join_next = files.get(position + 1).is_none_or(is_partner);
+        let is_joined = is_small(file) && (can_join_previous || can_join_next);
 
-    let kept =
-        (0..files.len()).filter(|&number| !is_replaced(&files[number]) && !is_joined(number));
-    kept.map(|number| files[number]).collect()
+        if !is_joined && !file.needs_replacement() {
+            kept.push(*file);
+        }
+    }
+    kept
 }
