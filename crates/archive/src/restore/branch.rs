@@ -210,7 +210,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             return Err(Error::new(notes.last().unwrap_or(&no_archive)));
         }
 
-        // Each restored cluster begins its indexes anew, so the time decides first.
+        // Each restored cluster restarts its indexes, so the time decides first.
         branches.sort_by_key(|branch| (branch.end.time, branch.end.revision, branch.end.index));
         Ok(Found { branches, notes })
     }

@@ -27,6 +27,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let Scan { bounds, last_command, .. } = self.scan(branch, first, time)?;
         let lowest = bounds.lower().unwrap_or(0);
         let highest = bounds.upper().unwrap_or(last_command);
+
+        // No replay can begin before the first checkpoint.
         if highest < first.folder.index {
             return Err(Error::new(too_early(first.point())));
         }

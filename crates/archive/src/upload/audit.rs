@@ -178,7 +178,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         self.check_open_segment().await?;
         let Some(period) = period else { return Ok(()) };
 
-        // A missing checkpoint must not count as the newest one, or nothing would replace it.
+        // A missing checkpoint must not remain the newest one, or nothing would replace it.
         if let Some(newest) = self.newest_folder()
             && !listing.checkpoints.contains(&newest)
         {
@@ -190,7 +190,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let suspects_loss = !is_intact || seen.has_lost_folder(&audit.previous);
         audit.previous = seen;
 
-        // The current pass may already have counted the lost object, and would miss the hole.
+        // The current pass may have listed the lost object already, and would miss the hole.
         if suspects_loss {
             audit.listing = None;
         }
@@ -205,10 +205,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
         // Any segment may have a given entry, so only a finished pass can prove a hole.
         let finished = audit.listing.take_if(|pass| pass.is_finished());
-        match finished {
-            Some(pass) => self.check_coverage(&pass.coverage, 0, pass.promised),
-            None => Ok(()),
-        }
+        let Some(pass) = finished else { return Ok(()) };
+        self.check_coverage(&pass.coverage, 0, pass.promised)
     }
 
     fn newest_folder(&self) -> Option<Folder> {

@@ -75,7 +75,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let values = self.upload_values().await?;
         let values_end = values.last().map_or(0, |file| file.through);
 
-        // The log grows during the upload. That part must still count towards the next checkpoint.
+        // The log grows during the upload, and this checkpoint replaces only the earlier part.
         let covered_log = self.state.borrow().log.since_checkpoint;
         let (view, snapshot) = self.member.capture(values_end).await?;
         let folder = self.new_folder(Kind::Checkpoint, view.index(), &view)?;

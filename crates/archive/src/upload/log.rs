@@ -112,8 +112,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             self.state.borrow_mut().log.on_upload(segment, object);
         }
 
-        // The archive lacks the writes that arrived during the upload, so its age counts from the
-        // start.
+        // The current time would hide that the archive lacks the writes since `begun`.
         self.on_log_complete(&view, begun);
         Ok(())
     }

@@ -40,6 +40,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             self.record().await?;
         }
 
+        // The record may be minutes old, and objects may be lost, so the listing decides.
         let (listing, view) = self.list_with_view().await?;
         self.check_first_checkpoint(&listing)?;
         let newest = self.find_newest(&listing).await?;

@@ -135,7 +135,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         // file that begins at their end, or else a new one for the gap before the next kept file.
         loop {
             let after = files.last().map_or(0, |file| file.through);
-            if let Some(next) = kept.next_if(|next| next.after == after) {
+            let adjacent = kept.next_if(|next| next.after == after);
+            if let Some(next) = adjacent {
                 files.push(next.stored);
                 continue;
             }

@@ -64,7 +64,7 @@ impl Settings {
     /// Checks the variables, and derives the endpoint, the credentials and the TLS settings from
     /// them. An error names the invalid variable.
     pub(super) fn new(bucket: &str, mut variables: Variables) -> Result<Self, Error> {
-        // An empty variable counts as unset. An empty endpoint stays and is rejected, because the
+        // An empty variable is ignored. An empty endpoint stays and is rejected, because the
         // backup would otherwise go to Amazon instead of the intended server.
         variables.retain(|name, value| !value.is_empty() || ENDPOINTS.contains(&name.as_str()));
         for (name, value) in &variables {
