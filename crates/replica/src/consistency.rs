@@ -47,11 +47,11 @@ use quorate_log::{BlockBuilder, Disk, EntryKind};
 use quorate_raft::{Index, Instant, Membership, NodeId, Term};
 
 use crate::effects::{Fatal, Notice, OpenError};
-use crate::membership::history::ChangeRejected;
+use crate::marker;
+use crate::membership::changes::ChangeRejected;
 use crate::message::Body;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
-use crate::startup::marker;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The maximum number of checks that are tracked.

@@ -11,15 +11,15 @@ use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreErr
 
 use crate::consistency::{CheckOutcome, CheckPolicy};
 use crate::history::{HistoryConflict, HistoryId};
+use crate::limits::Limits;
+use crate::machine::apply_job::ApplyJob;
 use crate::membership::Members;
-use crate::membership::version::{UnsupportedVersion, UpgradePolicy, Version};
 use crate::message::PeerMessage;
-use crate::replica::apply_job::ApplyJob;
-use crate::replica::limits::Limits;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::SnapshotJob;
 use crate::state_machine::Failure;
 use crate::state_machine::RawStateMachine;
+use crate::upgrade::{UnsupportedVersion, UpgradePolicy, Version};
 
 /// The settings for opening a replica.
 #[derive(Clone, Debug)]

@@ -20,9 +20,9 @@ use quorate_log::Disk;
 use quorate_raft::{EntryId, Instant, NodeId};
 
 use crate::effects::{Fatal, Notice};
+use crate::marker;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
-use crate::startup::marker;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The marker file that prevents the restart of a member whose real cluster exists elsewhere.

@@ -119,38 +119,44 @@
 //!
 //! [`sessions`] wraps a state machine so that each client request is applied only once.
 
+mod availability;
 mod consistency;
 mod effects;
 mod history;
+mod limits;
+mod machine;
+mod marker;
 mod membership;
 mod message;
 mod proposals;
+mod reads;
+mod replacement;
 mod replica;
+mod retry;
 pub mod sessions;
 mod snapshot;
 mod startup;
 mod state_machine;
+pub mod typed;
+mod upgrade;
 
+pub use availability::priority::PriorityStatus;
+pub use availability::{Availability, Impairment};
 pub use consistency::{CheckOutcome, CheckPolicy};
 pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
 pub use history::{HistoryConflict, HistoryId, SUPERSEDED};
-pub use membership::history::{ChangeOutcome, ChangeRejected};
-pub use membership::version::{
-    Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version,
-};
+pub use limits::Limits;
+pub use machine::apply_job::{ApplyDone, ApplyJob};
+pub use membership::changes::{ChangeOutcome, ChangeRejected};
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{
     Append, Body, ConnectionClass, PeerMessage, PriorityReport, Proposals, RejectReason,
     SnapshotChunk, Suspension,
 };
 pub use proposals::progress::RequestProgress;
+pub use reads::BoundedRead;
 pub use replica::Replica;
-pub use replica::apply_job::{ApplyDone, ApplyJob};
-pub use replica::availability::{Availability, Impairment};
-pub use replica::limits::Limits;
-pub use replica::priority::PriorityStatus;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
-pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;
 pub use snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 pub use snapshot::job::{SnapshotDone, SnapshotJob};
@@ -162,5 +168,6 @@ pub use startup::survivor::{Precedence, Survivor};
 pub use startup::{bootstrap, bootstrap_checkpoint};
 pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, NewValueFile,
-    NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody, WriteSnapshot, typed,
+    NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody, WriteSnapshot,
 };
+pub use upgrade::{Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version};

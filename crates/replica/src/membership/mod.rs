@@ -13,9 +13,7 @@
 //!
 //! A later release may only append fields, so that every release can read the cluster version.
 
-pub(crate) mod history;
-pub(crate) mod replace;
-pub(crate) mod version;
+pub(crate) mod changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -24,8 +22,8 @@ use bytes::Bytes;
 use quorate_raft::{Index, Membership, NodeId};
 
 use crate::history::{HistoryId, derive_id};
-use crate::membership::version::{Release, Version};
 use crate::startup::fork::Fork;
+use crate::upgrade::{Release, Version};
 
 const VERSION: u8 = 5;
 

@@ -49,7 +49,7 @@ use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 use crate::message::{Append, Body, RejectReason};
 use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The number of disk-full reports per election timeout. Some reports may be lost.

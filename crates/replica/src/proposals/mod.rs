@@ -34,8 +34,8 @@ use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{Index, Term};
 
+use crate::limits::Limits;
 use crate::proposals::dedup::ProposalOutcome;
-use crate::replica::limits::Limits;
 
 /// The queue of this member's unapplied proposals.
 #[derive(Debug)]

@@ -24,7 +24,7 @@ use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 use crate::effects::Notice;
 use crate::message::Body;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The leader's disk is slow if its latency reaches this multiple of the quorum's latency. A write

@@ -10,11 +10,11 @@ use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index, Instant};
 
 use crate::effects::{Fatal, Notice};
+use crate::machine::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
 use crate::membership::Members;
-use crate::membership::version::Version;
 use crate::replica::Replica;
-use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
 use crate::state_machine::{Failure, RawStateMachine, WriteSnapshot};
+use crate::upgrade::Version;
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,

@@ -1,15 +1,8 @@
 //! The [`Replica`] type, its inputs and its accessors.
 
 mod apply;
-pub(crate) mod apply_job;
-pub(crate) mod availability;
-pub(crate) mod limits;
-pub(crate) mod priority;
 pub(crate) mod pull;
-pub(crate) mod reads;
 mod ready;
-pub(crate) mod retry;
-mod stopwatch;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,13 +14,14 @@ use quorate_raft::{
     Receipt, Status, Term, TransferError, WantedSnapshot,
 };
 
+use crate::availability::Monitor;
+use crate::availability::priority::Priorities;
 use crate::consistency::Checks;
 use crate::effects::{Effects, EnqueueError};
 use crate::history::HistoryState;
+use crate::limits::Limits;
 use crate::membership::Members;
-use crate::membership::history::MembershipHistory;
-use crate::membership::replace::PeerDirectories;
-use crate::membership::version::Versions;
+use crate::membership::changes::MembershipHistory;
 use crate::message::{Body, PeerMessage};
 use crate::proposals::OwnProposals;
 use crate::proposals::admission::Admission;
@@ -35,15 +29,14 @@ use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::dedup::ForwardDedup;
 use crate::proposals::progress::Positions;
 use crate::proposals::slow_disk::SlowDiskDetector;
-use crate::replica::availability::Monitor;
-use crate::replica::limits::Limits;
-use crate::replica::priority::Priorities;
-use crate::replica::reads::{BoundedRead, StateAge};
-use crate::replica::retry::Retry;
+use crate::reads::{BoundedRead, StateAge};
+use crate::replacement::PeerDirectories;
+use crate::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::Install;
 use crate::snapshot::serve::PartRequest;
 use crate::state_machine::RawStateMachine;
+use crate::upgrade::Versions;
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
 ///
@@ -87,7 +80,7 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     /// True if that entry has had no effect, and waits until a damaged value file is repaired.
     pub(crate) awaits_values: bool,
     /// The backups that wait for the state machine.
-    backups: VecDeque<apply_job::BackupRequest>,
+    backups: VecDeque<crate::machine::apply_job::BackupRequest>,
     /// The peer's checkpoint that is being installed.
     pub(crate) install: Option<Install<D, M>>,
     /// The peers for which entries are being read from disk.

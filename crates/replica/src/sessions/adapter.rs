@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
-use crate::membership::version::Version;
 use crate::state_machine::{
     Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
+use crate::upgrade::Version;
 
 /// A state machine that applies each client request once. See [the module](super).
 ///

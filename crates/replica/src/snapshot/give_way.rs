@@ -16,8 +16,8 @@ use quorate_log::Disk;
 use quorate_raft::Index;
 
 use crate::effects::Notice;
+use crate::machine::apply_job::Task;
 use crate::replica::Replica;
-use crate::replica::apply_job::Task;
 use crate::snapshot::Snapshots;
 use crate::snapshot::fetch::assembly::Assembly;
 use crate::snapshot::job::SnapshotJob;

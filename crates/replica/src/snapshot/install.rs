@@ -14,9 +14,9 @@ use quorate_log::Disk;
 use quorate_raft::{Installed, Instant};
 
 use crate::effects::{Fatal, Notice};
-use crate::membership::history::MembershipHistory;
+use crate::machine::apply_job::Task;
+use crate::membership::changes::MembershipHistory;
 use crate::replica::Replica;
-use crate::replica::apply_job::Task;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::state_machine::RawStateMachine;

@@ -17,8 +17,8 @@ use quorate_log::FileId;
 use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
 use crate::membership::Members;
-use crate::membership::version::Version;
 use crate::proposals::dedup::AppliedProposals;
+use crate::upgrade::Version;
 
 const VERSION: u8 = 4;
 

@@ -27,10 +27,10 @@ use quorate_log::{Disk, FileId, Identity, is_full};
 use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState};
 
 use crate::effects::Notice;
+use crate::machine::apply_job::Task;
 use crate::message::{Body, SnapshotChunk};
 use crate::replica::Replica;
-use crate::replica::apply_job::Task;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::snapshot::fetch::Fetch;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;

@@ -21,7 +21,7 @@ use quorate_raft::{Instant, NodeId};
 
 use crate::effects::Notice;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::snapshot::meta::DeltaInfo;
 use crate::snapshot::values::{StoredValueFile, ValueFiles};
 use crate::state_machine::{Failure, RawStateMachine};

@@ -17,7 +17,7 @@ use quorate_raft::Instant;
 
 use crate::effects::Notice;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::job::SnapshotJob;
 use crate::snapshot::stored::StoredCheckpoint;

@@ -23,9 +23,10 @@ use quorate_raft::{HardState, Index, Membership, NodeId, Run};
 
 use crate::effects::{Notice, OpenError};
 use crate::history::{SUPERSEDED, derive_id};
+use crate::marker;
 use crate::membership::Members;
 use crate::startup::fork::Fork;
-use crate::startup::{lost_entries, marker, sync};
+use crate::startup::{lost_entries, sync};
 
 /// The name of the marker file.
 pub(super) const NAME: &str = "alone";

@@ -19,8 +19,8 @@ use quorate_raft::Index;
 
 use crate::effects::OpenError;
 use crate::history::derive_id;
+use crate::marker::failed;
 use crate::membership::Members;
-use crate::startup::marker::failed;
 
 /// The file name, and the temporary name used while writing.
 const NAME: &str = "fork";

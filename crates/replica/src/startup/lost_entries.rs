@@ -14,9 +14,10 @@ use quorate_log::Disk;
 use quorate_raft::{Event, Index, NodeId};
 
 use crate::effects::{Fatal, OpenError};
+use crate::marker;
 use crate::membership::Members;
 use crate::replica::Replica;
-use crate::startup::{force_new_cluster, marker};
+use crate::startup::force_new_cluster;
 use crate::state_machine::RawStateMachine;
 
 /// The name of the marker file.

@@ -13,11 +13,9 @@
 mod force_new_cluster;
 pub(crate) mod fork;
 mod lost_entries;
-pub(crate) mod marker;
 mod replace_log;
 pub(crate) mod salvage;
 pub(crate) mod survivor;
-pub(crate) mod upgrade_delay;
 
 use bytes::Bytes;
 use quorate_log::{
@@ -29,9 +27,9 @@ use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restore
 use crate::consistency::{Checks, check_marker};
 use crate::effects::{Notice, OpenError, Setup};
 use crate::history::{HistoryState, SUPERSEDED};
+use crate::marker;
 use crate::membership::Members;
-use crate::membership::history::MembershipHistory;
-use crate::membership::version::{Version, Versions};
+use crate::membership::changes::MembershipHistory;
 use crate::proposals::dedup::AppliedProposals;
 use crate::replica::{Parts, Replica};
 use crate::snapshot::meta::Meta;
@@ -40,8 +38,9 @@ use crate::snapshot::write::{CheckpointWrite, Destination};
 use crate::snapshot::{SnapshotPolicy, Snapshots};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
-use crate::startup::upgrade_delay::Run;
 use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
+use crate::upgrade::delay::Run;
+use crate::upgrade::{Version, Versions};
 
 /// The contents of a data directory.
 struct Found<D: Disk> {

@@ -14,9 +14,9 @@ use quorate_log::{
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::effects::{Notice, OpenError, Setup};
+use crate::marker;
 use crate::membership::Members;
 use crate::snapshot::meta::Meta;
-use crate::startup::marker;
 
 /// The context for opening or replacing a log.
 pub(crate) struct LogOpener<'a, D> {

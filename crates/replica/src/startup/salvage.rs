@@ -7,14 +7,14 @@ use quorate_log::{Block, Disk, Entry, EntryKind, FoundSnapshot, Identity, Salvag
 use quorate_raft::{EntryId, Index};
 
 use crate::effects::OpenError;
+use crate::machine::apply_job::apply;
 use crate::membership::Members;
-use crate::membership::version::{Release, Version};
 use crate::proposals::Awaited;
-use crate::replica::apply_job::apply;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::startup::lost_entries;
 use crate::state_machine::RawStateMachine;
+use crate::upgrade::{Release, Version};
 
 /// The result of [`salvage`].
 #[derive(Debug)]

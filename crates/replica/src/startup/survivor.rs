@@ -6,8 +6,9 @@
 use quorate_log::{Disk, Identity, Log, Options, snapshots};
 use quorate_raft::{EntryId, NodeId};
 
-use super::{force_new_cluster, marker};
+use super::force_new_cluster;
 use crate::effects::{Notice, OpenError};
+use crate::marker;
 use crate::membership::Members;
 use crate::snapshot::meta::Meta;
 

@@ -16,7 +16,7 @@ use quorate_raft::{EntryId, Index, Instant, NodeId, Term, WantedSnapshot};
 use crate::effects::Notice;
 use crate::message::{Body, SnapshotChunk};
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 use crate::snapshot::fetch::window::ReceiveWindow;
 use crate::snapshot::job::SnapshotJob;

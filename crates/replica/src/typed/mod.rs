@@ -11,6 +11,10 @@
 //!
 //! **Invariant.** A command or snapshot is stored only after it was decoded once.
 
+mod audit;
+mod fingerprint;
+mod validate;
+
 use std::borrow::Borrow;
 use std::fmt::{self, Display};
 use std::io::{self, Read, Write};
@@ -20,12 +24,12 @@ use rmp_serde::encode::write_named;
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
 
-use super::audit::Audit;
-pub use super::audit::Witness;
-use super::validate::{DEPTH_MAX, Invalid, validate};
-use super::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
-use crate::membership::version::Version;
+use self::audit::Audit;
+pub use self::audit::Witness;
+use self::validate::{DEPTH_MAX, Invalid, validate};
 use crate::sessions::SavedReply;
+use crate::state_machine::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
+use crate::upgrade::Version;
 
 /// The start of a state in RON. MessagePack never uses the first byte.
 const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";

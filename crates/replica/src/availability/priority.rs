@@ -28,11 +28,11 @@ use std::time::Duration;
 use quorate_log::Disk;
 use quorate_raft::{Index, Instant, NodeId, PeerView, Term, TransferError};
 
+use crate::availability::Availability;
 use crate::effects::Notice;
 use crate::message::{Body, PriorityReport, Suspension};
 use crate::replica::Replica;
-use crate::replica::availability::Availability;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The time for which a leader must have led, and its successor must have been healthy, in election

@@ -11,6 +11,8 @@
 //! - A member never applies an entry or a snapshot of a version that it does not support. It stops,
 //!   and leaves its data usable for a later release.
 
+pub(crate) mod delay;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fmt, io};
@@ -18,11 +20,11 @@ use std::{fmt, io};
 use quorate_log::Disk;
 use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, NodeId};
 
-use crate::membership::history::ChangeRejected;
+use crate::membership::changes::ChangeRejected;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
-use crate::startup::upgrade_delay::Run;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
+use crate::upgrade::delay::Run;
 
 /// A release of quorate that has changed what members write, send or apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,12 +9,12 @@ use quorate_raft::{EntryId, Index};
 
 use crate::consistency::CheckEntry;
 use crate::membership::Members;
-use crate::membership::version::Version;
 use crate::proposals::Awaited;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::state_machine::{
     Checkpoint, Command, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
+use crate::upgrade::Version;
 
 /// The maximum number and total size of the entries in a short job.
 const SHORT_ENTRIES_MAX: u32 = 256;

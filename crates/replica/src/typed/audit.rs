@@ -13,8 +13,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::fingerprint::Fingerprint;
-use super::typed::{StateMachine, decode};
-use crate::membership::version::Version;
+use super::{StateMachine, decode};
+use crate::upgrade::Version;
 
 /// The size of the state that each command pays for. A larger state is copied less often.
 const BYTES_PER_COMMAND: usize = 1024;
@@ -22,7 +22,7 @@ const BYTES_PER_COMMAND: usize = 1024;
 /// The number of round trips that must leave a fingerprint unchanged, before a difference counts.
 const ROUND_TRIPS: usize = 40;
 
-/// The observer of an [audited](super::typed::Typed::audited) state machine.
+/// The observer of an [audited](super::Typed::audited) state machine.
 pub trait Witness: Send + 'static {
     /// Records the hash of the reply at `index`. Returns false if another member had another hash.
     fn agrees(&mut self, _index: Index, _reply: u64) -> bool {

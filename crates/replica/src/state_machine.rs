@@ -1,9 +1,4 @@
-//! The traits that the application implements: bytes and batches here, and types in [`typed`].
-
-mod audit;
-mod fingerprint;
-pub mod typed;
-mod validate;
+//! The traits that the application implements: bytes and batches here, and types in [`crate::typed`].
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -12,14 +7,14 @@ use bytes::Bytes;
 pub use quorate_codec::{NewValueFile, NewValueFiles, ReplyMode, ValueFile, ValueFileBody};
 use quorate_raft::{Index, Term};
 
-use crate::membership::version::Version;
+use crate::upgrade::Version;
 
 /// A function that writes the state as of the call to [`RawStateMachine::snapshot`]. It runs on
 /// another thread while further commands are applied. It may be dropped without being called.
 pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A deterministic state machine, of which each member has a copy (§2). It applies batches of
-/// bytes. [`typed::StateMachine`] is easier to implement.
+/// bytes. [`crate::typed::StateMachine`] is easier to implement.
 ///
 /// The same commands in the same order must produce the same state and replies on every member.
 /// [`Self::apply`] must not depend on clocks, randomness, hash map order or local settings.

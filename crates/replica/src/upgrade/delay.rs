@@ -13,8 +13,8 @@ use std::time::Duration;
 use quorate_codec::fnv1a;
 use quorate_log::{Disk, DiskFile};
 
-use crate::membership::version::Version;
-use crate::startup::marker;
+use crate::marker;
+use crate::upgrade::Version;
 
 /// The name of the file. It has the time in nanoseconds and a checksum, as little-endian numbers of
 /// 64 bits.

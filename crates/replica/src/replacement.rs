@@ -19,7 +19,7 @@ use quorate_raft::{Instant, Membership, MembershipChange, NodeId, Term};
 
 use crate::effects::Notice;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The data directory with which each peer last connected.

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use quorate_log::Disk;
 use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, MembershipChange, NodeId};
 
-use crate::membership::version::Version;
 use crate::membership::{CONTEXT_BYTES_MAX, Members};
 use crate::replica::Replica;
 use crate::state_machine::RawStateMachine;
+use crate::upgrade::Version;
 
 /// The members after each membership entry of the log.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct MembershipHistory {
     /// The contexts supplied with the change that is being proposed.
     new_contexts: BTreeMap<NodeId, Bytes>,
     /// The cluster version of the change that is being proposed, if it rises.
-    pub(super) new_version: Option<Version>,
+    pub(crate) new_version: Option<Version>,
 }
 
 impl MembershipHistory {
@@ -43,7 +43,7 @@ impl MembershipHistory {
     }
 
     /// Returns the cluster version at `index`.
-    pub(super) fn version_at(&self, index: Index) -> Version {
+    pub(crate) fn version_at(&self, index: Index) -> Version {
         self.by_index.range(..=index).next_back().map_or(Version::FIRST, |(_, it)| it.version)
     }
 

@@ -8,7 +8,7 @@ use std::fmt;
 use quorate_codec::fnv1a;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::typed::ron_text;
+use super::ron_text;
 
 /// The hash of one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,6 +30,9 @@
 //! An impaired member accepts a transfer only from a leader that is impaired too. These rules only
 //! drop or delay messages, so they cannot affect safety.
 
+pub(crate) mod priority;
+mod stopwatch;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -37,10 +40,10 @@ use std::time::Duration;
 use quorate_log::{Disk, DiskSpace, Sequence};
 use quorate_raft::{Index, Instant, Message, NodeId, PeerView, ReadTicket, Term, TransferError};
 
+use crate::availability::stopwatch::{Stall, Stopwatch};
 use crate::message::Body;
 use crate::replica::Replica;
-use crate::replica::retry::Retry;
-use crate::replica::stopwatch::{Stall, Stopwatch};
+use crate::retry::Retry;
 use crate::state_machine::RawStateMachine;
 
 /// The lag at which a member is impaired, in election timeouts.

@@ -1,0 +1,3 @@
+//! The work on the state machine.
+
+pub(crate) mod apply_job;
