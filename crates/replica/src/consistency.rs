@@ -43,16 +43,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_log::{BlockBuilder, Disk, EntryKind};
-use quorate_raft::{Index, Instant, Membership, NodeId, Term};
+use quorate_log::{Block, BlockBuilder, Disk, EntryKind};
+use quorate_raft::{Index, Instant, Membership, NodeId, Raft, Term};
 
-use crate::effects::{Fatal, Notice, OpenError};
+use crate::context::{Context, Outbox};
+use crate::error::{Fatal, OpenError};
 use crate::marker;
 use crate::membership::changes::ChangeRejected;
 use crate::message::Body;
-use crate::replica::Replica;
+use crate::notice::{CheckOutcome, Notice};
+use crate::proposals::admission::Admission;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
+
+/// The digest of a state machine that has none. In a message, it asks the leader for a check.
+pub(crate) const NO_DIGEST: u64 = 0;
 
 /// The maximum number of checks that are tracked.
 const RECENT_MAX: usize = 8;
@@ -134,15 +138,31 @@ struct Check {
     outcome: CheckOutcome,
 }
 
-/// The result of a consistency check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckOutcome {
-    /// Too few voters have reported.
-    Open,
-    /// A majority has this digest.
-    Agreed(u64),
-    /// All voters have reported, and no digest has a majority.
-    NoMajority,
+impl Check {
+    /// Returns the majority's digest, if this member has recorded another one.
+    fn contradicting_majority(&self) -> Option<u64> {
+        let CheckOutcome::Agreed(majority) = self.outcome else { return None };
+        (self.own != NO_DIGEST && self.own != majority).then_some(majority)
+    }
+
+    /// Returns the notice for the check at `index`, if its reports differ.
+    fn difference(&self, index: Index) -> Option<Notice> {
+        let first = self.reports.values().next()?;
+        if self.reports.values().all(|digest| digest == first) {
+            return None;
+        }
+
+        let digests = self.reports.iter().map(|(member, digest)| (*member, *digest)).collect();
+        Some(Notice::StatesDiffer { index, digests, outcome: self.outcome })
+    }
+}
+
+/// The fields of a [`Body::Digest`], with its sender.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Digest {
+    pub(crate) member: NodeId,
+    pub(crate) index: Index,
+    pub(crate) digest: u64,
 }
 
 impl Checks {
@@ -208,7 +228,7 @@ impl Checks {
     fn confirms(&self, learner: NodeId, index: Index) -> bool {
         let verdict = |(_, check): (_, &Check)| match check.outcome {
             // This state has no digest, so nothing can be compared.
-            CheckOutcome::Open if check.own == 0 => Some(true),
+            CheckOutcome::Open if check.own == NO_DIGEST => Some(true),
             CheckOutcome::Open => None,
             CheckOutcome::Agreed(digest) => Some(*check.reports.get(&learner)? == digest),
             CheckOutcome::NoMajority => Some(false),
@@ -237,7 +257,9 @@ impl Checks {
     /// differ.
     fn on_report(
         &mut self,
-        (member, index, digest): (NodeId, Index, u64),
+        member: NodeId,
+        index: Index,
+        digest: u64,
         membership: &Membership,
     ) -> Option<&Check> {
         let check = self.recent.get_mut(&index)?;
@@ -264,7 +286,7 @@ impl Checks {
     fn pending_report(&self, own: NodeId, membership: &Membership) -> Option<(Index, u64)> {
         let (index, check) = self.recent.last_key_value()?;
         let is_pending = self.startup_index < *index
-            && check.own != 0
+            && check.own != NO_DIGEST
             && membership.is_member(own)
             && (check.outcome == CheckOutcome::Open || !membership.is_voter(own))
             && !check.reports.contains_key(&own);
@@ -277,6 +299,210 @@ impl Checks {
         let Some(check) = self.recent.get_mut(&index) else { return false };
         !check.reports.contains_key(&member) && check.appended.insert(member, term) != Some(term)
     }
+
+    /// Applies the check entry at `index`. `digests` yields the digest before each check request.
+    ///
+    /// If this fails, the caller must write the marker [`DIVERGED`], and stop.
+    pub(crate) fn on_entry(
+        &mut self,
+        index: Index,
+        body: &[u8],
+        digests: &mut impl Iterator<Item = u64>,
+        membership: &Membership,
+    ) -> Result<Option<Notice>, Fatal> {
+        match CheckEntry::decode(body) {
+            None => Ok(None),
+            Some(CheckEntry::Request) => {
+                self.on_request(index, digests.next().expect("the job recorded a digest"));
+                Ok(None)
+            }
+            Some(CheckEntry::Report { member, index, digest }) => {
+                let is_enforced = self.is_enforced(index);
+                let Some(check) = self.on_report(member, index, digest, membership) else {
+                    return Ok(None);
+                };
+
+                if is_enforced && let Some(majority) = check.contradicting_majority() {
+                    return Err(Fatal::Diverged { index, own: check.own, majority });
+                }
+                Ok(check.difference(index))
+            }
+        }
+    }
+
+    /// Asks the leader for the check after this member's start, once the member has caught up.
+    pub(crate) fn maybe_ask_for_check(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        if !self.needs_start_check || !context.machine.has_digest || !self.is_enabled() {
+            return;
+        }
+        let Some(leader) = context.raft.leader() else { return };
+
+        let term = context.raft.term();
+        let applied = context.machine.applied;
+        let has_caught_up = applied.term == term && applied.index == context.raft.last().index;
+        if !has_caught_up || !self.start_retry.is_due_for(&term, context.now) {
+            return;
+        }
+
+        self.start_retry.start_for(term, context.now);
+        if leader == context.raft.id() {
+            self.want_after(term, applied.index);
+        } else {
+            outbox.send(context, leader, Body::Digest { index: applied.index, digest: NO_DIGEST });
+        }
+    }
+
+    /// Returns the request that this leader must append next, if a check is due.
+    pub(crate) fn poll_request(
+        &mut self,
+        context: &Context<'_>,
+        admission: &Admission,
+    ) -> Option<CheckEntry> {
+        let term = context.raft.term();
+        if !self.is_due(term) || !may_append(context, admission) {
+            return None;
+        }
+
+        // A check stays due until its request is applied, so each poll would append another one.
+        let is_in_flight = self.last_request.is_some_and(|(request_term, index)| {
+            request_term == term && context.machine.applied.index < index
+        });
+        if is_in_flight || !self.request_timer.is_due(context.now) {
+            return None;
+        }
+
+        self.wanted_in = None;
+        let has_second_member = context.raft.membership().members().nth(1).is_some();
+        if !has_second_member || !context.machine.has_digest {
+            // There is nothing to compare.
+            self.reset_counters();
+            return None;
+        }
+
+        self.request_timer.start(context.now);
+        self.last_request = Some((term, context.raft.last().index.next()));
+        Some(CheckEntry::Request)
+    }
+
+    /// Sends this member's pending report to the leader. A leader returns it, and must append it.
+    pub(crate) fn poll_report(
+        &mut self,
+        context: &Context<'_>,
+        admission: &Admission,
+        outbox: &mut Outbox,
+    ) -> Option<CheckEntry> {
+        // Its report would earn a full learner a vote, with which it would limit the cluster.
+        let own = context.raft.id();
+        if context.machine.is_full && !context.raft.membership().is_voter(own) {
+            return None;
+        }
+
+        let (index, digest) = self.pending_report(own, &context.machine.members.membership)?;
+        let leader = context.raft.leader()?;
+        if leader == own {
+            return self.on_digest(context, admission, Digest { member: own, index, digest });
+        }
+
+        // A new leader lacks the report, so a new term needs no wait for the timer.
+        let attempt = (index, context.raft.term());
+        if self.report_retry.is_due_for(&attempt, context.now) {
+            self.report_retry.start_for(attempt, context.now);
+            outbox.send(context, leader, Body::Digest { index, digest });
+        }
+        None
+    }
+
+    /// Handles a member's digest, or its demand for a check. Returns the report that this leader
+    /// must append.
+    pub(crate) fn on_digest(
+        &mut self,
+        context: &Context<'_>,
+        admission: &Admission,
+        Digest { member, index, digest }: Digest,
+    ) -> Option<CheckEntry> {
+        if !context.raft.is_leader() || !context.machine.members.membership.is_member(member) {
+            return None;
+        }
+
+        let term = context.raft.term();
+        if digest == NO_DIGEST {
+            self.want_after(term, index);
+            return None;
+        }
+
+        // The member repeats its report until it appears in the log.
+        if !may_append(context, admission) {
+            return None;
+        }
+        let is_new = self.mark_appended(index, member, term);
+        is_new.then_some(CheckEntry::Report { member, index, digest })
+    }
+
+    /// Fails unless a check has confirmed the state of each learner in `voters`. Starts that check
+    /// if necessary. This member must be the leader.
+    pub(crate) fn check_new_voters(
+        &mut self,
+        context: &Context<'_>,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<(), ChangeRejected> {
+        let Context { now, election_timeout, raft, machine, .. } = *context;
+        let current = &raft.membership().incoming;
+
+        // A leader that has not applied its log cannot know whether the state has a digest.
+        let lacks_digest = !machine.has_digest && machine.applied.term == raft.term();
+        if voters.is_subset(current) || lacks_digest || !self.is_enabled() {
+            return Ok(());
+        }
+
+        let mut promotion = self.take_promotion(context);
+        let is_unconfirmed = |id: &NodeId| !self.confirms(*id, promotion.after);
+        let Some(member) = voters.difference(current).copied().find(is_unconfirmed) else {
+            return Ok(());
+        };
+
+        // The learner may have skipped the last check with a snapshot, and then needs another one.
+        if promotion.retry.is_due(now) {
+            promotion.retry.back_off(now);
+            self.wanted_in = Some(raft.term());
+        }
+        self.promotion = Some(Promotion { last_at: now, ..promotion });
+
+        if now.since(promotion.first_at) < election_timeout * COMPARISON_TIMEOUTS {
+            Err(ChangeRejected::Comparing { member })
+        } else {
+            Err(ChangeRejected::Unconfirmed { member })
+        }
+    }
+
+    /// Returns the promotion in progress, or begins one. The check of an abandoned promotion is too
+    /// old to confirm a state.
+    fn take_promotion(&mut self, context: &Context<'_>) -> Promotion {
+        let Context { now, election_timeout, raft, .. } = *context;
+        let term = raft.term();
+        if let Some(promotion) = self.promotion.take()
+            && promotion.term == term
+            && now.since(promotion.last_at) < election_timeout * PROMOTION_TIMEOUTS
+        {
+            return promotion;
+        }
+
+        let retry = Retry::new(election_timeout);
+        Promotion { term, after: raft.last().index, first_at: now, last_at: now, retry }
+    }
+
+    /// Returns the time at which the pending report is resent. `membership` is the applied one.
+    pub(crate) fn deadline(&self, raft: &Raft, membership: &Membership) -> Option<Instant> {
+        if raft.leader()? == raft.id() {
+            return None;
+        }
+
+        let (index, _) = self.pending_report(raft.id(), membership)?;
+        self.report_retry.deadline_for(&(index, raft.term()))
+    }
+}
+
+fn may_append(context: &Context<'_>, admission: &Admission) -> bool {
+    context.raft.can_propose().is_ok() && admission.has_disk_space(context)
 }
 
 fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOutcome {
@@ -293,206 +519,6 @@ fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOut
         Some(digest) => CheckOutcome::Agreed(*digest),
         None if voters.all(|voter| reports.contains_key(voter)) => CheckOutcome::NoMajority,
         None => CheckOutcome::Open,
-    }
-}
-
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Applies a check entry. `digests` yields the digest before each check request.
-    pub(crate) fn on_check(
-        &mut self,
-        index: Index,
-        body: &[u8],
-        digests: &mut impl Iterator<Item = u64>,
-    ) -> Result<(), Fatal> {
-        let (member, request_index, digest) = match CheckEntry::decode(body) {
-            None => return Ok(()),
-            Some(CheckEntry::Request) => {
-                self.checks.on_request(index, digests.next().expect("the job recorded a digest"));
-                return Ok(());
-            }
-            Some(CheckEntry::Report { member, index, digest }) => (member, index, digest),
-        };
-
-        let report = (member, request_index, digest);
-        let is_enforced = self.checks.is_enforced(request_index);
-        let Some(check) = self.checks.on_report(report, &self.membership.1.membership) else {
-            return Ok(());
-        };
-
-        if let CheckOutcome::Agreed(majority) = check.outcome
-            && check.own != 0
-            && check.own != majority
-            && is_enforced
-        {
-            let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
-            if let Err(error) = marker::write(&self.snapshots.disk, MARKER, fatal.to_string()) {
-                return Err(Fatal::Unmarked { cause: Box::new(fatal), error });
-            }
-            return Err(fatal);
-        }
-
-        let mut digests = check.reports.values();
-        let first = digests.next();
-        if digests.any(|digest| Some(digest) != first) {
-            let digests = check.reports.iter().map(|(member, digest)| (*member, *digest)).collect();
-            let index = request_index;
-            let outcome = check.outcome;
-            self.effects.notices.push(Notice::StatesDiffer { index, digests, outcome });
-        }
-
-        Ok(())
-    }
-
-    /// Requests a check if this member is the leader and a check is due. Also sends any pending
-    /// report.
-    pub(crate) fn poll_checks(&mut self, now: Instant) {
-        if self.checks.needs_start_check {
-            self.maybe_ask_for_check(now);
-        }
-        if self.checks.is_due(self.raft.term()) && self.may_append_check(now) {
-            self.maybe_request_check(now);
-        }
-
-        let own = self.raft.id();
-        if self.is_machine_full && !self.raft.membership().is_voter(own) {
-            return;
-        }
-
-        let pending = self.checks.pending_report(own, &self.membership.1.membership);
-        let Some((index, digest)) = pending else { return };
-        let Some(leader) = self.raft.leader() else { return };
-        if leader == own {
-            self.append_report(now, own, index, digest);
-            return;
-        }
-
-        let term = self.raft.term();
-        if self.checks.report_retry.is_due_for(&(index, term), now) {
-            self.checks.report_retry.start_for((index, term), now);
-            self.send(leader, Body::Digest { index, digest });
-        }
-    }
-
-    /// Asks the leader for the check after this member's start, once the member has caught up.
-    fn maybe_ask_for_check(&mut self, now: Instant) {
-        let term = self.raft.term();
-        let index = self.applied.index;
-        let Some(leader) = self.raft.leader() else { return };
-        let has_caught_up = self.applied.term == term && index == self.raft.last().index;
-        let is_possible = self.has_digest && self.checks.is_enabled();
-        if !has_caught_up || !is_possible || !self.checks.start_retry.is_due_for(&term, now) {
-            return;
-        }
-
-        self.checks.start_retry.start_for(term, now);
-        if leader == self.raft.id() {
-            self.checks.want_after(term, index);
-        } else {
-            self.send(leader, Body::Digest { index, digest: 0 });
-        }
-    }
-
-    /// Fails unless a check has confirmed the state of each learner in `voters`. Starts that check
-    /// if necessary. This member must be the leader.
-    pub(crate) fn check_new_voters(
-        &mut self,
-        now: Instant,
-        voters: &BTreeSet<NodeId>,
-    ) -> Result<(), ChangeRejected> {
-        let term = self.raft.term();
-        let timeout = self.election_timeout;
-        let mut new = voters.difference(&self.raft.membership().incoming).copied().peekable();
-        // A leader that has not applied its log cannot know whether the state has a digest.
-        let lacks_digest = !self.has_digest && self.applied.term == term;
-        if new.peek().is_none() || lacks_digest || !self.checks.is_enabled() {
-            return Ok(());
-        }
-
-        let is_current = |promotion: &Promotion| {
-            promotion.term == term && now.since(promotion.last_at) < timeout * PROMOTION_TIMEOUTS
-        };
-        let after = self.raft.last().index;
-        let retry = Retry::new(timeout);
-        let first = Promotion { term, after, first_at: now, last_at: now, retry };
-        let mut promotion = self.checks.promotion.take().filter(is_current).unwrap_or(first);
-
-        let Some(member) = new.find(|id| !self.checks.confirms(*id, promotion.after)) else {
-            return Ok(());
-        };
-
-        if promotion.retry.is_due(now) {
-            promotion.retry.back_off(now);
-            self.checks.wanted_in = Some(term);
-        }
-        self.checks.promotion = Some(Promotion { last_at: now, ..promotion });
-
-        Err(if now.since(promotion.first_at) < timeout * COMPARISON_TIMEOUTS {
-            ChangeRejected::Comparing { member }
-        } else {
-            ChangeRejected::Unconfirmed { member }
-        })
-    }
-
-    /// Returns the time at which the pending report is resent.
-    pub(crate) fn check_deadline(&self) -> Option<Instant> {
-        let own = self.raft.id();
-        self.raft.leader().filter(|leader| *leader != own)?;
-        let (index, _) = self.checks.pending_report(own, &self.membership.1.membership)?;
-        self.checks.report_retry.deadline_for(&(index, self.raft.term()))
-    }
-
-    /// Handles a digest reported by a peer, or its demand for a check.
-    pub(crate) fn on_digest(&mut self, now: Instant, from: NodeId, index: Index, digest: u64) {
-        if !self.membership.1.membership.is_member(from) || !self.raft.is_leader() {
-            return;
-        }
-
-        if digest == 0 {
-            self.checks.want_after(self.raft.term(), index);
-        } else {
-            self.append_report(now, from, index, digest);
-        }
-    }
-
-    fn may_append_check(&self, now: Instant) -> bool {
-        self.raft.can_propose().is_ok() && self.has_disk_space(now)
-    }
-
-    fn maybe_request_check(&mut self, now: Instant) {
-        let term = self.raft.term();
-        // Wait until the previous request of this term has been applied.
-        let is_in_flight = self.checks.last_request.is_some_and(|(request_term, index)| {
-            request_term == term && self.applied.index < index
-        });
-        if is_in_flight || !self.checks.request_timer.is_due(now) {
-            return;
-        }
-
-        self.checks.wanted_in = None;
-        if self.raft.membership().members().nth(1).is_none() || !self.has_digest {
-            // A check requires a second member and a digest.
-            self.checks.reset_counters();
-            return;
-        }
-
-        self.checks.request_timer.start(now);
-        let index = self.append_check(now, CheckEntry::Request);
-        self.checks.last_request = Some((term, index));
-    }
-
-    fn append_report(&mut self, now: Instant, member: NodeId, index: Index, digest: u64) {
-        if self.may_append_check(now) && self.checks.mark_appended(index, member, self.raft.term())
-        {
-            self.append_check(now, CheckEntry::Report { member, index, digest });
-        }
-    }
-
-    /// Appends a check entry as leader and returns its index.
-    fn append_check(&mut self, now: Instant, entry: CheckEntry) -> Index {
-        let mut builder = BlockBuilder::new();
-        builder.push(EntryKind::Check, 0, 0, &entry.encode());
-        self.append_as_leader(now, builder.finish(Index::new(1), Term::ZERO));
-        self.raft.last().index
     }
 }
 
@@ -516,7 +542,14 @@ pub(crate) enum CheckEntry {
 }
 
 impl CheckEntry {
-    pub(crate) fn encode(self) -> Vec<u8> {
+    /// Returns a block with this entry, which still needs its index and term.
+    pub(crate) fn to_block(self) -> Block {
+        let mut builder = BlockBuilder::new();
+        builder.push(EntryKind::Check, 0, 0, &self.encode());
+        builder.finish(Index::new(1), Term::ZERO)
+    }
+
+    fn encode(self) -> Vec<u8> {
         match self {
             Self::Request => vec![VERSION, REQUEST],
             Self::Report { member, index, digest } => {
@@ -555,21 +588,21 @@ impl CheckEntry {
 ///
 /// Without the marker, a supervisor would restart the member, possibly from a snapshot of the wrong
 /// state. The member would then serve that state until the next check.
-const MARKER: &str = "diverged";
+pub(crate) const DIVERGED: &str = "diverged";
 
 /// The name to which an operator renames the marker after finding the state correct
 /// (docs/recovering/diverged-states.md).
 ///
 /// The log still contains the reports that stopped the member. With this file present, the member
 /// does not enforce checks that were in its log at startup.
-const MARKER_CLEARED: &str = "diverged-cleared";
+const DIVERGED_CLEARED: &str = "diverged-cleared";
 
 /// Fails if the marker exists. Otherwise returns whether an operator has cleared a marker.
 pub(crate) fn check_marker<D: Disk>(disk: &D) -> Result<bool, OpenError> {
-    if marker::exists(disk, MARKER)? {
-        return Err(OpenError::Diverged { path: disk.path_of(MARKER) });
+    if marker::exists(disk, DIVERGED)? {
+        return Err(OpenError::Diverged { path: disk.path_of(DIVERGED) });
     }
-    marker::exists(disk, MARKER_CLEARED)
+    marker::exists(disk, DIVERGED_CLEARED)
 }
 
 #[cfg(test)]
@@ -636,14 +669,14 @@ mod tests {
         let at = Index::new(10);
         checks.on_request(at, 7);
 
-        assert!(checks.on_report((node(1), at, 7), &three).is_none(), "no outcome yet");
-        assert!(checks.on_report((node(1), at, 8), &three).is_none(), "a duplicate report");
-        assert!(checks.on_report((node(9), at, 7), &three).is_none(), "not a member");
-        assert!(checks.on_report((node(2), Index::new(9), 7), &three).is_none(), "no request");
+        assert!(checks.on_report(node(1), at, 7, &three).is_none(), "no outcome yet");
+        assert!(checks.on_report(node(1), at, 8, &three).is_none(), "a duplicate report");
+        assert!(checks.on_report(node(9), at, 7, &three).is_none(), "not a member");
+        assert!(checks.on_report(node(2), Index::new(9), 7, &three).is_none(), "no request");
 
-        let check = checks.on_report((node(2), at, 7), &three).expect("a majority");
+        let check = checks.on_report(node(2), at, 7, &three).expect("a majority");
         assert_eq!(check.outcome, CheckOutcome::Agreed(7));
-        let check = checks.on_report((node(3), at, 8), &three).expect("it differs");
+        let check = checks.on_report(node(3), at, 8, &three).expect("it differs");
         assert_eq!(check.outcome, CheckOutcome::Agreed(7));
     }
 
@@ -657,9 +690,9 @@ mod tests {
 
         checks.on_request(Index::new(20), 8);
         assert_eq!(checks.pending_report(node(1), &three), Some((Index::new(20), 8)));
-        checks.on_report((node(1), Index::new(20), 8), &three);
+        checks.on_report(node(1), Index::new(20), 8, &three);
         assert_eq!(checks.pending_report(node(1), &three), None, "already reported");
-        checks.on_report((node(2), Index::new(20), 8), &three);
+        checks.on_report(node(2), Index::new(20), 8, &three);
         assert_eq!(checks.pending_report(node(3), &three), None, "the check is complete");
 
         checks.on_request(Index::new(30), 0);
@@ -687,7 +720,7 @@ mod tests {
         assert!(checks.mark_appended(at, node(3), Term::new(1)));
         assert!(checks.mark_appended(at, node(2), Term::new(3)), "the entry may be lost");
 
-        checks.on_report((node(2), at, 7), &Membership::of_voters(voters(&[1, 2, 3])));
+        checks.on_report(node(2), at, 7, &Membership::of_voters(voters(&[1, 2, 3])));
         assert!(!checks.mark_appended(at, node(2), Term::new(4)), "it is in the log");
     }
 

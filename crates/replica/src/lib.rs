@@ -120,14 +120,19 @@
 //! [`sessions`] wraps a state machine so that each client request is applied only once.
 
 mod availability;
+mod config;
+mod consensus;
 mod consistency;
+mod context;
 mod effects;
+mod error;
 mod history;
 mod limits;
 mod machine;
 mod marker;
 mod membership;
 mod message;
+mod notice;
 mod proposals;
 mod reads;
 mod replacement;
@@ -139,30 +144,34 @@ mod startup;
 mod state_machine;
 pub mod typed;
 mod upgrade;
+mod version;
 
 pub use availability::priority::PriorityStatus;
 pub use availability::{Availability, Impairment};
-pub use consistency::{CheckOutcome, CheckPolicy};
-pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
-pub use history::{HistoryConflict, HistoryId, SUPERSEDED};
+pub use config::Setup;
+pub use consistency::CheckPolicy;
+pub use effects::Effects;
+pub use error::{EnqueueError, Fatal, OpenError};
+pub use history::{HistoryConflict, HistoryId};
 pub use limits::Limits;
 pub use machine::apply_job::{ApplyDone, ApplyJob};
+pub use marker::SUPERSEDED;
 pub use membership::changes::{ChangeOutcome, ChangeRejected};
-pub use membership::{CONTEXT_BYTES_MAX, Members};
+pub use membership::{CONTEXT_BYTES_MAX, Fork, Members};
 pub use message::{
     Append, Body, ConnectionClass, PeerMessage, PriorityReport, Proposals, RejectReason,
     SnapshotChunk, Suspension,
 };
+pub use notice::{CheckOutcome, Notice};
 pub use proposals::progress::RequestProgress;
 pub use reads::BoundedRead;
 pub use replica::Replica;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
-pub use snapshot::SnapshotPolicy;
 pub use snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 pub use snapshot::job::{SnapshotDone, SnapshotJob};
+pub use snapshot::schedule::SnapshotPolicy;
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
-pub use startup::fork::Fork;
 pub use startup::salvage::{Salvaged, salvage};
 pub use startup::survivor::{Precedence, Survivor};
 pub use startup::{bootstrap, bootstrap_checkpoint};
@@ -170,4 +179,5 @@ pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, NewValueFile,
     NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody, WriteSnapshot,
 };
-pub use upgrade::{Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version};
+pub use upgrade::{Greeting, Upgrade, UpgradePolicy};
+pub use version::{Release, UnsupportedVersion, Version};

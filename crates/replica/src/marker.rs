@@ -4,7 +4,21 @@ use std::io;
 
 use quorate_log::{Disk, DiskFile};
 
-use crate::effects::OpenError;
+use crate::error::{Fatal, OpenError};
+
+/// The marker file that prevents the restart of a member whose real cluster exists elsewhere.
+pub const SUPERSEDED: &str = "superseded";
+
+/// The marker file that prevents the restart of a member whose log has lost acknowledged entries.
+pub(crate) const LOST_ENTRIES: &str = "lost-entries";
+
+/// Writes the marker that prevents a restart after `fatal`, and returns the reason to stop.
+pub(crate) fn prevent_restart<D: Disk>(disk: &D, name: &str, fatal: Fatal) -> Fatal {
+    match write(disk, name, format!("{fatal}\n")) {
+        Ok(()) => fatal,
+        Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
+    }
+}
 
 /// Writes a marker durably.
 pub(crate) fn write<D: Disk>(disk: &D, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {

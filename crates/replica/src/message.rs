@@ -158,6 +158,11 @@ impl SnapshotChunk {
         offset: 0,
         bytes: Bytes::new(),
     };
+
+    /// Returns whether this is the response [`Self::DAMAGED`].
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.file_bytes == Self::DAMAGED.file_bytes
+    }
 }
 
 /// AppendEntries with its payload.

@@ -1,4 +1,5 @@
-//! Reads with bounded staleness, which are usually served without contacting another member.
+//! Linearizable reads, and reads with bounded staleness. The latter are usually served without
+//! contacting another member.
 //!
 //! **Rule.** A member records the local time at which it requests a linearizable read. The read is
 //! *released* once its read index is applied. The state then includes every write acknowledged
@@ -26,7 +27,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_raft::{Instant, ReadTicket};
+use quorate_raft::{Index, Instant, ReadReady, ReadTicket};
 
 /// The maximum number of tracked tickets. Tickets accumulate while there is no leader, and the
 /// newest one matters most.
@@ -41,20 +42,31 @@ pub enum BoundedRead {
     Ticket(ReadTicket),
 }
 
-/// The known age of the local state.
+/// The pending reads, and the known age of the local state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StateAge {
+pub(crate) struct Reads {
     /// The unreleased tickets with their request times, in ascending order.
     pending: VecDeque<(ReadTicket, Instant)>,
+    /// The confirmed reads whose read index is not applied yet, by index.
+    confirmed: VecDeque<ReadReady>,
     /// The state includes every write acknowledged before this time.
     since: Option<Instant>,
     /// The last ticket that was released.
     released: Option<ReadTicket>,
 }
 
-impl StateAge {
+impl Reads {
     pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
+    }
+
+    pub(crate) fn confirmed_count(&self) -> usize {
+        self.confirmed.len()
+    }
+
+    /// Returns the newest read that waits until its read index is applied.
+    pub(crate) fn last_confirmed(&self) -> Option<&ReadReady> {
+        self.confirmed.back()
     }
 
     /// Returns the newest ticket, unless it is released.
@@ -77,8 +89,23 @@ impl StateAge {
         self.pending.push_back((ticket, now));
     }
 
+    /// Records reads that have received their read index.
+    pub(crate) fn on_confirmed(&mut self, reads: impl IntoIterator<Item = ReadReady>) {
+        self.confirmed.extend(reads);
+    }
+
+    /// Releases the reads whose read index is at most `applied`, and returns their newest ticket.
+    pub(crate) fn release(&mut self, applied: Index) -> Option<ReadTicket> {
+        let mut newest = None;
+        while let Some(read) = self.confirmed.pop_front_if(|read| read.index <= applied) {
+            newest = newest.max(Some(read.ticket));
+            self.on_released(read.ticket);
+        }
+        newest
+    }
+
     /// Records that the reads up to `ticket` were released.
-    pub(crate) fn on_released(&mut self, ticket: ReadTicket) {
+    fn on_released(&mut self, ticket: ReadTicket) {
         self.released = self.released.max(Some(ticket));
         while let Some((_, at)) = self.pending.pop_front_if(|(pending, _)| *pending <= ticket) {
             self.since = self.since.max(Some(at));
@@ -100,13 +127,13 @@ mod tests {
         Instant::new(Duration::from_millis(milliseconds))
     }
 
-    fn within(fresh: &StateAge, now: u64, staleness: u64) -> bool {
+    fn within(fresh: &Reads, now: u64, staleness: u64) -> bool {
         fresh.is_within(at(now), Duration::from_millis(staleness))
     }
 
     #[test]
     fn the_age_is_measured_from_the_request() {
-        let mut fresh = StateAge::default();
+        let mut fresh = Reads::default();
         assert!(!within(&fresh, 0, 1_000_000), "nothing is known yet");
 
         fresh.on_requested(ReadTicket(1), at(100));
@@ -123,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_state_is_not_fresh_if_the_clock_went_back() {
-        let mut fresh = StateAge::default();
+        let mut fresh = Reads::default();
         fresh.on_requested(ReadTicket(1), at(100));
         fresh.on_released(ReadTicket(1));
         assert!(!within(&fresh, 99, 1_000));
@@ -131,7 +158,7 @@ mod tests {
 
     #[test]
     fn pending_tickets_are_bounded_and_include_the_newest() {
-        let mut fresh = StateAge::default();
+        let mut fresh = Reads::default();
         for ticket in 1..=1_000 {
             fresh.on_requested(ReadTicket(ticket), at(ticket));
         }

@@ -14,13 +14,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_log::Disk;
-use quorate_raft::{Instant, Membership, MembershipChange, NodeId, Term};
+use quorate_raft::{Membership, MembershipChange, NodeId, Term};
 
-use crate::effects::Notice;
-use crate::replica::Replica;
+use crate::context::Context;
+use crate::notice::Notice;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
 
 /// The data directory with which each peer last connected.
 #[derive(Clone, Debug)]
@@ -31,6 +29,14 @@ pub(crate) struct PeerDirectories {
     terms: BTreeMap<NodeId, Term>,
     /// The interval between two replacement attempts.
     retry: Retry,
+}
+
+/// One step of a replacement.
+#[derive(Debug)]
+pub(crate) struct Replacement {
+    pub(crate) change: MembershipChange,
+    /// The notice for the operator, if the core accepts the change.
+    pub(crate) notice: Option<Notice>,
 }
 
 impl PeerDirectories {
@@ -48,6 +54,40 @@ impl PeerDirectories {
     /// Records a message of the current term, which proves that its sender existed in that term.
     pub(crate) fn on_message(&mut self, from: NodeId, term: Term) {
         self.terms.insert(from, term);
+    }
+
+    /// Returns the steps that this leader should try, in order, until the core accepts one.
+    pub(crate) fn poll(&mut self, context: &Context<'_>) -> Vec<Replacement> {
+        let raft = context.raft;
+        if !self.retry.is_due(context.now) || !raft.is_leader() || raft.is_change_pending() {
+            return Vec::new();
+        }
+        self.retry.start(context.now);
+
+        // An earlier leader may have begun to replace this member's own directory.
+        self.on_connected(raft.id());
+
+        let successors = self.replacements(&context.members.membership);
+        successors.into_iter().filter_map(|next| self.next_step(context, next)).collect()
+    }
+
+    fn next_step(&self, context: &Context<'_>, next: NodeId) -> Option<Replacement> {
+        let Context { now, election_timeout, raft, .. } = *context;
+        let membership = &context.members.membership;
+
+        let peers = raft.peer_views();
+        let is_silent = |id: NodeId| {
+            peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
+        };
+        let has_responded = next == raft.id() || self.has_responded(next, raft.term());
+        let change = step(membership, next, has_responded, is_silent)?;
+
+        // A newly added learner is listed with directory id 0 until it first connects. It has lost
+        // no data, so it causes no notice.
+        let had_data = |id| membership.is_voter(id) || id.directory() != 0;
+        let is_first_step = !membership.is_member(next);
+        let is_loss = is_first_step && former_directories(membership, next).any(had_data);
+        Some(Replacement { change, notice: is_loss.then_some(Notice::Replaced { member: next }) })
     }
 
     /// Returns whether a directory has sent a message in `term`.
@@ -78,71 +118,34 @@ fn step(
     has_responded: bool,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> Option<MembershipChange> {
-    let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
+    // The second step removes a directory for good, so its successor must be known to exist.
     if membership.is_member(next) && !has_responded {
         return None;
     }
 
-    // A new learner is listed with directory id 0, which names no directory.
+    // The member's other learners are obsolete once `next` has responded. A new learner is listed
+    // with directory id 0, which names no directory and can always go.
+    let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
     let may_be_current = |id: &NodeId| !has_responded && id.directory() != 0;
     learners.retain(|id| id.value() != next.value() || *id == next || may_be_current(id));
 
     if !voters.contains(&next) {
         let former = voters.iter().find(|id| id.value() == next.value()).copied();
         match former {
+            // A voter that still responds has not lost its directory.
             Some(former) if !is_silent(former) => return None,
-            Some(former) if learners.remove(&next) => {
+            Some(former) if learners.contains(&next) => {
+                learners.remove(&next);
                 voters.remove(&former);
                 voters.insert(next);
             }
-            Some(_) | None => _ = learners.insert(next),
+            Some(_) | None => {
+                learners.insert(next);
+            }
         }
     }
 
     Some(MembershipChange { voters, learners, expected: None })
-}
-
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Starts or completes the replacement of a lost data directory, if this member is the leader.
-    pub(crate) fn maybe_replace(&mut self, now: Instant) {
-        let is_due = self.peer_directories.retry.is_due(now);
-        if !is_due || !self.raft.is_leader() || self.raft.is_change_pending() {
-            return;
-        }
-        self.peer_directories.retry.start(now);
-
-        let membership = self.membership_history.current().membership.clone();
-        // An earlier leader may have begun to replace this member's own directory.
-        let own = self.raft.id();
-        self.peer_directories.on_connected(own);
-
-        let peers = self.raft.peer_views();
-        let election_timeout = self.election_timeout;
-        let is_silent = |id: NodeId| {
-            peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
-        };
-
-        for next in self.peer_directories.replacements(&membership) {
-            let has_responded =
-                next == own || self.peer_directories.has_responded(next, self.raft.term());
-            let target = step(&membership, next, has_responded, is_silent);
-            let Some(target) = target else { continue };
-
-            // If `next` has not caught up or too few voters are reachable, the change is retried
-            // later.
-            if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
-                // A newly added learner is listed with directory id 0 until it first connects. It
-                // has lost no data, so it causes no notice.
-                let had_data = |id| membership.is_voter(id) || id.directory() != 0;
-                if !membership.is_member(next)
-                    && former_directories(&membership, next).any(had_data)
-                {
-                    self.effects.notices.push(Notice::Replaced { member: next });
-                }
-                return;
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 pub use quorate_codec::{NewValueFile, NewValueFiles, ReplyMode, ValueFile, ValueFileBody};
 use quorate_raft::{Index, Term};
 
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// A function that writes the state as of the call to [`RawStateMachine::snapshot`]. It runs on
 /// another thread while further commands are applied. It may be dropped without being called.

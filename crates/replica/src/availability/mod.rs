@@ -37,14 +37,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use quorate_log::{Disk, DiskSpace, Sequence};
-use quorate_raft::{Index, Instant, Message, NodeId, PeerView, ReadTicket, Term, TransferError};
+use quorate_log::{DiskSpace, Sequence};
+use quorate_raft::{Index, Instant, Message, NodeId, ReadTicket, Term, TransferError};
 
+use crate::availability::priority::Priorities;
 use crate::availability::stopwatch::{Stall, Stopwatch};
+use crate::context::{Context, Outbox};
 use crate::message::Body;
-use crate::replica::Replica;
+use crate::proposals::Proposer;
+use crate::proposals::admission::Admission;
+use crate::reads::Reads;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
 
 /// The lag at which a member is impaired, in election timeouts.
 const IMPAIRED_TIMEOUTS: u32 = 2;
@@ -142,11 +145,25 @@ impl fmt::Display for Impairment {
     }
 }
 
+/// The work that waits in the other parts of a replica.
+#[derive(Debug)]
+pub(crate) struct PendingWork<'a> {
+    /// The first and the last of the log writes that are not yet durable.
+    pub(crate) oldest_write: Option<Sequence>,
+    pub(crate) newest_write: Option<Sequence>,
+    pub(crate) proposer: &'a Proposer,
+    pub(crate) reads: &'a Reads,
+    /// True while a peer's snapshot is being fetched or installed.
+    pub(crate) needs_snapshot: bool,
+    /// True if the member is listed as a voter, but its vote does not count yet.
+    pub(crate) awaits_vote: bool,
+}
+
 /// The measurements and timers behind a member's [`Availability`].
 #[derive(Debug)]
 pub(crate) struct Monitor {
     current: Availability,
-    /// The impairment from [`Replica::impair`].
+    /// The impairment from [`Self::impair`].
     imposed: Option<Impairment>,
     /// True once the member has caught up after its start.
     has_caught_up: bool,
@@ -253,6 +270,391 @@ impl Monitor {
     pub(crate) fn on_append(&mut self, term: Term, commit_index: Index) {
         self.leader_commit = (term, commit_index);
     }
+
+    /// Returns the availability as of the last update.
+    pub(crate) fn availability(&self) -> Availability {
+        self.current
+    }
+
+    /// Makes this member drain until it stops.
+    pub(crate) fn impair(&mut self, impairment: Impairment) {
+        self.imposed = Some(impairment);
+    }
+
+    /// Measures the pending work, and derives the availability from it.
+    pub(crate) fn update(&mut self, context: &Context<'_>, work: &PendingWork<'_>) {
+        self.measure_entries(context, work);
+        self.measure_requests(context, work);
+        let diagnosis = self.diagnose(context, work.awaits_vote);
+
+        // A lower lag must not end the draining, because the clients' absence may be its cause.
+        let impaired_lag = context.election_timeout * IMPAIRED_TIMEOUTS;
+        let was_draining = self.current.is_draining();
+        let lag = if was_draining { diagnosis.lag.max(impaired_lag) } else { diagnosis.lag };
+        self.compare_with_peers(context, lag);
+
+        let cannot_commit = impaired_lag <= self.commit.waited(context.now);
+        let reason_to_drain = self.reason_to_drain(context, diagnosis);
+        self.current = match (reason_to_drain, diagnosis.cause) {
+            (Some(reason), _) => Availability::Draining(reason),
+            (None, Some(cause)) => Availability::Impaired(cause),
+            (None, None) if cannot_commit => Availability::Impaired(Impairment::CannotCommit),
+            (None, None) => Availability::Serving,
+        };
+        self.lag = if self.current.is_draining() { lag } else { diagnosis.lag };
+    }
+
+    /// Sends the report that is due after an update, and sets the time of the next update.
+    pub(crate) fn poll_reports(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        self.maybe_report_lag(context, outbox);
+        self.deadline = self.next_change(context);
+    }
+
+    /// Records whether other members could serve the clients of a member with this `lag`.
+    fn compare_with_peers(&mut self, context: &Context<'_>, lag: Duration) {
+        if context.election_timeout / 2 <= lag && self.can_others_serve(context, lag) {
+            self.others_serve_since.get_or_insert(context.now);
+            self.others_served_at = context.now;
+        } else {
+            self.others_serve_since = None;
+        }
+    }
+
+    /// Measures the waits of entries for the disk, for apply and for a quorum.
+    fn measure_entries(&mut self, context: &Context<'_>, work: &PendingWork<'_>) {
+        let Context { now, raft, .. } = *context;
+        let is_unsynced = |write| work.oldest_write.is_some_and(|oldest| oldest <= write);
+        self.disk.update(now, work.newest_write, is_unsynced);
+
+        let applied = context.machine.applied.index;
+        let committed = self.known_commit_index(context, work);
+        let earlier_sample = self.apply.since();
+        let unapplied = (applied < committed).then_some(committed);
+        self.apply.update(now, unapplied, |index| applied < index && index <= committed);
+
+        let awaits_quorum = raft.leader().is_some() && committed < raft.last().index;
+        let uncommitted = awaits_quorum.then(|| committed.next());
+        self.commit.update(now, uncommitted, |index| Some(index) == uncommitted);
+
+        // Without a leader, this member cannot know how far it lags.
+        if raft.leader().is_none() {
+            self.leaderless_since.get_or_insert(now);
+            return;
+        }
+        self.leaderless_since = None;
+
+        // Under load some entry always waits, so one that was applied promptly is enough.
+        let has_applied_sample = earlier_sample.is_some() && earlier_sample != self.apply.since();
+        let is_prompt = has_applied_sample && self.apply.lag(now) < context.election_timeout / 2;
+        if self.has_replayed_log(context) && (unapplied.is_none() || is_prompt) {
+            self.has_caught_up = true;
+        }
+    }
+
+    /// Returns whether the state includes the log from before the start, and an entry of this term.
+    fn has_replayed_log(&self, context: &Context<'_>) -> bool {
+        // The leader may have truncated that log.
+        let recovered = self.recovered.min(context.raft.last().index);
+        let applied = context.machine.applied;
+        applied.term == context.raft.term() && recovered <= applied.index
+    }
+
+    /// Measures the requests that wait for the leader, whatever the cause.
+    fn measure_requests(&mut self, context: &Context<'_>, work: &PendingWork<'_>) {
+        let Context { now, election_timeout, raft, .. } = *context;
+        let PendingWork { proposer, reads, .. } = work;
+
+        // Without a leader or a quorum, the requests of all members wait.
+        if raft.leader().is_none() || election_timeout <= self.commit.waited(now) {
+            self.proposals.waiting = None;
+            self.reads.waiting = None;
+            return;
+        }
+
+        let in_log = proposer.positions.newest();
+        let is_proposing = 0 < proposer.own.count() && in_log < proposer.own.oldest();
+        self.proposals.update(now, in_log, is_proposing, election_timeout);
+
+        let confirmed = reads.last_confirmed().map(|read| read.ticket).max(reads.released());
+        self.reads.update(now, confirmed, confirmed < reads.requested(), election_timeout);
+    }
+
+    /// Returns the highest index known to be committed, even if the local log lacks it.
+    fn known_commit_index(&self, context: &Context<'_>, work: &PendingWork<'_>) -> Index {
+        let (term, appended) = self.leader_commit;
+        let appended = (term == context.raft.term()).then_some(appended);
+        let read = work.reads.last_confirmed().map(|read| read.index);
+        let fetched = work.needs_snapshot.then(|| context.machine.applied.index.next());
+
+        let known = [appended, read, fetched].into_iter().flatten();
+        known.fold(context.raft.commit_index(), Index::max)
+    }
+
+    /// Returns the impairment that the current measurements show.
+    fn diagnose(&self, context: &Context<'_>, awaits_vote: bool) -> Diagnosis {
+        let now = context.now;
+        let timeout = context.election_timeout;
+
+        // These faults make every other measurement meaningless, so they come first.
+        let is_late = |since| timeout * LEADERLESS_TIMEOUTS <= now.since(since);
+        if let Some(imposed) = self.imposed {
+            return Diagnosis::unbounded(imposed);
+        } else if self.leaderless_since.is_some_and(is_late) {
+            return Diagnosis::unbounded(Impairment::NoLeader);
+        } else if context.disk_space == DiskSpace::Full {
+            return Diagnosis::unbounded(Impairment::DiskFull);
+        }
+
+        let disk = self.disk.lag(now);
+        let apply = self.apply.lag(now);
+        let is_impaired = |lag| timeout * IMPAIRED_TIMEOUTS <= lag;
+        if !self.has_caught_up {
+            let cause =
+                if is_impaired(disk) { Impairment::DiskSlow } else { Impairment::CatchingUp };
+            return Diagnosis::unbounded(cause);
+        } else if awaits_vote {
+            return Diagnosis::unbounded(Impairment::AwaitingVote);
+        }
+
+        // A shorter stall is ordinary: a lost message is resent only after an election timeout.
+        let stall = self.proposals.duration().max(self.reads.duration());
+        let delay = if timeout <= stall { apply.max(stall) } else { apply };
+
+        // A slow disk also delays apply and the requests, so it is named first.
+        let cause = if is_impaired(disk) {
+            Some(Impairment::DiskSlow)
+        } else if is_impaired(apply) {
+            Some(Impairment::CatchingUp)
+        } else {
+            is_impaired(stall).then_some(Impairment::Stalled)
+        };
+        Diagnosis { cause, delay, lag: delay.max(disk) }
+    }
+
+    /// Returns the reason why this member sends its clients away, if it does.
+    fn reason_to_drain(
+        &mut self,
+        context: &Context<'_>,
+        diagnosis: Diagnosis,
+    ) -> Option<Impairment> {
+        let now = context.now;
+        let timeout = context.election_timeout;
+        let lingering = self.lingering.take();
+        if self.imposed.is_some() {
+            return self.imposed;
+        }
+
+        let is_delayed = timeout <= diagnosis.delay;
+        let can_move = if self.current.is_draining() {
+            // Clients must not return during an election among the others.
+            now.since(self.others_served_at) < timeout * LEADERLESS_TIMEOUTS
+        } else {
+            self.have_others_served(now, timeout)
+        };
+        if !can_move || diagnosis.cause == Some(Impairment::NoLeader) {
+            return None;
+        }
+
+        if is_delayed && let Some(reason) = diagnosis.cause.or(lingering) {
+            // A start is no fault that could recur, so the member then serves without a delay.
+            if self.has_caught_up && reason != Impairment::AwaitingVote {
+                self.linger(now, reason, lingering.is_none(), timeout);
+            }
+            return Some(reason);
+        }
+
+        // The delay of a recovery must never leave the cluster without a ready member.
+        let is_needed = context.raft.peers().any(|peer| self.is_impaired(context, peer));
+        self.lingering = lingering.filter(|_| !is_needed && !self.recovery.is_due(now));
+        self.lingering
+    }
+
+    /// Returns whether a peer has recently reported that it cannot serve.
+    pub(crate) fn is_impaired(&self, context: &Context<'_>, peer: NodeId) -> bool {
+        let timeout = context.election_timeout;
+        let report = self.peers.get(&peer);
+        report.is_some_and(|&(lag, at)| {
+            context.now.since(at) < timeout && timeout * IMPAIRED_TIMEOUTS <= lag
+        })
+    }
+
+    /// Asks all peers for their lag.
+    fn probe_peers(&self, context: &Context<'_>, outbox: &mut Outbox) {
+        outbox.broadcast(context, &Body::Lag { lag: self.lag, wants_reply: true });
+    }
+
+    /// Returns whether a peer has recently reported that it can serve.
+    pub(crate) fn has_answered_probe(&self, context: &Context<'_>, peer: NodeId) -> bool {
+        let report = self.peers.get(&peer);
+        report.is_some_and(|(_, at)| context.now.since(*at) < context.election_timeout)
+            && !self.is_impaired(context, peer)
+    }
+
+    /// Returns whether a peer can serve, and its lag is much lower than `own`.
+    fn is_faster(&self, context: &Context<'_>, peer: NodeId, own: Duration) -> bool {
+        // A single report must not cover the whole time for which the peer has to be faster.
+        let is_low = |&(lag, at): &(Duration, Instant)| {
+            context.now.since(at) < context.election_timeout / 2
+                && lag.saturating_mul(TIMES_FASTER) <= own
+        };
+        self.peers.get(&peer).is_some_and(is_low) && !self.is_impaired(context, peer)
+    }
+
+    /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
+    fn can_others_serve(&self, context: &Context<'_>, own: Duration) -> bool {
+        // A new member knows no peer to ask until it has the data, which may take minutes. But it
+        // has no vote, so its leader does not need it.
+        if !self.has_caught_up && !context.raft.membership().is_voter(context.raft.id()) {
+            return context.raft.leader().is_some();
+        }
+
+        // A member that only applies slowly still stores entries for the others.
+        let can_store = context.disk_space == DiskSpace::Enough
+            && self.disk.lag(context.now) < context.election_timeout / 2;
+        let is_faster = |voter| self.is_faster(context, voter, own);
+        let stores = |voter| is_faster(voter) || (can_store && voter == context.raft.id());
+
+        let membership = context.raft.membership();
+        membership.incoming.iter().copied().any(is_faster) && membership.is_quorum(stores)
+    }
+
+    /// Withholds the pre-votes of a draining member, so that a faster one wins the election.
+    pub(crate) fn maybe_delay_campaign(&self, context: &Context<'_>, outbox: &mut Outbox) {
+        // The delay is limited, because this member may have the only log that can win.
+        let is_recent = |since| context.now.since(since) < context.election_timeout;
+        if self.current.is_draining() && self.leaderless_since.is_some_and(is_recent) {
+            let is_pre_vote = |body: &Body| matches!(body, Body::Raft(Message::PreVote { .. }));
+            outbox.messages.retain(|message| !is_pre_vote(&message.body));
+        }
+    }
+
+    /// Returns the faster member to which a draining leader should transfer its leadership now.
+    pub(crate) fn faster_successor(
+        &self,
+        context: &Context<'_>,
+        priorities: &Priorities,
+    ) -> Option<NodeId> {
+        let should_yield = self.current.is_draining() && self.others_serve_since.is_some();
+        if !should_yield || !context.raft.is_leader() || !self.transfer.is_due(context.now) {
+            return None;
+        }
+
+        priorities.successor(context, |peer| self.is_faster(context, peer, self.lag))
+    }
+
+    /// Records that the transfer to a faster member has started.
+    pub(crate) fn on_transfer(&mut self, now: Instant) {
+        self.transfer.start(now);
+    }
+
+    /// Returns the successor of a leader whose disk is full or slow: a reachable voter that can
+    /// serve, and has stored `index`. Such voters must form a quorum without this member.
+    pub(crate) fn successor_with_disk(
+        &self,
+        context: &Context<'_>,
+        admission: &Admission,
+        index: Index,
+    ) -> Option<NodeId> {
+        let mut eligible = context.raft.peer_views();
+        eligible.retain(|peer| {
+            let is_heard = context.now.since(peer.heard_at) < context.election_timeout;
+            let has_space = !admission.is_full(context.now, peer.id);
+            is_heard
+                && has_space
+                && !self.is_impaired(context, peer.id)
+                && index <= peer.match_index
+        });
+
+        // If the quorum needs this member's disk, another leader would wait for it too.
+        let membership = context.raft.membership();
+        if !membership.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {
+            return None;
+        }
+
+        let voters = eligible.iter().filter(|peer| membership.incoming.contains(&peer.id));
+        voters.max_by_key(|peer| peer.match_index).map(|peer| peer.id)
+    }
+
+    /// Returns the target of a requested transfer. `None` leaves the choice to the core.
+    pub(crate) fn transfer_target(
+        &self,
+        context: &Context<'_>,
+        priorities: &Priorities,
+        requested: Option<NodeId>,
+    ) -> Result<Option<NodeId>, TransferError> {
+        let can_serve = |peer| !self.is_impaired(context, peer);
+        let Some(to) = requested else {
+            let current = context.raft.transferring();
+            return Ok(current.or_else(|| priorities.successor(context, can_serve)));
+        };
+
+        if context.raft.is_leader() && self.is_healthy() && !can_serve(to) {
+            return Err(TransferError::Impaired);
+        }
+        Ok(Some(to))
+    }
+
+    /// Returns whether this member accepts the leadership from `leader`.
+    pub(crate) fn can_take_over(&self, context: &Context<'_>, leader: NodeId) -> bool {
+        self.is_healthy() || self.is_impaired(context, leader)
+    }
+
+    /// Reports the lag to all peers while it is high, and once more when it is low again.
+    fn maybe_report_lag(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        let is_lagging = context.election_timeout / 2 <= self.lag;
+        let is_reporting = is_lagging && context.raft.leader().is_some();
+        if is_reporting && self.report.is_due(context.now) {
+            self.report.start(context.now);
+        } else if !is_lagging && self.report.deadline().is_some() {
+            self.report.reset();
+        } else {
+            return;
+        }
+
+        outbox.broadcast(context, &Body::Lag { lag: self.lag, wants_reply: is_lagging });
+    }
+
+    /// Handles [`Body::Lag`], and returns the reply if one is due.
+    pub(crate) fn on_lag(
+        &mut self,
+        context: &Context<'_>,
+        from: NodeId,
+        lag: Duration,
+        wants_reply: bool,
+    ) -> Option<Body> {
+        if !context.is_peer(from) {
+            return None;
+        }
+
+        self.peers.retain(|_, (_, at)| context.now.since(*at) < context.election_timeout);
+        self.peers.insert(from, (lag, context.now));
+
+        // Without a leader, this member may be unable to serve, however low its lag is.
+        if !wants_reply || context.raft.leader().is_none() {
+            return None;
+        }
+
+        // An idle disk is no faster than its last write. That alone must not look impaired.
+        let idle_max = context.election_timeout * IMPAIRED_TIMEOUTS - Duration::from_nanos(1);
+        let lag = self.lag.max(self.disk.last.min(idle_max));
+        Some(Body::Lag { lag, wants_reply: false })
+    }
+
+    /// Returns the next time at which a threshold is reached, or a report is due.
+    fn next_change(&self, context: &Context<'_>) -> Option<Instant> {
+        let timeout = context.election_timeout;
+        let waiting = self.disk.since().into_iter().chain(self.apply.since());
+        let lags = waiting
+            .flat_map(|since| [since.after(timeout / 2), since.after(timeout * IMPAIRED_TIMEOUTS)]);
+        let timers = [
+            self.commit.since().map(|since| since.after(timeout * IMPAIRED_TIMEOUTS)),
+            self.leaderless_since.map(|since| since.after(timeout * LEADERLESS_TIMEOUTS)),
+            self.lingering.and(self.recovery.deadline()),
+            self.report.deadline(),
+        ];
+
+        lags.chain(timers.into_iter().flatten()).filter(|at| context.now < *at).min()
+    }
 }
 
 /// The result of a member's measurements.
@@ -269,345 +671,5 @@ impl Diagnosis {
     /// Returns the diagnosis for a fault that no client can wait out.
     const fn unbounded(cause: Impairment) -> Self {
         Self { cause: Some(cause), delay: UNBOUNDED, lag: UNBOUNDED }
-    }
-}
-
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Returns whether this member can serve clients, as of the last [`Self::poll`].
-    #[must_use]
-    pub fn availability(&self) -> Availability {
-        self.monitor.current
-    }
-
-    /// Makes this member drain until it stops, for a reason that only the driver knows.
-    pub fn impair(&mut self, impairment: Impairment) {
-        self.monitor.imposed = Some(impairment);
-    }
-
-    /// Updates the availability, and acts on it.
-    pub(crate) fn poll_availability(&mut self, now: Instant) {
-        self.measure(now);
-        self.measure_requests(now);
-        let timeout = self.election_timeout;
-        let diagnosis = self.diagnose(now);
-
-        // A lower lag must not end the draining, because the clients' absence may be its cause.
-        let lag = match self.monitor.current.is_draining() {
-            true => diagnosis.lag.max(timeout * IMPAIRED_TIMEOUTS),
-            false => diagnosis.lag,
-        };
-        if timeout / 2 <= lag && self.can_others_serve(now, lag) {
-            self.monitor.others_serve_since.get_or_insert(now);
-            self.monitor.others_served_at = now;
-        } else {
-            self.monitor.others_serve_since = None;
-        }
-
-        let cannot_commit = timeout * IMPAIRED_TIMEOUTS <= self.monitor.commit.waited(now);
-        self.monitor.current = match (self.reason_to_drain(now, diagnosis), diagnosis.cause) {
-            (Some(reason), _) => Availability::Draining(reason),
-            (None, Some(cause)) => Availability::Impaired(cause),
-            (None, None) if cannot_commit => Availability::Impaired(Impairment::CannotCommit),
-            (None, None) => Availability::Serving,
-        };
-
-        let is_draining = self.monitor.current.is_draining();
-        self.monitor.lag = if is_draining { lag } else { diagnosis.lag };
-        if is_draining {
-            self.maybe_yield_leadership(now);
-        }
-
-        self.maybe_report_lag(now, timeout / 2 <= self.monitor.lag);
-        self.monitor.deadline = self.next_change(now);
-    }
-
-    fn measure(&mut self, now: Instant) {
-        let oldest = self.writes.front().map(|(sequence, _)| *sequence);
-        let newest = self.writes.back().map(|(sequence, _)| *sequence);
-        self.monitor.disk.update(now, newest, |write| oldest.is_some_and(|it| it <= write));
-
-        let applied = self.applied.index;
-        let committed = self.known_commit_index();
-        let was_measuring = self.monitor.apply.since();
-        let newest = (applied < committed).then_some(committed);
-        self.monitor.apply.update(now, newest, |index| applied < index && index <= committed);
-
-        let is_waiting = self.raft.leader().is_some() && committed < self.raft.last().index;
-        let next = is_waiting.then(|| committed.next());
-        self.monitor.commit.update(now, next, |index| Some(index) == next);
-
-        if self.raft.leader().is_none() {
-            self.monitor.leaderless_since.get_or_insert(now);
-            return;
-        }
-        self.monitor.leaderless_since = None;
-
-        // Under load some entry always waits, so one that was applied promptly is enough.
-        let is_prompt = was_measuring
-            .is_some_and(|since| Some(since) != self.monitor.apply.since())
-            && self.monitor.apply.lag(now) < self.election_timeout / 2;
-        if !self.monitor.has_caught_up
-            && self.applied.term == self.raft.term()
-            && self.monitor.recovered.min(self.raft.last().index) <= applied
-            && (newest.is_none() || is_prompt)
-        {
-            self.monitor.has_caught_up = true;
-        }
-    }
-
-    /// Measures the requests that wait for the leader, whatever the cause.
-    fn measure_requests(&mut self, now: Instant) {
-        let timeout = self.election_timeout;
-        let Monitor { proposals, reads, commit, .. } = &mut self.monitor;
-
-        // Without a leader or a quorum, the requests of all members wait.
-        if self.raft.leader().is_none() || timeout <= commit.waited(now) {
-            proposals.waiting = None;
-            reads.waiting = None;
-            return;
-        }
-
-        let in_log = self.positions.newest();
-        let is_proposing = 0 < self.own.count() && in_log < self.own.oldest();
-        proposals.update(now, in_log, is_proposing, timeout);
-
-        let confirmed = self.reads.back().map(|read| read.ticket).max(self.fresh.released());
-        reads.update(now, confirmed, confirmed < self.fresh.requested(), timeout);
-    }
-
-    /// Returns the highest index known to be committed, even if the local log lacks it.
-    fn known_commit_index(&self) -> Index {
-        let (term, appended) = self.monitor.leader_commit;
-        let appended = (term == self.raft.term()).then_some(appended);
-        let read = self.reads.back().map(|read| read.index);
-        let needs_snapshot = self.snapshots.is_fetching_state() || self.install.is_some();
-        let fetched = needs_snapshot.then(|| self.applied.index.next());
-        [appended, read, fetched].into_iter().flatten().fold(self.raft.commit_index(), Index::max)
-    }
-
-    /// Returns the impairment that the current measurements show.
-    fn diagnose(&self, now: Instant) -> Diagnosis {
-        let monitor = &self.monitor;
-        let timeout = self.election_timeout;
-        let is_late = |since| timeout * LEADERLESS_TIMEOUTS <= now.since(since);
-        if let Some(imposed) = monitor.imposed {
-            return Diagnosis::unbounded(imposed);
-        } else if monitor.leaderless_since.is_some_and(is_late) {
-            return Diagnosis::unbounded(Impairment::NoLeader);
-        } else if self.log.disk_space() == DiskSpace::Full {
-            return Diagnosis::unbounded(Impairment::DiskFull);
-        }
-
-        let disk = monitor.disk.lag(now);
-        let apply = monitor.apply.lag(now);
-        let is_impaired = |lag| timeout * IMPAIRED_TIMEOUTS <= lag;
-        if !monitor.has_caught_up {
-            let cause =
-                if is_impaired(disk) { Impairment::DiskSlow } else { Impairment::CatchingUp };
-            return Diagnosis::unbounded(cause);
-        } else if self.awaits_vote() {
-            return Diagnosis::unbounded(Impairment::AwaitingVote);
-        }
-
-        // A shorter stall is ordinary: a lost message is resent only after an election timeout.
-        let stall = monitor.proposals.duration().max(monitor.reads.duration());
-        let delay = if timeout <= stall { apply.max(stall) } else { apply };
-
-        let cause = if is_impaired(disk) {
-            Some(Impairment::DiskSlow)
-        } else if is_impaired(apply) {
-            Some(Impairment::CatchingUp)
-        } else {
-            is_impaired(stall).then_some(Impairment::Stalled)
-        };
-        Diagnosis { cause, delay, lag: delay.max(disk) }
-    }
-
-    /// Returns the reason why this member sends its clients away, if it does.
-    fn reason_to_drain(&mut self, now: Instant, diagnosis: Diagnosis) -> Option<Impairment> {
-        let timeout = self.election_timeout;
-        let lingering = self.monitor.lingering.take();
-        if self.monitor.imposed.is_some() {
-            return self.monitor.imposed;
-        }
-
-        let is_delayed = timeout <= diagnosis.delay;
-        let can_move = match self.monitor.current.is_draining() {
-            // Clients must not return during an election among the others.
-            true => now.since(self.monitor.others_served_at) < timeout * LEADERLESS_TIMEOUTS,
-            false => self.monitor.have_others_served(now, timeout),
-        };
-        if !can_move || diagnosis.cause == Some(Impairment::NoLeader) {
-            return None;
-        }
-
-        if is_delayed && let Some(reason) = diagnosis.cause.or(lingering) {
-            // A start is no fault that could recur, so the member then serves without a delay.
-            if self.monitor.has_caught_up && reason != Impairment::AwaitingVote {
-                self.monitor.linger(now, reason, lingering.is_none(), timeout);
-            }
-            return Some(reason);
-        }
-
-        // The delay of a recovery must never leave the cluster without a ready member.
-        let is_needed = self.raft.peers().any(|peer| self.is_impaired(now, peer));
-        self.monitor.lingering =
-            lingering.filter(|_| !is_needed && !self.monitor.recovery.is_due(now));
-        self.monitor.lingering
-    }
-
-    /// Returns whether a peer has recently reported that it cannot serve.
-    pub(crate) fn is_impaired(&self, now: Instant, peer: NodeId) -> bool {
-        let timeout = self.election_timeout;
-        let report = self.monitor.peers.get(&peer);
-        report
-            .is_some_and(|&(lag, at)| now.since(at) < timeout && timeout * IMPAIRED_TIMEOUTS <= lag)
-    }
-
-    /// Asks all peers for their lag.
-    pub(crate) fn probe_peers(&mut self) {
-        let probe = Body::Lag { lag: self.monitor.lag, wants_reply: true };
-        for peer in self.raft.peers().collect::<Vec<_>>() {
-            self.send(peer, probe.clone());
-        }
-    }
-
-    /// Returns whether a peer has recently reported that it can serve.
-    pub(crate) fn has_answered_probe(&self, now: Instant, peer: NodeId) -> bool {
-        let report = self.monitor.peers.get(&peer);
-        report.is_some_and(|(_, at)| now.since(*at) < self.election_timeout)
-            && !self.is_impaired(now, peer)
-    }
-
-    /// Returns whether a peer can serve, and its lag is much lower than `own`.
-    fn is_faster(&self, now: Instant, peer: NodeId, own: Duration) -> bool {
-        // A single report must not cover the whole time for which the peer has to be faster.
-        let is_low = |&(lag, at): &(Duration, Instant)| {
-            now.since(at) < self.election_timeout / 2 && lag.saturating_mul(TIMES_FASTER) <= own
-        };
-        self.monitor.peers.get(&peer).is_some_and(is_low) && !self.is_impaired(now, peer)
-    }
-
-    /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
-    fn can_others_serve(&self, now: Instant, own: Duration) -> bool {
-        // A new member knows no peer to ask until it has the data, which may take minutes. But it
-        // has no vote, so its leader does not need it.
-        if !self.monitor.has_caught_up && !self.raft.membership().is_voter(self.raft.id()) {
-            return self.raft.leader().is_some();
-        }
-
-        // A member that only applies slowly still stores entries for the others.
-        let can_store = self.log.disk_space() == DiskSpace::Enough
-            && self.monitor.disk.lag(now) < self.election_timeout / 2;
-        let is_faster = |voter| self.is_faster(now, voter, own);
-        self.raft.membership().incoming.iter().copied().any(is_faster)
-            && self.is_quorum(|voter| is_faster(voter) || (can_store && voter == self.raft.id()))
-    }
-
-    /// Leaves the leadership to a faster member.
-    fn maybe_yield_leadership(&mut self, now: Instant) {
-        // The delay is limited, because this member may have the only log that can win.
-        if self.monitor.leaderless_since.is_some_and(|it| now.since(it) < self.election_timeout) {
-            let is_pre_vote = |body: &Body| matches!(body, Body::Raft(Message::PreVote { .. }));
-            self.effects.messages.retain(|message| !is_pre_vote(&message.body));
-        }
-
-        if self.raft.is_leader()
-            && self.monitor.others_serve_since.is_some()
-            && self.monitor.transfer.is_due(now)
-            && let Some(successor) =
-                self.successor(now, |peer| self.is_faster(now, peer.id, self.monitor.lag))
-            && self.transfer(now, Some(successor)).is_ok()
-        {
-            self.monitor.transfer.start(now);
-        }
-    }
-
-    /// Returns the most advanced voter that has responded recently and satisfies `is_eligible`.
-    /// Among the voters that have caught up, the leader priority decides.
-    fn successor(&self, now: Instant, is_eligible: impl Fn(&PeerView) -> bool) -> Option<NodeId> {
-        let is_candidate = |peer: &PeerView| {
-            self.raft.membership().incoming.contains(&peer.id)
-                && now.since(peer.heard_at) < self.election_timeout
-        };
-        let peers = self.raft.peer_views().into_iter().filter(is_candidate).filter(is_eligible);
-        let rank =
-            |peer: &PeerView| (self.successor_priority(now, peer), peer.match_index, peer.heard_at);
-        peers.max_by_key(rank).map(|peer| peer.id)
-    }
-
-    /// Returns the target of a requested transfer. `None` leaves the choice to the core.
-    pub(crate) fn transfer_target(
-        &self,
-        now: Instant,
-        requested: Option<NodeId>,
-    ) -> Result<Option<NodeId>, TransferError> {
-        let is_healthy = self.monitor.is_healthy();
-        match requested {
-            Some(to) if self.raft.is_leader() && is_healthy && self.is_impaired(now, to) => {
-                Err(TransferError::Impaired)
-            }
-            Some(to) => Ok(Some(to)),
-            None => Ok((self.raft.transferring())
-                .or_else(|| self.successor(now, |peer| !self.is_impaired(now, peer.id)))),
-        }
-    }
-
-    /// Returns whether this member accepts the leadership from `leader`.
-    pub(crate) fn can_take_over(&self, now: Instant, leader: NodeId) -> bool {
-        self.monitor.is_healthy() || self.is_impaired(now, leader)
-    }
-
-    /// Reports the lag to all peers while it is high, and once more when it is low again.
-    fn maybe_report_lag(&mut self, now: Instant, is_lagging: bool) {
-        let Monitor { report, lag, .. } = &mut self.monitor;
-        let body = Body::Lag { lag: *lag, wants_reply: is_lagging };
-        let is_reporting = is_lagging && self.raft.leader().is_some();
-        if is_reporting && report.is_due(now) {
-            report.start(now);
-        } else if !is_lagging && report.deadline().is_some() {
-            report.reset();
-        } else {
-            return;
-        }
-
-        for peer in self.raft.peers().collect::<Vec<_>>() {
-            self.send(peer, body.clone());
-        }
-    }
-
-    /// Handles [`Body::Lag`].
-    pub(crate) fn on_lag(&mut self, now: Instant, from: NodeId, lag: Duration, wants_reply: bool) {
-        if !self.raft.peers().any(|peer| peer == from) {
-            return;
-        }
-
-        self.monitor.peers.retain(|_, (_, at)| now.since(*at) < self.election_timeout);
-        self.monitor.peers.insert(from, (lag, now));
-
-        // Without a leader, this member may be unable to serve, however low its lag is.
-        if wants_reply && self.raft.leader().is_some() {
-            // An idle disk is no faster than its last write. That alone must not look impaired.
-            let idle_max = self.election_timeout * IMPAIRED_TIMEOUTS - Duration::from_nanos(1);
-            let lag = self.monitor.lag.max(self.monitor.disk.last.min(idle_max));
-            self.send(from, Body::Lag { lag, wants_reply: false });
-        }
-    }
-
-    /// Returns the next time at which a threshold is reached, or a report is due.
-    fn next_change(&self, now: Instant) -> Option<Instant> {
-        let monitor = &self.monitor;
-        let timeout = self.election_timeout;
-        let waiting = monitor.disk.since().into_iter().chain(monitor.apply.since());
-        let lags = waiting
-            .flat_map(|since| [since.after(timeout / 2), since.after(timeout * IMPAIRED_TIMEOUTS)]);
-        let timers = [
-            monitor.commit.since().map(|since| since.after(timeout * IMPAIRED_TIMEOUTS)),
-            monitor.leaderless_since.map(|since| since.after(timeout * LEADERLESS_TIMEOUTS)),
-            monitor.lingering.and(monitor.recovery.deadline()),
-            monitor.report.deadline(),
-        ];
-
-        lags.chain(timers.into_iter().flatten()).filter(|at| now < *at).min()
     }
 }

@@ -25,15 +25,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_log::Disk;
-use quorate_raft::{Index, Instant, NodeId, PeerView, Term, TransferError};
+use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 
-use crate::availability::Availability;
-use crate::effects::Notice;
+use crate::availability::{Availability, Monitor};
+use crate::context::{Context, Outbox};
 use crate::message::{Body, PriorityReport, Suspension};
-use crate::replica::Replica;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
 
 /// The time for which a leader must have led, and its successor must have been healthy, in election
 /// timeouts.
@@ -85,6 +82,13 @@ pub(crate) struct Priorities {
     suspension: Suspension,
     suspended_until: Instant,
     report: Retry,
+}
+
+/// A voter that should lead, because its priority is higher than the leader's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Preferred {
+    pub(crate) member: NodeId,
+    pub(crate) priority: u32,
 }
 
 /// The last leader that a member has known.
@@ -174,135 +178,160 @@ impl Priorities {
         let setbacks = Setbacks { doublings, last_at: now, unstable_at: now };
         self.setbacks.insert(member.value(), setbacks);
     }
-}
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Returns this member's priority, and the end of a suspension.
-    #[must_use]
-    pub fn priority_status(&self) -> PriorityStatus {
-        let Priorities { own, is_used, suspended_until, .. } = self.priorities;
+    pub(crate) fn status(&self) -> PriorityStatus {
+        let Self { own, is_used, suspended_until, .. } = *self;
         PriorityStatus { priority: own, is_used, suspended_until }
     }
 
-    /// Works like [`Self::transfer`], and suspends the priorities of all members for `suspension`.
-    /// That replaces any earlier suspension, so zero ends one. If `to` is this leader, only the
-    /// suspension changes.
-    ///
-    /// # Errors
-    /// Fails like [`Self::transfer`], and then suspends nothing.
-    pub fn move_leadership(
+    /// Suspends the priorities of all members for `duration`, instead of any earlier suspension.
+    pub(crate) fn suspend(
         &mut self,
-        now: Instant,
-        to: Option<NodeId>,
-        suspension: Duration,
-    ) -> Result<NodeId, TransferError> {
-        let to = self.transfer(now, to)?;
-
-        let number = self.priorities.suspension.number.saturating_add(1);
-        let suspension = Suspension { term: self.raft.term(), number, remaining: suspension };
-        self.priorities.maybe_suspend(now, suspension);
-        self.send_priority_to_all(now);
-        Ok(to)
+        context: &Context<'_>,
+        duration: Duration,
+        outbox: &mut Outbox,
+    ) {
+        let number = self.suspension.number.saturating_add(1);
+        let suspension = Suspension { term: context.raft.term(), number, remaining: duration };
+        self.maybe_suspend(context.now, suspension);
+        self.report_to_all(context, outbox);
     }
 
-    /// Sends the reports that are due, and transfers the leadership to a preferred member.
+    /// Sends the reports that are due. Returns the member that should take over from this leader.
     ///
     /// This needs no timer, because each heartbeat and each reply to one causes a poll.
-    pub(crate) fn poll_priorities(&mut self, now: Instant) {
-        self.update_tenure(now);
-        self.update_health(now);
+    pub(crate) fn poll(
+        &mut self,
+        context: &Context<'_>,
+        monitor: &Monitor,
+        outbox: &mut Outbox,
+    ) -> Option<Preferred> {
+        self.update_tenure(context);
+        self.update_health(context, monitor);
 
-        if self.raft.is_leader() {
-            if self.priorities.is_suspended(now) && self.priorities.report.is_due(now) {
-                self.send_priority_to_all(now);
-            }
-            self.update_caught_up(now);
-            self.maybe_transfer_to_preferred(now);
-        } else if let Some(leader) = self.raft.leader() {
-            self.maybe_report_priority(now, leader);
+        if !context.raft.is_leader() {
+            self.maybe_report_to_leader(context, monitor, outbox);
+            return None;
         }
+
+        if self.is_suspended(context.now) && self.report.is_due(context.now) {
+            self.report_to_all(context, outbox);
+        }
+        self.update_caught_up(context);
+        self.preferred(context, monitor)
     }
 
-    /// Handles [`Body::Priority`].
-    pub(crate) fn on_priority(
+    /// Records that the transfer to a preferred member has started.
+    pub(crate) fn on_transfer(&mut self, member: NodeId) {
+        self.target = Some(member);
+    }
+
+    /// Handles [`Body::Priority`], and returns the reply of a leader.
+    pub(crate) fn on_report(
         &mut self,
-        now: Instant,
+        context: &Context<'_>,
         from: NodeId,
         term: Term,
         report: PriorityReport,
-    ) {
-        let PriorityReport { priority, healthy_for, suspension } = report;
-        if !self.raft.peers().any(|peer| peer == from) {
-            return;
+    ) -> Option<Body> {
+        let Context { now, election_timeout, raft, .. } = *context;
+        if !context.is_peer(from) {
+            return None;
         }
 
         // A suspension outlives its term. One from a future term would outrank all real ones.
-        if suspension.term <= self.raft.term() {
-            self.priorities.maybe_suspend(now, suspension);
+        if report.suspension.term <= raft.term() {
+            self.maybe_suspend(now, report.suspension);
         }
 
-        let is_leader = self.raft.is_leader();
-        if term != self.raft.term() || !(is_leader || self.raft.leader() == Some(from)) {
-            return;
+        let involves_leader = raft.is_leader() || raft.leader() == Some(from);
+        if term != raft.term() || !involves_leader {
+            return None;
         }
 
         // The report may precede the first poll of this term, which would discard it.
-        self.update_tenure(now);
-
-        let timeout = self.election_timeout;
-        let commit_index = self.raft.commit_index();
-        let Priorities { is_used, peers, setbacks, .. } = &mut self.priorities;
-        *is_used |= 0 < priority;
-
-        let caught_up_at = peers.get(&from).and_then(|earlier| earlier.caught_up_at);
-        peers.retain(|id, _| self.raft.membership().is_member(*id));
-        peers.insert(from, Reported { priority, healthy_for, at: now, commit_index, caught_up_at });
-
-        if !is_leader {
-            return;
+        self.update_tenure(context);
+        self.record(context, from, report);
+        if !raft.is_leader() {
+            return None;
         }
 
         // A member that keeps restarting is never forgiven, although it no longer gets to lead.
-        if let Some(setbacks) = setbacks.get_mut(&from.value())
-            && setbacks.is_recent(now, timeout)
-            && healthy_for < setbacks.stable_time(timeout)
+        if let Some(setbacks) = self.setbacks.get_mut(&from.value())
+            && setbacks.is_recent(now, election_timeout)
+            && report.healthy_for < setbacks.stable_time(election_timeout)
         {
             setbacks.unstable_at = now;
         }
-        self.send_priority(now, from, Duration::ZERO);
+        Some(self.own_report(now, Duration::ZERO))
+    }
+
+    fn record(&mut self, context: &Context<'_>, from: NodeId, report: PriorityReport) {
+        let reported = Reported {
+            priority: report.priority,
+            healthy_for: report.healthy_for,
+            at: context.now,
+            commit_index: context.raft.commit_index(),
+            caught_up_at: self.peers.get(&from).and_then(|earlier| earlier.caught_up_at),
+        };
+
+        self.is_used |= 0 < report.priority;
+        self.peers.retain(|id, _| context.raft.membership().is_member(*id));
+        self.peers.insert(from, reported);
+    }
+
+    /// Returns the most advanced voter that has responded recently and satisfies `is_eligible`.
+    /// Among the voters that have caught up, the leader priority decides.
+    pub(super) fn successor(
+        &self,
+        context: &Context<'_>,
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let is_candidate = |peer: &PeerView| {
+            context.raft.membership().incoming.contains(&peer.id)
+                && context.now.since(peer.heard_at) < context.election_timeout
+                && is_eligible(peer.id)
+        };
+        let rank = |peer: &PeerView| {
+            (self.successor_priority(context, peer), peer.match_index, peer.heard_at)
+        };
+
+        let candidates = context.raft.peer_views().into_iter().filter(is_candidate);
+        candidates.max_by_key(rank).map(|peer| peer.id)
     }
 
     /// Returns the priority that applies if this leader must choose a successor at once. It is 0 if
     /// the peer would delay the transfer, or has failed repeatedly.
-    pub(crate) fn successor_priority(&self, now: Instant, peer: &PeerView) -> u32 {
-        let setbacks = self.setbacks_of(now, peer.id);
+    fn successor_priority(&self, context: &Context<'_>, peer: &PeerView) -> u32 {
+        let setbacks = self.setbacks_of(context, peer.id);
         let keeps_failing = setbacks.is_some_and(|setbacks| 0 < setbacks.doublings);
-        if keeps_failing || peer.match_index < self.raft.commit_index() {
+        if keeps_failing || peer.match_index < context.raft.commit_index() {
             return 0;
         }
 
-        self.priorities.peers.get(&peer.id).map_or(0, |reported| reported.priority)
+        self.peers.get(&peer.id).map_or(0, |reported| reported.priority)
     }
 
-    fn setbacks_of(&self, now: Instant, member: NodeId) -> Option<&Setbacks> {
-        let setbacks = self.priorities.setbacks.get(&member.value());
-        setbacks.filter(|setbacks| setbacks.is_recent(now, self.election_timeout))
+    fn setbacks_of(&self, context: &Context<'_>, member: NodeId) -> Option<&Setbacks> {
+        let setbacks = self.setbacks.get(&member.value());
+        setbacks.filter(|setbacks| setbacks.is_recent(context.now, context.election_timeout))
     }
 
     /// Records a new leader, and the setbacks that a change or a failed transfer shows.
-    fn update_tenure(&mut self, now: Instant) {
-        let Some(leader) = self.raft.leader() else { return };
-        let term = self.raft.term();
-        let timeout = self.election_timeout;
-        let priorities = &mut self.priorities;
+    fn update_tenure(&mut self, context: &Context<'_>) {
+        let now = context.now;
+        let Some(leader) = context.raft.leader() else { return };
+        let term = context.raft.term();
+        let timeout = context.election_timeout;
 
-        let transferring = self.raft.transferring();
-        let ended = priorities.target.take_if(|target| transferring != Some(*target));
+        // Without this setback, a target that cannot win would interrupt the writes again and again.
+        let transferring = context.raft.transferring();
+        let ended = self.target.take_if(|target| transferring != Some(*target));
         if let Some(target) = ended.filter(|target| *target != leader) {
-            priorities.add_setback(now, target, timeout);
+            self.add_setback(now, target, timeout);
         }
 
-        let former = priorities.tenure;
+        let former = self.tenure;
         if former.is_some_and(|former| former.term == term) {
             return;
         }
@@ -310,118 +339,122 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // During a suspension, the operator has probably caused the change.
         if let Some(former) = former
             && former.leader != leader
-            && !priorities.is_suspended(now)
+            && !self.is_suspended(now)
         {
-            priorities.add_setback(now, former.leader, timeout);
+            self.add_setback(now, former.leader, timeout);
         }
 
-        priorities.tenure = Some(Tenure { term, leader, since: now });
-        priorities.peers.clear();
-        priorities.report.reset();
+        self.tenure = Some(Tenure { term, leader, since: now });
+        self.peers.clear();
+        self.report.reset();
     }
 
     /// Measures the time for which this member has served without a noticeable lag.
-    fn update_health(&mut self, now: Instant) {
-        let is_healthy = self.availability() == Availability::Serving
-            && self.monitor.lag() < self.election_timeout / 2;
-        let Priorities { healthy_since, polled_at, .. } = &mut self.priorities;
-        let was_paused = self.election_timeout * PAUSE_TIMEOUTS <= now.since(*polled_at);
-        *polled_at = now;
+    fn update_health(&mut self, context: &Context<'_>, monitor: &Monitor) {
+        let now = context.now;
+        let is_healthy = monitor.availability() == Availability::Serving
+            && monitor.lag() < context.election_timeout / 2;
+        let was_paused = context.election_timeout * PAUSE_TIMEOUTS <= now.since(self.polled_at);
+        self.polled_at = now;
 
         if is_healthy && !was_paused {
-            healthy_since.get_or_insert(now);
+            self.healthy_since.get_or_insert(now);
         } else {
-            *healthy_since = None;
+            self.healthy_since = None;
         }
     }
 
     /// Reports to the leader while it may lack this member's priority or suspension.
-    fn maybe_report_priority(&mut self, now: Instant, leader: NodeId) {
-        let Priorities { own, peers, healthy_since, report, .. } = &self.priorities;
-        let leader_priority = peers.get(&leader).map_or(0, |reported| reported.priority);
-        let is_voter = self.raft.membership().incoming.contains(&self.raft.id());
-        let is_preferred = is_voter && leader_priority < *own;
-        if !report.is_due(now) || !(is_preferred || self.priorities.is_suspended(now)) {
+    fn maybe_report_to_leader(
+        &mut self,
+        context: &Context<'_>,
+        monitor: &Monitor,
+        outbox: &mut Outbox,
+    ) {
+        let Context { now, raft, .. } = *context;
+        let Some(leader) = raft.leader() else { return };
+
+        let leader_priority = self.peers.get(&leader).map_or(0, |reported| reported.priority);
+        let is_voter = raft.membership().incoming.contains(&raft.id());
+        let is_preferred = is_voter && leader_priority < self.own;
+        let has_news = is_preferred || self.is_suspended(now);
+        if !has_news || !self.report.is_due(now) {
             return;
         }
 
         // A candidate that only the leader can reach would depose that leader, and then lose.
-        let responds = |voter| voter == self.raft.id() || self.has_answered_probe(now, voter);
-        let healthy_since = healthy_since.filter(|_| is_preferred && self.is_quorum(responds));
-        let healthy_for = healthy_since.map_or(Duration::ZERO, |since| now.since(since));
+        let responds = |voter| voter == raft.id() || monitor.has_answered_probe(context, voter);
+        let can_lead = is_preferred && raft.membership().is_quorum(responds);
+        let healthy_for = match self.healthy_since {
+            Some(since) if can_lead => now.since(since),
+            Some(_) | None => Duration::ZERO,
+        };
 
+        // The next report needs fresh answers.
         if is_preferred {
-            self.probe_peers();
+            monitor.probe_peers(context, outbox);
         }
-        self.priorities.report.start(now);
-        self.send_priority(now, leader, healthy_for);
+        self.report.start(now);
+        outbox.send(context, leader, self.own_report(now, healthy_for));
     }
 
-    fn send_priority_to_all(&mut self, now: Instant) {
-        self.priorities.report.start(now);
-        for peer in self.raft.peers().collect::<Vec<_>>() {
-            self.send_priority(now, peer, Duration::ZERO);
-        }
+    fn report_to_all(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        self.report.start(context.now);
+        outbox.broadcast(context, &self.own_report(context.now, Duration::ZERO));
     }
 
-    fn send_priority(&mut self, now: Instant, to: NodeId, healthy_for: Duration) {
-        let priority = self.priorities.own;
-        let suspension = self.priorities.suspension(now);
-        self.send(to, Body::Priority(PriorityReport { priority, healthy_for, suspension }));
+    fn own_report(&self, now: Instant, healthy_for: Duration) -> Body {
+        let suspension = self.suspension(now);
+        Body::Priority(PriorityReport { priority: self.own, healthy_for, suspension })
     }
 
     /// Records the peers that have promptly stored the entries that preceded their reports.
-    fn update_caught_up(&mut self, now: Instant) {
-        for (peer, reported) in &mut self.priorities.peers {
-            let is_prompt = now.since(reported.at) < self.election_timeout / CATCH_UP_DIVISOR;
-            if is_prompt && Some(reported.commit_index) <= self.raft.match_index(*peer) {
-                reported.caught_up_at = Some(now);
+    fn update_caught_up(&mut self, context: &Context<'_>) {
+        for (peer, reported) in &mut self.peers {
+            let is_prompt =
+                context.now.since(reported.at) < context.election_timeout / CATCH_UP_DIVISOR;
+            if is_prompt && Some(reported.commit_index) <= context.raft.match_index(*peer) {
+                reported.caught_up_at = Some(context.now);
             }
         }
     }
 
-    fn maybe_transfer_to_preferred(&mut self, now: Instant) {
-        let Priorities { own, peers, tenure, .. } = &self.priorities;
-        let preferred = peers
-            .iter()
-            .filter(|(peer, reported)| {
-                *own < reported.priority && self.is_fit(now, **peer, reported)
-            })
-            .max_by_key(|(_, reported)| (reported.priority, reported.healthy_for));
-        let Some((&member, &Reported { priority, .. })) = preferred else { return };
+    /// Returns the fit peer with the highest priority above this leader's, if the cluster is calm.
+    fn preferred(&self, context: &Context<'_>, monitor: &Monitor) -> Option<Preferred> {
+        let candidates = self.peers.iter().filter(|&(&peer, reported)| {
+            self.own < reported.priority
+                && self.is_fit(context, peer, reported)
+                && !monitor.is_impaired(context, peer)
+        });
+        let (&member, reported) =
+            candidates.max_by_key(|(_, reported)| (reported.priority, reported.healthy_for))?;
 
-        let stable_time = self.election_timeout * STABLE_TIMEOUTS;
-        let is_calm = tenure.is_some_and(|tenure| stable_time <= now.since(tenure.since))
-            && self.availability() == Availability::Serving
-            && self.raft.transferring().is_none()
-            && !self.raft.is_change_pending();
-        if !is_calm || self.priorities.is_suspended(now) {
-            return;
+        let has_led_for = context.now.since(self.tenure?.since);
+        let is_calm = context.election_timeout * STABLE_TIMEOUTS <= has_led_for
+            && monitor.availability() == Availability::Serving
+            && context.raft.transferring().is_none()
+            && !context.raft.is_change_pending();
+        if !is_calm || self.is_suspended(context.now) {
+            return None;
         }
 
-        if self.transfer(now, Some(member)).is_ok() {
-            self.priorities.target = Some(member);
-            self.effects.notices.push(Notice::Preferred { member, priority });
-        }
+        Some(Preferred { member, priority: reported.priority })
     }
 
     /// Returns whether a peer has caught up, and has been healthy for long enough.
-    fn is_fit(&self, now: Instant, peer: NodeId, reported: &Reported) -> bool {
-        let timeout = self.election_timeout;
-        let has_caught_up = reported.caught_up_at.is_some_and(|at| now.since(at) < timeout);
+    fn is_fit(&self, context: &Context<'_>, peer: NodeId, reported: &Reported) -> bool {
+        let timeout = context.election_timeout;
+        let has_caught_up = reported.caught_up_at.is_some_and(|at| context.now.since(at) < timeout);
 
         // A member may consider itself healthy although it fails as a leader.
-        let is_stable = match self.setbacks_of(now, peer) {
+        let is_stable = match self.setbacks_of(context, peer) {
             Some(setbacks) => {
-                let stable_for = reported.healthy_for.min(now.since(setbacks.last_at));
+                let stable_for = reported.healthy_for.min(context.now.since(setbacks.last_at));
                 setbacks.stable_time(timeout) <= stable_for
             }
             None => timeout * STABLE_TIMEOUTS <= reported.healthy_for,
         };
 
-        has_caught_up
-            && is_stable
-            && self.raft.membership().incoming.contains(&peer)
-            && !self.is_impaired(now, peer)
+        has_caught_up && is_stable && context.raft.membership().incoming.contains(&peer)
     }
 }

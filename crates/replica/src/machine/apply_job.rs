@@ -4,17 +4,18 @@
 
 use std::{fmt, io};
 
-use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
+use quorate_log::{Block, Disk, Entry, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index};
 
-use crate::consistency::CheckEntry;
+use crate::consistency::{CheckEntry, NO_DIGEST};
 use crate::membership::Members;
-use crate::proposals::Awaited;
+use crate::proposals::own::Awaited;
+use crate::snapshot::Adoption;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::state_machine::{
-    Checkpoint, Command, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
+    Checkpoint, Command, Failure, RawStateMachine, ReplyMode, WriteSnapshot,
 };
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// The maximum number and total size of the entries in a short job.
 const SHORT_ENTRIES_MAX: u32 = 256;
@@ -24,15 +25,16 @@ const SHORT_BYTES_MAX: u64 = 128 * 1024;
 #[derive(Debug)]
 #[must_use = "the replica applies nothing until the job returns the state machine"]
 pub struct ApplyJob<D: Disk, M> {
-    pub(crate) machine: Box<M>,
-    pub(crate) task: Task<D>,
-    pub(crate) awaited: Awaited,
+    pub(super) machine: Box<M>,
+    pub(super) task: Task<D>,
+    pub(super) awaited: Awaited,
     /// True if the state machine is known to provide digests.
-    pub(crate) has_digest: bool,
+    pub(super) has_digest: bool,
     /// True if the state machine has no state, because an earlier restore failed.
-    pub(crate) is_discarded: bool,
+    pub(super) is_discarded: bool,
     /// True if the job ends before a command whose values cannot be loaded.
-    pub(crate) loads_values: bool,
+    pub(super) loads_values: bool,
+    pub(super) is_short: bool,
 }
 
 #[derive(Debug)]
@@ -44,7 +46,7 @@ pub(crate) enum Task<D: Disk> {
     /// Captures the state for a checkpoint whose chains end at these revisions.
     Capture(Vec<u64>),
     /// Passes the value files of the newest checkpoint to the state machine.
-    Adopt { files: Vec<ValueFile>, spares: Vec<ValueFile> },
+    Adopt(Adoption),
     /// Frees the state, so that its files can be removed.
     Discard,
     /// Replaces the state with a peer's checkpoint.
@@ -66,16 +68,18 @@ impl fmt::Debug for BackupRequest {
 #[derive(Debug)]
 #[must_use = "pass the result to `Replica::apply_done`"]
 pub struct ApplyDone<M: RawStateMachine> {
-    pub(crate) machine: Box<M>,
-    pub(crate) outcome: Outcome<M::Reply>,
-    pub(crate) has_digest: bool,
-    pub(crate) needs_maintenance: bool,
-    pub(crate) is_discarded: bool,
+    pub(super) machine: Box<M>,
+    pub(super) outcome: Outcome<M::Reply>,
+    pub(super) has_digest: bool,
+    pub(super) needs_maintenance: bool,
+    pub(super) is_discarded: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Outcome<R> {
-    Applied(Result<Applied<R>, ReadError>),
+    Applied(Applied<R>),
+    /// The entries could not be read from the log.
+    Unreadable(ReadError),
     Captured(Checkpoint),
     Restored(io::Result<()>),
     Discarded,
@@ -111,112 +115,174 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
 
     /// Returns whether the job is cheaper than passing it to another thread.
     pub(crate) fn is_short(&self) -> bool {
-        let Task::Apply(blocks) = &self.task else { return false };
-        blocks.iter().map(Block::count).sum::<u32>() <= SHORT_ENTRIES_MAX
-            && blocks.iter().map(Block::bytes_len).sum::<u64>() <= SHORT_BYTES_MAX
-            && (blocks.iter().flat_map(Block::entries))
-                .all(|entry| entry.kind == EntryKind::Command && self.machine.is_short(&entry.body))
+        self.is_short
     }
 
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
-        let Self { mut machine, task, awaited, has_digest, mut is_discarded, loads_values } = self;
-        let apply = |machine: &mut M, blocks| apply(machine, blocks, awaited, loads_values);
+        let Self { machine, task, awaited, has_digest, is_discarded, loads_values, .. } = self;
+        let mut worker = Worker { machine, awaited, is_discarded, loads_values };
 
-        let mut outcome = match task {
-            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut machine, blocks))),
-            Task::Replay(read) => {
-                Outcome::Applied(read.run().map(|blocks| apply(&mut machine, blocks)))
-            }
-            Task::Capture(stored) => Outcome::Captured(machine.checkpoint(&stored)),
-            Task::Adopt { files, spares } => {
-                machine.adopt(files, spares);
-                Outcome::Applied(Ok(apply(&mut machine, Vec::new())))
-            }
-            Task::Discard => {
-                is_discarded = is_discarded || machine.discard();
-                Outcome::Discarded
-            }
-            Task::Backup(applied, version, BackupRequest(receive)) => {
-                receive(applied, version, machine.snapshot());
-                Outcome::Applied(Ok(apply(&mut machine, Vec::new())))
-            }
-            Task::Restore(checkpoint, version) => {
-                is_discarded |= machine.discard();
-                let result =
-                    checkpoint.restore(&mut *machine).map(|()| machine.set_version(version));
-                is_discarded &= result.is_err();
-                Outcome::Restored(result)
-            }
-        };
+        // After a failure, the replies and digests of this job are lost with the state.
+        let outcome = worker.run(task);
+        let outcome = worker.discard_if_failed().map_or(outcome, Outcome::Failed);
 
-        // The replies and digests of this job are lost with the state.
-        if !is_discarded && let Some(failure) = machine.failure() {
-            is_discarded = machine.discard();
-            assert!(is_discarded, "a state machine that can fail can discard its state");
-            outcome = Outcome::Failed(failure);
-        }
-
-        let has_digest = has_digest || (!is_discarded && machine.digest() != 0);
+        let Worker { mut machine, is_discarded, .. } = worker;
+        let has_digest = has_digest || (!is_discarded && machine.digest() != NO_DIGEST);
         let needs_maintenance = !is_discarded && machine.maintain();
         ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded }
     }
 }
 
-pub(crate) fn apply<M: RawStateMachine>(
+impl<D: Disk> Task<D> {
+    /// Returns whether the task is a small batch of short commands.
+    pub(super) fn is_short(&self, machine: &impl RawStateMachine) -> bool {
+        let Self::Apply(blocks) = self else { return false };
+        let count: u32 = blocks.iter().map(Block::count).sum();
+        let bytes: u64 = blocks.iter().map(Block::bytes_len).sum();
+        if SHORT_ENTRIES_MAX < count || SHORT_BYTES_MAX < bytes {
+            return false;
+        }
+
+        let mut entries = blocks.iter().flat_map(Block::entries);
+        entries.all(|entry| entry.kind == EntryKind::Command && machine.is_short(&entry.body))
+    }
+}
+
+/// A running [`ApplyJob`], whose fields it shares.
+struct Worker<M> {
+    machine: Box<M>,
+    awaited: Awaited,
+    is_discarded: bool,
+    loads_values: bool,
+}
+
+impl<M: RawStateMachine> Worker<M> {
+    fn run<D: Disk>(&mut self, task: Task<D>) -> Outcome<M::Reply> {
+        match task {
+            Task::Apply(blocks) => self.apply(blocks),
+            Task::Replay(read) => match read.run() {
+                Ok(blocks) => self.apply(blocks),
+                Err(error) => Outcome::Unreadable(error),
+            },
+            Task::Capture(stored) => Outcome::Captured(self.machine.checkpoint(&stored)),
+            Task::Adopt(Adoption { files, spares }) => {
+                self.machine.adopt(files, spares);
+                self.apply(Vec::new())
+            }
+            Task::Discard => {
+                if !self.is_discarded {
+                    self.is_discarded = self.machine.discard();
+                }
+                Outcome::Discarded
+            }
+            Task::Backup(applied, version, BackupRequest(receive)) => {
+                receive(applied, version, self.machine.snapshot());
+                self.apply(Vec::new())
+            }
+            Task::Restore(checkpoint, version) => {
+                Outcome::Restored(self.restore(&checkpoint, version))
+            }
+        }
+    }
+
+    fn apply(&mut self, blocks: Vec<Block>) -> Outcome<M::Reply> {
+        Outcome::Applied(apply_blocks(&mut *self.machine, blocks, self.awaited, self.loads_values))
+    }
+
+    fn restore<D: Disk>(
+        &mut self,
+        checkpoint: &StoredCheckpoint<D>,
+        version: Version,
+    ) -> io::Result<()> {
+        // The memory may not suffice for both states.
+        self.is_discarded |= self.machine.discard();
+
+        checkpoint.restore(&mut *self.machine)?;
+        self.machine.set_version(version);
+        self.is_discarded = false;
+        Ok(())
+    }
+
+    /// Discards the state if an entry has failed, because that entry may be half applied.
+    fn discard_if_failed(&mut self) -> Option<Failure> {
+        if self.is_discarded {
+            return None;
+        }
+
+        let failure = self.machine.failure()?;
+        self.is_discarded = self.machine.discard();
+        assert!(self.is_discarded, "a state machine that can fail can discard its state");
+        Some(failure)
+    }
+}
+
+/// Applies consecutive blocks, in as few batches as possible. With `loads_values`, stops before a
+/// command whose values cannot be loaded.
+pub(crate) fn apply_blocks<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
     awaited: Awaited,
     loads_values: bool,
 ) -> Applied<M::Reply> {
-    let mut commands = Vec::with_capacity(blocks.iter().map(|it| it.count() as usize).sum());
-    let mut replies = Vec::new();
+    let count = blocks.iter().map(|block| block.count() as usize).sum();
+    let mut batch = Batch { commands: Vec::with_capacity(count), replies: Vec::new() };
     let mut digests = Vec::new();
 
     for entry in blocks.iter().flat_map(Block::entries) {
         match entry.kind {
-            EntryKind::Command => {
-                if loads_values && !machine.is_short(&entry.body) {
-                    // The earlier commands may change which values this one needs.
-                    machine.apply(&commands, &mut replies);
-                    commands.clear();
-
-                    if let Err(error) = machine.load_values(&entry.body) {
-                        let index = entry.id.index;
-                        let blocked = Some(Failure { index, cause: error.to_string() });
-                        return Applied {
-                            blocks: before(&blocks, index),
-                            replies,
-                            digests,
-                            blocked,
-                        };
-                    }
+            EntryKind::Command if loads_values && !machine.is_short(&entry.body) => {
+                // The earlier commands may change which values this one needs.
+                batch.flush(machine);
+                if let Err(error) = machine.load_values(&entry.body) {
+                    let blocks = before(&blocks, entry.id.index);
+                    let blocked = Some(Failure { index: entry.id.index, cause: error.to_string() });
+                    return Applied { blocks, replies: batch.replies, digests, blocked };
                 }
-
-                let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
-                let reply_mode = if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply };
-                let index = entry.id.index;
-                let term = entry.id.term;
-                let incarnation = entry.incarnation;
-                commands.push(Command { index, term, incarnation, body: entry.body, reply_mode });
+                batch.push(entry, awaited);
             }
+            EntryKind::Command => batch.push(entry, awaited),
             EntryKind::Check if CheckEntry::decode(&entry.body) == Some(CheckEntry::Request) => {
                 // The digest must cover exactly the entries before this one.
-                machine.apply(&std::mem::take(&mut commands), &mut replies);
+                batch.flush(machine);
                 digests.push(machine.digest());
             }
             EntryKind::Membership => {
-                let members = Members::decode(&entry.body);
-                let version = members.expect("memberships were decoded when appended").version;
-                machine.apply(&std::mem::take(&mut commands), &mut replies);
-                machine.set_version(version);
+                // The earlier commands must still follow the old cluster version.
+                batch.flush(machine);
+                let members = Members::decode(&entry.body).expect("it was decoded when appended");
+                machine.set_version(members.version);
             }
             EntryKind::Check | EntryKind::NoOp => {}
         }
     }
 
-    machine.apply(&commands, &mut replies);
-    Applied { blocks, replies, digests, blocked: None }
+    batch.flush(machine);
+    Applied { blocks, replies: batch.replies, digests, blocked: None }
+}
+
+/// The commands for the next call of [`RawStateMachine::apply`], and the replies of all calls.
+struct Batch<R> {
+    commands: Vec<Command>,
+    replies: Vec<R>,
+}
+
+impl<R> Batch<R> {
+    fn push(&mut self, entry: Entry, awaited: Awaited) {
+        let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
+        self.commands.push(Command {
+            index: entry.id.index,
+            term: entry.id.term,
+            incarnation: entry.incarnation,
+            body: entry.body,
+            reply_mode: if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply },
+        });
+    }
+
+    fn flush(&mut self, machine: &mut impl RawStateMachine<Reply = R>) {
+        machine.apply(&self.commands, &mut self.replies);
+        self.commands.clear();
+    }
 }
 
 /// Returns the entries of some consecutive blocks that precede `end`.

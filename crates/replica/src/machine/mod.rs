@@ -1,3 +1,309 @@
-//! The work on the state machine.
+//! The owner of the state machine. It knows where the state machine is, and whether it is usable.
+//!
+//! **Invariant.** Entries are recorded as applied only when their job has finished. Whenever the
+//! state machine is idle and not discarded, its state therefore reflects exactly `applied`.
 
 pub(crate) mod apply_job;
+
+use std::collections::VecDeque;
+use std::mem;
+
+use quorate_log::{Block, Disk, EntryKind};
+use quorate_raft::{EntryId, Index, Instant};
+
+use crate::context::{MachineStatus, Outbox};
+use crate::machine::apply_job::{ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
+use crate::membership::Members;
+use crate::notice::Notice;
+use crate::proposals::dedup::AppliedProposals;
+use crate::proposals::own::Awaited;
+use crate::snapshot::meta::Meta;
+use crate::state_machine::RawStateMachine;
+
+/// The state machine, with the replicated state that the replica keeps beside it.
+#[derive(Debug)]
+pub(crate) struct Machine<M> {
+    state: State<M>,
+    /// The last applied entry.
+    applied: EntryId,
+    /// The last applied membership, and the index of its entry.
+    members: Members,
+    members_index: Index,
+    applied_proposals: AppliedProposals,
+    /// The last entry that has needed a lost value. Readers may have seen all earlier ones, so a
+    /// state that replaces this one must not be older.
+    failed_index: Index,
+    report: Report,
+    /// The start of the current or the last job.
+    job_began: Instant,
+    /// The backups that wait for a job.
+    backups: VecDeque<BackupRequest>,
+}
+
+/// The location of the state machine.
+#[derive(Debug)]
+enum State<M> {
+    /// No job runs, so the next one can begin.
+    Idle(Box<M>, Condition),
+    /// A job owns the state machine. The condition stays in effect until the job returns it.
+    InJob(Condition),
+    /// The state is that of a peer's checkpoint, which the core has not accepted yet. It is ahead
+    /// of `applied`, so no job may use it.
+    Installing(Box<M>),
+}
+
+/// The ability of a state to take the next entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Ready,
+    /// The next entry has had no effect, and waits until a damaged value file is repaired.
+    AwaitingValues,
+    /// The state is gone. Only a peer's checkpoint ends this condition.
+    Discarded,
+}
+
+/// The answers of the state machine after its last job. They stay available during the next one.
+#[derive(Clone, Copy, Debug, Default)]
+struct Report {
+    has_digest: bool,
+    needs_maintenance: bool,
+    retains_too_much: bool,
+    wants_checkpoint: bool,
+    is_full: bool,
+}
+
+impl<M: RawStateMachine> Machine<M> {
+    /// Takes a state machine that reflects the entries up to `applied`.
+    pub(crate) fn new(machine: M, applied: EntryId, meta: Meta) -> Self {
+        let (members_index, members) = meta.membership;
+        Self {
+            state: State::Idle(Box::new(machine), Condition::Ready),
+            applied,
+            members,
+            members_index,
+            applied_proposals: meta.applied_proposals,
+            failed_index: Index::ZERO,
+            report: Report::default(),
+            job_began: Instant::default(),
+            backups: VecDeque::new(),
+        }
+    }
+
+    /// Returns the state machine, or `None` while it is busy or its state is discarded.
+    pub(crate) fn get(&self) -> Option<&M> {
+        match &self.state {
+            State::Idle(machine, Condition::Ready | Condition::AwaitingValues) => Some(machine),
+            State::Idle(_, Condition::Discarded) | State::InJob(_) | State::Installing(_) => None,
+        }
+    }
+
+    pub(crate) fn applied(&self) -> EntryId {
+        self.applied
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.members
+    }
+
+    pub(crate) fn incarnation_count(&self) -> usize {
+        self.applied_proposals.incarnations.len()
+    }
+
+    pub(crate) fn job_began(&self) -> Instant {
+        self.job_began
+    }
+
+    /// Returns the metadata for a checkpoint at the last applied entry, still without its deltas.
+    pub(crate) fn meta(&self) -> Meta {
+        Meta {
+            membership: (self.members_index, self.members.clone()),
+            applied_proposals: self.applied_proposals.clone(),
+            deltas: Vec::new(),
+        }
+    }
+
+    /// Returns the status beside a log that begins after `base`.
+    pub(crate) fn status(&self, base: Index) -> MachineStatus<'_> {
+        let applied = self.applied.index;
+        MachineStatus {
+            applied: self.applied,
+            members: &self.members,
+            lacks_state: self.lacks_state(base),
+            failed_index: (applied < self.failed_index).then_some(self.failed_index),
+            replacement_index_min: applied.max(base).max(self.failed_index),
+            has_digest: self.report.has_digest,
+            is_full: self.report.is_full,
+            wants_checkpoint: self.report.wants_checkpoint,
+        }
+    }
+
+    /// Returns whether the member needs a peer's snapshot. Either its state is discarded, or it has
+    /// started without a usable snapshot of the entries up to the log's `base`.
+    pub(crate) fn lacks_state(&self, base: Index) -> bool {
+        self.is_discarded() || self.applied.index < base
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.state, State::Idle(..))
+    }
+
+    pub(crate) fn is_installing(&self) -> bool {
+        matches!(self.state, State::Installing(_))
+    }
+
+    pub(crate) fn is_discarded(&self) -> bool {
+        matches!(
+            self.state,
+            State::Idle(_, Condition::Discarded) | State::InJob(Condition::Discarded)
+        )
+    }
+
+    /// Returns whether the next entry must wait, although the member has a state.
+    pub(crate) fn must_wait(&self, is_writing_checkpoint: bool) -> bool {
+        let awaits_values = matches!(self.state, State::Idle(_, Condition::AwaitingValues));
+        awaits_values || (is_writing_checkpoint && self.report.retains_too_much)
+    }
+
+    pub(crate) fn needs_maintenance(&self) -> bool {
+        self.report.needs_maintenance
+    }
+
+    pub(crate) fn request_backup(&mut self, request: BackupRequest) {
+        self.backups.push_back(request);
+    }
+
+    pub(crate) fn has_backups(&self) -> bool {
+        !self.backups.is_empty()
+    }
+
+    /// Returns the task for the oldest of the waiting backups.
+    pub(crate) fn next_backup<D: Disk>(&mut self) -> Option<Task<D>> {
+        let request = self.backups.pop_front()?;
+        Some(Task::Backup(self.applied, self.members.version, request))
+    }
+
+    /// Moves the idle state machine into a job. `can_repair` is true if the member has value files,
+    /// and a peer from which it could get a lost value.
+    pub(crate) fn begin_job<D: Disk>(
+        &mut self,
+        now: Instant,
+        task: Task<D>,
+        awaited: Awaited,
+        can_repair: bool,
+    ) -> ApplyJob<D, M> {
+        let State::Idle(machine, condition) = self.take_state() else {
+            unreachable!("only an idle state machine gets a task")
+        };
+        self.state = State::InJob(condition);
+        self.job_began = now;
+
+        // Deferred work follows each job, and would delay the driver.
+        let is_short = !self.report.needs_maintenance && task.is_short(&*machine);
+        ApplyJob {
+            machine,
+            task,
+            awaited,
+            has_digest: self.report.has_digest,
+            is_discarded: condition == Condition::Discarded,
+            // A short job needs no file.
+            loads_values: can_repair && !is_short,
+            is_short,
+        }
+    }
+
+    /// Takes the state machine back from its job, and returns the job's outcome.
+    pub(crate) fn finish_job(&mut self, done: ApplyDone<M>) -> Outcome<M::Reply> {
+        let State::InJob(before) = self.state else { unreachable!("a job has the state machine") };
+        let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
+
+        // A discarded state must not be used, not even for these questions.
+        self.report = Report { has_digest, needs_maintenance, ..Report::default() };
+        if is_discarded {
+            self.state = State::Idle(machine, Condition::Discarded);
+            return outcome;
+        }
+
+        self.report.retains_too_much = machine.retains_too_much();
+        self.report.wants_checkpoint = machine.wants_checkpoint();
+        self.report.is_full = machine.is_full();
+
+        self.state = if matches!(outcome, Outcome::Restored(Ok(()))) {
+            State::Installing(machine)
+        } else if matches!(&outcome, Outcome::Applied(applied) if applied.blocked.is_some()) {
+            State::Idle(machine, Condition::AwaitingValues)
+        } else {
+            State::Idle(machine, before)
+        };
+        outcome
+    }
+
+    /// Records that the entry at `index` has needed a lost value. Returns false for a repetition.
+    pub(crate) fn on_failed(&mut self, index: Index) -> bool {
+        mem::replace(&mut self.failed_index, index) != index
+    }
+
+    /// Lets the next job try the entry that waits for a lost value, if there is one.
+    pub(crate) fn retry_entry(&mut self) {
+        if let State::Idle(_, condition) | State::InJob(condition) = &mut self.state
+            && *condition == Condition::AwaitingValues
+        {
+            *condition = Condition::Ready;
+        }
+    }
+
+    /// Continues from the restored checkpoint, which the core has accepted.
+    pub(crate) fn on_installed(&mut self, last_included: EntryId, meta: Meta) {
+        let State::Installing(machine) = self.take_state() else {
+            unreachable!("a checkpoint is installed only after its restore")
+        };
+
+        self.state = State::Idle(machine, Condition::Ready);
+        self.applied = last_included;
+        (self.members_index, self.members) = meta.membership;
+        self.applied_proposals = meta.applied_proposals;
+    }
+
+    /// Records an applied membership entry.
+    pub(crate) fn on_membership(&mut self, index: Index, body: &[u8], outbox: &mut Outbox) {
+        let members = Members::decode(body).expect("it was decoded when appended");
+
+        // A new cluster begins at its version, which is no upgrade.
+        let is_founding = self.members_index == Index::ZERO && members.history.is_some();
+        if self.members.version != members.version && !is_founding {
+            outbox.notify(Notice::Upgraded { version: members.version });
+        }
+
+        self.members = members;
+        self.members_index = index;
+    }
+
+    /// Records an applied block.
+    pub(crate) fn on_block(&mut self, block: &Block) {
+        assert_eq!(block.first(), self.applied.index.next(), "entries are applied in order");
+        self.applied = block.last();
+
+        // The table needs only the last sequence number of each incarnation, so one update for each
+        // run of entries is enough.
+        let entries = block.borrowed_entries();
+        let mut commands = entries.filter(|entry| entry.kind == EntryKind::Command).peekable();
+        while let Some(entry) = commands.next() {
+            if commands.peek().is_none_or(|next| next.incarnation != entry.incarnation) {
+                self.applied_proposals.record(
+                    entry.incarnation,
+                    entry.sequence,
+                    self.applied.index,
+                );
+            }
+        }
+    }
+
+    /// Forgets the least recently active proposers until at most `count_max` remain.
+    pub(crate) fn evict_incarnations(&mut self, count_max: usize) {
+        self.applied_proposals.evict(count_max);
+    }
+
+    /// Moves the state out. The caller must set the next one.
+    fn take_state(&mut self) -> State<M> {
+        mem::replace(&mut self.state, State::InJob(Condition::Discarded))
+    }
+}

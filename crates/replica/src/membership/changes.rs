@@ -11,13 +11,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_log::Disk;
-use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, MembershipChange, NodeId};
+use quorate_raft::{ChangeError, EntryId, Index, Membership, MembershipChange, NodeId, Raft};
 
 use crate::membership::{CONTEXT_BYTES_MAX, Members};
-use crate::replica::Replica;
-use crate::state_machine::RawStateMachine;
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// The members after each membership entry of the log.
 #[derive(Clone, Debug)]
@@ -27,7 +24,7 @@ pub(crate) struct MembershipHistory {
     /// The contexts supplied with the change that is being proposed.
     new_contexts: BTreeMap<NodeId, Bytes>,
     /// The cluster version of the change that is being proposed, if it rises.
-    pub(crate) new_version: Option<Version>,
+    new_version: Option<Version>,
 }
 
 impl MembershipHistory {
@@ -44,7 +41,8 @@ impl MembershipHistory {
 
     /// Returns the cluster version at `index`.
     pub(crate) fn version_at(&self, index: Index) -> Version {
-        self.by_index.range(..=index).next_back().map_or(Version::FIRST, |(_, it)| it.version)
+        let in_effect = self.by_index.range(..=index).next_back();
+        in_effect.map_or(Version::FIRST, |(_, members)| members.version)
     }
 
     /// Removes the memberships at index `first` and above.
@@ -58,11 +56,43 @@ impl MembershipHistory {
         self.by_index.insert(index, members);
     }
 
+    /// Checks the parts of a change that the core does not know: removed ids and contexts.
+    pub(crate) fn check(
+        &self,
+        target: &MembershipChange,
+        contexts: &BTreeMap<NodeId, Bytes>,
+    ) -> Result<(), ChangeRejected> {
+        let current = self.current();
+        let requested = || target.voters.iter().chain(&target.learners).copied();
+        let is_new = |id: &NodeId| !current.membership.is_member(*id);
+        if let Some(member) = requested().find(|id| is_new(id) && current.removed.contains(id)) {
+            return Err(ChangeRejected::WasRemoved { member });
+        }
+
+        for (&member, context) in contexts {
+            if CONTEXT_BYTES_MAX < context.len() {
+                return Err(ChangeRejected::ContextTooLarge { member, bytes: context.len() });
+            }
+            if !requested().any(|id| id == member) {
+                return Err(ChangeRejected::NotAMember { member });
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Sets the contexts and the cluster version of the entry that the core is about to append.
+    pub(crate) fn prepare(&mut self, contexts: BTreeMap<NodeId, Bytes>, version: Option<Version>) {
+        self.new_contexts = contexts;
+        self.new_version = version;
+    }
+
     /// Returns the members for a membership entry that the core is appending.
     pub(crate) fn next(&mut self, membership: &Membership) -> Members {
         let new_contexts = std::mem::take(&mut self.new_contexts);
         let next = self.current().followed_by(membership.clone(), &new_contexts);
-        Members { version: self.new_version.unwrap_or(next.version), ..next }
+        let version = self.new_version.take().unwrap_or(next.version);
+        Members { version, ..next }
     }
 
     /// Drops the memberships that were superseded at or before `applied`.
@@ -152,96 +182,20 @@ pub enum ChangeOutcome {
     Unknown,
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Starts a membership change on the leader. `contexts` holds the metadata of new members and
-    /// of members whose metadata changes.
-    ///
-    /// A new voter must first pass a consistency check. The first call starts that check and
-    /// returns [`ChangeRejected::Comparing`], so repeat the call.
-    ///
-    /// The new membership takes effect immediately, and the change completes automatically. Use
-    /// [`Self::change_outcome`] to track it. See [`quorate_raft::Raft::change_membership`].
-    ///
-    /// # Errors
-    /// See [`ChangeRejected`].
-    pub fn change_membership(
-        &mut self,
-        now: Instant,
-        target: &MembershipChange,
-        contexts: BTreeMap<NodeId, Bytes>,
-    ) -> Result<EntryId, ChangeRejected> {
-        let current = self.membership_history.current();
-        let requested = || target.voters.iter().chain(&target.learners).copied();
-        let is_new = |id: &NodeId| !current.membership.is_member(*id);
-        if let Some(member) = requested().find(|id| is_new(id) && current.removed.contains(id)) {
-            return Err(ChangeRejected::WasRemoved { member });
-        }
-
-        for (&member, context) in &contexts {
-            if CONTEXT_BYTES_MAX < context.len() {
-                return Err(ChangeRejected::ContextTooLarge { member, bytes: context.len() });
-            }
-            if !requested().any(|id| id == member) {
-                return Err(ChangeRejected::NotAMember { member });
-            }
-        }
-
-        if self.raft.is_leader() && !self.has_disk_space(now) {
-            self.wants_space = true;
-            return Err(ChangeRejected::DiskFull);
-        }
-
-        self.raft.can_change_membership(now, target)?;
-        self.check_new_voters(now, &target.voters)?;
-
-        let proposed = self.raft.change_membership(now, target)?;
-        self.membership_history.new_contexts = contexts;
-        self.process_ready();
-        Ok(proposed.first)
-    }
-
+impl ChangeOutcome {
     /// Returns the outcome of the change that this member started with `entry`.
-    #[must_use]
-    pub fn change_outcome(&self, entry: EntryId) -> ChangeOutcome {
-        match self.raft.term_at(entry.index) {
+    pub(crate) fn of(entry: EntryId, raft: &Raft) -> Self {
+        match raft.term_at(entry.index) {
             // Even if the entry was overwritten, a later leader can still restore it (Figure 8).
-            Some(_) if self.raft.commit_index() < entry.index => ChangeOutcome::Pending,
-            Some(term) if term != entry.term => ChangeOutcome::Lost,
-            Some(_) if self.raft.is_change_pending() => ChangeOutcome::Pending,
-            Some(_) => ChangeOutcome::Done,
+            Some(_) if raft.commit_index() < entry.index => Self::Pending,
+            Some(term) if term != entry.term => Self::Lost,
+            Some(_) if raft.is_change_pending() => Self::Pending,
+            Some(_) => Self::Done,
             // The entry was truncated here, but no other entry has replaced it yet, so the outcome
             // is still open.
-            None if self.raft.last().index < entry.index => ChangeOutcome::Pending,
-            None => ChangeOutcome::Unknown,
+            None if raft.last().index < entry.index => Self::Pending,
+            None => Self::Unknown,
         }
-    }
-
-    /// Returns the members currently in effect, which may be uncommitted.
-    #[must_use]
-    pub fn members(&self) -> &Members {
-        self.membership_history.current()
-    }
-
-    /// Returns whether the cluster lists this member as a voter, but the vote of its present data
-    /// directory does not count yet.
-    ///
-    /// The vote counts once a committed membership has that directory in each of its halves. Until
-    /// then, the failure of another voter may cost the cluster its majority.
-    #[must_use]
-    pub fn awaits_vote(&self) -> bool {
-        let own = self.raft.id();
-        let current = &self.members().membership;
-        let Membership { incoming, outgoing, .. } = &self.members_applied().membership;
-
-        let is_listed = current.incoming.iter().any(|voter| voter.value() == own.value());
-        let counts = incoming.contains(&own) && (outgoing.is_empty() || outgoing.contains(&own));
-        is_listed && !(counts && current.incoming.contains(&own))
-    }
-
-    /// Returns the members as of the last applied entry. This membership is never rolled back.
-    #[must_use]
-    pub fn members_applied(&self) -> &Members {
-        &self.membership.1
     }
 }
 

@@ -22,8 +22,7 @@ use bytes::Bytes;
 use quorate_raft::{Index, Membership, NodeId};
 
 use crate::history::{HistoryId, derive_id};
-use crate::startup::fork::Fork;
-use crate::upgrade::{Release, Version};
+use crate::version::{Release, Version};
 
 const VERSION: u8 = 5;
 
@@ -54,6 +53,15 @@ pub struct Members {
     pub backup: Option<NonZeroU64>,
     /// The cluster version.
     pub version: Version,
+}
+
+/// The point at which a cluster received a new id. Later forks compare as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fork {
+    /// The index of the membership entry that began the cluster.
+    pub index: Index,
+    /// The cluster's id.
+    pub cluster: u64,
 }
 
 impl From<Membership> for Members {
@@ -163,10 +171,14 @@ impl Members {
         put_count(&mut out, self.removed.len());
         self.removed.iter().for_each(|id| put_id(&mut out, *id));
 
-        let (index, cluster) = self.fork.map_or((0, 0), |fork| (fork.index.value(), fork.cluster));
-        let [history, backup] = [self.history, self.backup].map(|id| id.map_or(0, NonZeroU64::get));
-        out.extend([index, cluster, history, backup].map(u64::to_le_bytes).as_flattened());
-        out.extend(self.version.to_number().to_le_bytes());
+        let numbers = [
+            self.fork.map_or(0, |fork| fork.index.value()),
+            self.fork.map_or(0, |fork| fork.cluster),
+            self.history.map_or(0, NonZeroU64::get),
+            self.backup.map_or(0, NonZeroU64::get),
+            self.version.to_number(),
+        ];
+        out.extend(numbers.map(u64::to_le_bytes).as_flattened());
 
         out
     }
@@ -175,9 +187,6 @@ impl Members {
     #[must_use]
     pub fn decode(body: &[u8]) -> Option<Self> {
         let mut rest = body.strip_prefix(&[VERSION])?;
-        let take_ids = |rest: &mut &[u8]| -> Option<Vec<NodeId>> {
-            (0..take_count(rest)?).map(|_| take_id(rest)).collect()
-        };
 
         let mut sets = [const { BTreeSet::new() }; 4];
         for set in &mut sets {
@@ -196,6 +205,8 @@ impl Members {
         }
 
         members.removed = take_ids(&mut rest)?;
+
+        // No entry has index 0, so that index encodes the absence of a fork.
         let index = take_number(&mut rest)?;
         let cluster = take_number(&mut rest)?;
         members.fork = (index != 0).then_some(Fork { index: Index::new(index), cluster });
@@ -203,6 +214,9 @@ impl Members {
         members.backup = NonZeroU64::new(take_number(&mut rest)?);
 
         members.version = Version::from_number(take_number(&mut rest)?);
+
+        // A later release may append fields. Its entry must still decode, so that this member can
+        // name the version that it lacks.
         let is_valid = members.version.covers(Version::FIRST);
         let is_later = Release::CURRENT < members.version.release;
         (is_valid && (rest.is_empty() || is_later)).then_some(members)
@@ -229,6 +243,10 @@ fn take_number(rest: &mut &[u8]) -> Option<u64> {
 fn put_id(out: &mut Vec<u8>, id: NodeId) {
     out.extend_from_slice(&id.value().to_le_bytes());
     out.extend_from_slice(&id.directory().to_le_bytes());
+}
+
+fn take_ids(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
+    (0..take_count(rest)?).map(|_| take_id(rest)).collect()
 }
 
 fn take_id(rest: &mut &[u8]) -> Option<NodeId> {

@@ -1,4 +1,4 @@
-//! Admission control: decides whether proposals are accepted, and handles each [`RejectReason`].
+//! Admission control: decides whether proposals are accepted, or else gives a [`RejectReason`].
 //!
 //! # Full disks
 //!
@@ -40,17 +40,18 @@
 //! If a forwarded batch is lost, the leader rejects the later ones (`dedup.rs`). The follower then
 //! resends all batches from the gap onwards.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_log::{Block, Disk, DiskSpace};
-use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
+use quorate_log::{Block, Disk, DiskSpace, Log};
+use quorate_raft::{Index, Instant, NodeId, Raft, Term};
 
-use crate::message::{Append, Body, RejectReason};
+use crate::context::Context;
+use crate::error::EnqueueError;
+use crate::message::{Append, RejectReason};
 use crate::proposals::dedup::BatchOrder;
-use crate::replica::Replica;
+use crate::proposals::own::OwnProposals;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
 
 /// The number of disk-full reports per election timeout. Some reports may be lost.
 const REPORTS_PER_TIMEOUT: u32 = 8;
@@ -65,9 +66,6 @@ const UNSETTLED_FACTOR: u64 = 2;
 /// After an overload rejection, a follower rejects proposals for the election timeout divided by
 /// this number.
 const OVERLOAD_RETRY_DIVISOR: u32 = 2;
-
-/// The maximum number of resends for the same gap in one election timeout.
-const GAP_RESENDS_PER_TIMEOUT: u32 = 8;
 
 /// The state of admission control.
 #[derive(Debug)]
@@ -91,12 +89,28 @@ pub(crate) struct Admission {
     /// The period during which this follower rejects proposals because the leader reported
     /// overload.
     overload_pause: Retry,
-    /// The timer that suppresses duplicate resends, keyed by the sequence number before the gap.
-    gap_resend: Retry<u64>,
+    /// True if the next poll should try to allocate disk space.
+    wants_space: bool,
+    /// The limits on one member's pending proposals.
+    proposals_max: u64,
+    proposal_bytes_max: u64,
+}
+
+/// A lack of disk space, which this member must report to all peers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpaceReport {
+    /// True if this member's own disk is full.
+    pub(crate) is_full: bool,
+    /// True if this leader should first transfer its leadership.
+    pub(crate) wants_transfer: bool,
 }
 
 impl Admission {
-    pub(crate) fn new(election_timeout: Duration) -> Self {
+    pub(crate) fn new(
+        election_timeout: Duration,
+        proposals_max: u64,
+        proposal_bytes_max: u64,
+    ) -> Self {
         Self {
             full: BTreeMap::new(),
             report: Retry::new(election_timeout / REPORTS_PER_TIMEOUT),
@@ -106,7 +120,9 @@ impl Admission {
             bytes: 0,
             disk_full_pause: Retry::new(election_timeout * REPORT_EXPIRY_TIMEOUTS),
             overload_pause: Retry::new(election_timeout / OVERLOAD_RETRY_DIVISOR),
-            gap_resend: Retry::new(election_timeout / GAP_RESENDS_PER_TIMEOUT),
+            wants_space: false,
+            proposals_max,
+            proposal_bytes_max,
         }
     }
 
@@ -141,25 +157,38 @@ impl Admission {
         self.bytes
     }
 
-    fn is_full(&self, now: Instant, member: NodeId) -> bool {
+    /// Returns whether a peer has recently reported a full disk.
+    pub(crate) fn is_full(&self, now: Instant, member: NodeId) -> bool {
         self.full.get(&member).is_some_and(|until| now < *until)
     }
-}
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
+    /// Decides whether this member accepts further proposals from its clients.
+    pub(super) fn admit_own(
+        &mut self,
+        context: &Context<'_>,
+        own: &OwnProposals,
+    ) -> Result<(), EnqueueError> {
+        let is_full = own.count() >= self.proposals_max || own.bytes() >= self.proposal_bytes_max;
+        if is_full || self.is_overloaded(context) {
+            return Err(EnqueueError::Overloaded);
+        }
+        if !self.request_space(context) {
+            return Err(EnqueueError::DiskFull);
+        }
+
+        Ok(())
+    }
+
     /// Decides whether this leader accepts a forwarded batch that is not a duplicate.
     pub(crate) fn admit_forwarded(
         &mut self,
-        now: Instant,
+        context: &Context<'_>,
         order: BatchOrder,
     ) -> Result<(), RejectReason> {
-        if !self.has_disk_space(now) {
-            self.wants_space = true;
-            return Err(RejectReason::DiskFull {
-                is_full: self.log.disk_space() == DiskSpace::Full,
-            });
+        if !self.request_space(context) {
+            return Err(RejectReason::DiskFull { is_full: context.disk_space == DiskSpace::Full });
         }
-        if self.is_overloaded(now) {
+        if self.is_overloaded(context) {
             return Err(RejectReason::Overloaded);
         }
         if let BatchOrder::Gap { through } = order {
@@ -169,182 +198,137 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(())
     }
 
-    /// Handles [`Body::ProposalsRejected`].
-    pub(crate) fn on_rejected(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        term: Term,
-        reason: RejectReason,
-    ) {
-        if self.raft.term() != term {
-            return;
-        }
+    /// Returns whether there is disk space for a request. Each rejected request triggers another
+    /// attempt to allocate space.
+    pub(crate) fn request_space(&mut self, context: &Context<'_>) -> bool {
+        let has_space = self.has_disk_space(context);
+        self.wants_space |= !has_space;
+        has_space
+    }
 
-        let is_full = reason == RejectReason::DiskFull { is_full: true };
-        if is_full && self.raft.peers().any(|peer| peer == from) {
-            let until = now.after(self.election_timeout * REPORT_EXPIRY_TIMEOUTS);
-            self.admission.full.insert(from, until);
-        }
+    /// Returns whether the log should try to allocate space, but only once for each reason.
+    pub(crate) fn take_space_request(&mut self) -> bool {
+        std::mem::take(&mut self.wants_space)
+    }
 
-        if self.raft.leader() != Some(from) {
-            return;
+    /// Records that a peer has reported its full disk.
+    pub(super) fn on_full_disk(&mut self, context: &Context<'_>, from: NodeId) {
+        if context.is_peer(from) {
+            let until = context.now.after(context.election_timeout * REPORT_EXPIRY_TIMEOUTS);
+            self.full.insert(from, until);
         }
-        if !matches!(reason, RejectReason::Gap { .. }) {
-            self.monitor.on_proposals_delayed();
-        }
+    }
 
-        match reason {
-            RejectReason::DiskFull { .. } => self.admission.disk_full_pause.start_for(term, now),
-            RejectReason::Overloaded if !self.raft.is_leader() => {
-                self.admission.overload_pause.start(now);
-                self.resend.expire_with(&self.admission.overload_pause);
-            }
-            // The leader rejects every batch after a gap, but one resend is enough.
-            RejectReason::Gap { through }
-                if self.admission.gap_resend.is_due_for(&through, now) =>
-            {
-                self.admission.gap_resend.start_for(through, now);
-                self.own.on_gap(term, through);
-            }
-            RejectReason::Overloaded | RejectReason::Gap { .. } => {}
-        }
+    /// Rejects proposals for a while, because the leader has reported a lack of disk space.
+    pub(super) fn pause_for_space(&mut self, context: &Context<'_>) {
+        self.disk_full_pause.start_for(context.raft.term(), context.now);
+    }
+
+    /// Rejects proposals for a while, because the leader is overloaded. Returns the pause's timer.
+    pub(super) fn pause_for_overload(&mut self, now: Instant) -> &Retry {
+        self.overload_pause.start(now);
+        &self.overload_pause
     }
 
     /// Returns whether there is disk space for proposals, both locally and, as far as is known, on
     /// a quorum.
-    #[must_use]
-    pub fn has_disk_space(&self, now: Instant) -> bool {
-        if self.log.disk_space() == DiskSpace::Full {
+    pub(crate) fn has_disk_space(&self, context: &Context<'_>) -> bool {
+        if context.disk_space == DiskSpace::Full {
             return false;
         }
-        if !self.raft.is_leader() {
-            return self.admission.disk_full_pause.is_due_for(&self.raft.term(), now);
+        if !context.raft.is_leader() {
+            return self.disk_full_pause.is_due_for(&context.raft.term(), context.now);
         }
 
-        let has_space = |voter| !self.admission.is_full(now, voter);
-        if self.admission.full.keys().copied().all(has_space) {
+        let has_space = |voter| !self.is_full(context.now, voter);
+        if self.full.keys().copied().all(has_space) {
             return true;
         }
 
         // A new leader regards all peers as heard at the start of its term.
-        let silence_max = self.election_timeout * REPORT_EXPIRY_TIMEOUTS;
-        let mut silent = self.raft.peer_views();
-        silent.retain(|peer| silence_max <= now.since(peer.heard_at));
+        let silence_max = context.election_timeout * REPORT_EXPIRY_TIMEOUTS;
+        let mut silent = context.raft.peer_views();
+        silent.retain(|peer| silence_max <= context.now.since(peer.heard_at));
         let responds = |voter| silent.iter().all(|peer| peer.id != voter);
 
         // If no quorum responds, then disk space is not the cause, and this leader steps down.
-        let has_quorum = self.is_quorum(responds);
-        self.is_quorum(|voter| has_space(voter) && (responds(voter) || !has_quorum))
+        let membership = context.raft.membership();
+        let has_quorum = membership.is_quorum(responds);
+        membership.is_quorum(|voter| has_space(voter) && (responds(voter) || !has_quorum))
     }
 
     /// Returns the members whose disks are known to be full.
-    pub fn members_with_full_disk(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        let own = (self.log.disk_space() == DiskSpace::Full).then_some(self.raft.id());
-        let is_member = |id: &NodeId| self.raft.membership().is_member(*id);
-        let others = self.admission.full.keys().copied().filter(is_member);
-        own.into_iter().chain(others.filter(move |id| self.admission.is_full(now, *id)))
-    }
-
-    /// Returns whether the voters that satisfy `holds` form a quorum.
-    pub(crate) fn is_quorum(&self, holds: impl Fn(NodeId) -> bool) -> bool {
-        let is_quorum = |voters: &BTreeSet<NodeId>| {
-            voters.is_empty() || voters.len() < 2 * voters.iter().filter(|id| holds(**id)).count()
-        };
-        let membership = self.raft.membership();
-        is_quorum(&membership.incoming) && is_quorum(&membership.outgoing)
+    pub(crate) fn members_with_full_disk(&self, context: &Context<'_>) -> Vec<NodeId> {
+        let own = (context.disk_space == DiskSpace::Full).then_some(context.raft.id());
+        let is_member = |id: &NodeId| context.raft.membership().is_member(*id);
+        let others = self.full.keys().copied().filter(is_member);
+        own.into_iter().chain(others.filter(|id| self.is_full(context.now, *id))).collect()
     }
 
     /// Returns the time at which a member with a full disk next tries to allocate space.
-    pub(crate) fn disk_full_deadline(&self) -> Option<Instant> {
-        self.admission.report.deadline().filter(|_| self.log.disk_space() == DiskSpace::Full)
+    pub(crate) fn deadline(&self, disk_space: DiskSpace) -> Option<Instant> {
+        self.report.deadline().filter(|_| disk_space == DiskSpace::Full)
     }
 
-    /// Reports a lack of disk space to all peers, if a report is due.
-    pub(crate) fn maybe_report_disk_full(&mut self, now: Instant) {
-        let is_full = self.log.disk_space() == DiskSpace::Full;
-        let leads = self.raft.is_leader();
-        if !is_full && (!leads || self.has_disk_space(now)) {
-            self.admission.report.reset();
-            return;
+    /// Returns the report of a lack of disk space, if one is due.
+    pub(crate) fn poll_space(&mut self, context: &Context<'_>) -> Option<SpaceReport> {
+        let is_full = context.disk_space == DiskSpace::Full;
+        let is_leader = context.raft.is_leader();
+        let lacks_space = is_full || (is_leader && !self.has_disk_space(context));
+        if !lacks_space {
+            self.report.reset();
+            return None;
         }
-
-        if !self.admission.report.is_due(now) {
-            return;
+        if !self.report.is_due(context.now) {
+            return None;
         }
 
         // Transfer leadership only from the second report on. If all disks have the same size, the
         // peers fill up by then too, and a transfer would not help.
-        if is_full && leads && self.admission.report.deadline().is_some() {
-            self.transfer_to_eligible(now, |_| true);
-        }
-
-        self.admission.report.start(now);
+        let is_repeated = self.report.deadline().is_some();
+        self.report.start(context.now);
         self.wants_space |= is_full;
-        for to in self.raft.peers().collect::<Vec<_>>() {
-            self.send(to, Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full } });
-        }
-    }
-
-    /// Starts a leadership transfer to a reachable voter that can serve and satisfies
-    /// `is_eligible`. Such voters must form a quorum without this member. Returns whether a
-    /// transfer started.
-    pub(crate) fn transfer_to_eligible(
-        &mut self,
-        now: Instant,
-        is_eligible: impl Fn(&PeerView) -> bool,
-    ) -> bool {
-        let is_eligible = |peer: &PeerView| {
-            let is_heard = now.since(peer.heard_at) < self.election_timeout;
-            let can_serve =
-                !self.admission.is_full(now, peer.id) && !self.is_impaired(now, peer.id);
-            is_heard && can_serve && is_eligible(peer)
-        };
-
-        let eligible: Vec<_> = self.raft.peer_views().into_iter().filter(is_eligible).collect();
-        if !self.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {
-            return false;
-        }
-
-        let voters = &self.raft.membership().incoming;
-        let successors = eligible.iter().filter(|peer| voters.contains(&peer.id));
-        let successor = successors.max_by_key(|peer| peer.match_index).map(|peer| peer.id);
-        // This fails only if another transfer is in progress.
-        successor.is_some_and(|successor| self.transfer(now, Some(successor)).is_ok())
+        Some(SpaceReport { is_full, wants_transfer: is_full && is_leader && is_repeated })
     }
 
     /// Returns whether this member has space for the new entries of an append.
-    pub(crate) fn can_store(&mut self, append: &Append) -> bool {
-        if self.log.disk_space() == DiskSpace::Enough {
-            self.admission.drops_entries = false;
+    pub(crate) fn can_store(
+        &mut self,
+        context: &Context<'_>,
+        log: &Log<impl Disk>,
+        append: &Append,
+    ) -> bool {
+        if context.disk_space == DiskSpace::Enough {
+            self.drops_entries = false;
             return true;
         }
 
-        let is_new = |block: &&Block| self.raft.term_at(block.last().index) != Some(block.term());
+        let is_new =
+            |block: &&Block| context.raft.term_at(block.last().index) != Some(block.term());
         let mut new = append.blocks.iter().filter(is_new).peekable();
         if new.peek().is_none() {
             return true;
         }
 
-        let can_store = !self.admission.drops_entries && self.log.has_space_for(new);
-        self.admission.drops_entries = !can_store;
+        let can_store = !self.drops_entries && log.has_space_for(new);
+        self.drops_entries = !can_store;
         can_store
     }
 
     /// Returns whether the leader is known to be overloaded.
-    pub(crate) fn is_overloaded(&mut self, now: Instant) -> bool {
-        if !self.raft.is_leader() {
-            return !self.admission.overload_pause.is_due(now);
+    fn is_overloaded(&mut self, context: &Context<'_>) -> bool {
+        if !context.raft.is_leader() {
+            return !self.overload_pause.is_due(context.now);
         }
-        self.unsettled_reaches(UNSETTLED_FACTOR)
+        self.unsettled_reaches(context.raft, UNSETTLED_FACTOR)
     }
 
     /// Returns whether this leader's unsettled entries have reached `factor` times one member's
     /// limit.
-    pub(crate) fn unsettled_reaches(&mut self, factor: u64) -> bool {
-        let settled = self.raft.commit_index().min(self.raft.durable_index());
-        let bytes = self.admission.bytes_after(self.raft.term(), settled);
-        self.raft.last().index.since(settled) >= factor.saturating_mul(self.proposals_max)
+    pub(crate) fn unsettled_reaches(&mut self, raft: &Raft, factor: u64) -> bool {
+        let settled = raft.commit_index().min(raft.durable_index());
+        let bytes = self.bytes_after(raft.term(), settled);
+        raft.last().index.since(settled) >= factor.saturating_mul(self.proposals_max)
             || bytes >= factor.saturating_mul(self.proposal_bytes_max)
     }
 }

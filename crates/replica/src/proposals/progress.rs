@@ -2,11 +2,8 @@
 
 use std::collections::VecDeque;
 
-use quorate_log::{Block, Disk, EntryKind};
+use quorate_log::{Block, EntryKind};
 use quorate_raft::{Index, ReadTicket, Term};
-
-use crate::replica::Replica;
-use crate::state_machine::RawStateMachine;
 
 /// The last pending request that has reached each stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,19 +16,6 @@ pub struct RequestProgress {
     pub finished: u64,
     /// The last confirmed read that waits until its read index is applied.
     pub confirmed: Option<ReadTicket>,
-}
-
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Returns the progress of the requests. Call this after [`Self::poll`].
-    #[must_use]
-    pub fn request_progress(&self) -> RequestProgress {
-        RequestProgress {
-            sent: self.own.last_sent,
-            committed: self.positions.sequence_at(self.raft.commit_index()),
-            finished: self.own.oldest() - 1,
-            confirmed: self.reads.back().map(|read| read.ticket),
-        }
-    }
 }
 
 /// The last index and sequence number of each unapplied block that this member proposed.
@@ -63,7 +47,8 @@ impl Positions {
         self.0.len()
     }
 
-    fn sequence_at(&self, index: Index) -> u64 {
+    /// Returns the sequence number of this member's last proposal up to `index`, or 0 if unknown.
+    pub(super) fn sequence_at(&self, index: Index) -> u64 {
         let count = self.0.partition_point(|(last, _)| *last <= index);
         count.checked_sub(1).map_or(0, |last| self.0[last].1)
     }

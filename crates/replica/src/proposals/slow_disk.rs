@@ -18,14 +18,12 @@
 
 use std::time::Duration;
 
-use quorate_log::Disk;
-use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
+use quorate_raft::{Index, Instant, NodeId, Raft, Term};
 
-use crate::effects::Notice;
+use crate::context::{Context, Outbox};
 use crate::message::Body;
-use crate::replica::Replica;
+use crate::proposals::admission::Admission;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
 
 /// The leader's disk is slow if its latency reaches this multiple of the quorum's latency. A write
 /// may have to wait for the previous one, so even equal disks can differ by a factor of two.
@@ -48,12 +46,6 @@ pub(crate) struct SlowDiskDetector {
     retry: Retry,
 }
 
-impl SlowDiskDetector {
-    pub(crate) fn new(election_timeout: Duration) -> Self {
-        Self { sample: None, newest: None, retry: Retry::new(election_timeout * RETRY_TIMEOUTS) }
-    }
-}
-
 /// An entry whose write latency is measured from the time of its append.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
@@ -66,76 +58,88 @@ struct Sample {
 
 /// An entry that this leader's disk should have stored by now.
 #[derive(Clone, Copy, Debug)]
-struct SlowWrite {
-    index: Index,
+pub(crate) struct SlowWrite {
+    pub(crate) index: Index,
     /// The time that the entry has been waiting for the local disk.
-    own: Duration,
+    pub(crate) own: Duration,
     /// The time that a quorum needed.
-    others: Duration,
+    pub(crate) others: Duration,
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Answers an append from `sender` before its sync, if this follower's disk is slow.
-    pub(crate) fn maybe_report_received(&mut self, now: Instant, sender: NodeId) {
-        let is_slow = self.election_timeout / SLOW_WRITE_DIVISOR <= self.monitor.write_time(now);
-        if is_slow
-            && self.raft.leader() == Some(sender)
-            && let Some(index) = self.raft.unsynced_index()
-        {
-            self.send(sender, Body::Received { index });
-        }
+impl SlowDiskDetector {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self { sample: None, newest: None, retry: Retry::new(election_timeout * RETRY_TIMEOUTS) }
     }
 
-    /// Transfers leadership if the local disk is too slow.
-    pub(crate) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
-        let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.retry.is_due(now))
-        else {
-            return;
-        };
+    /// Returns an entry that a quorum stored long ago and this leader has not. The leadership
+    /// should then move to a member that has the entry.
+    pub(crate) fn poll(
+        &mut self,
+        context: &Context<'_>,
+        admission: &mut Admission,
+    ) -> Option<SlowWrite> {
+        self.measure(context.now, context.raft);
 
-        let SlowWrite { index, own, others } = slow;
-        if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.match_index) {
-            self.slow_disk.retry.start(now);
-            self.effects.notices.push(Notice::SlowDisk { own, others });
-        }
-    }
-
-    /// Returns an entry that a quorum stored long ago and this leader has not.
-    fn find_slow_write(&mut self, now: Instant) -> Option<SlowWrite> {
-        let term = self.raft.term();
-        let last = self.raft.last().index;
-        let durable = self.raft.durable_index();
-        let SlowDiskDetector { sample, newest, .. } = &mut self.slow_disk;
-        if !self.raft.is_leader() || durable == last {
-            *sample = None;
-            *newest = None;
-            return None;
-        }
-
-        if newest.is_none_or(|newest| (newest.term, newest.index) != (term, last)) {
-            *newest = Some(Sample { term, index: last, since: now, quorum_latency: None });
-        }
-        if sample.is_none_or(|sample| sample.term != term || sample.index <= durable) {
-            *sample = *newest;
-        }
-
-        for measured in sample.iter_mut().chain(newest) {
-            if measured.index <= self.raft.commit_index() {
-                measured.quorum_latency.get_or_insert(now.since(measured.since));
-            }
-        }
-
-        let Sample { index, since, quorum_latency, .. } = (*sample)?;
-        let own = now.since(since);
+        let Sample { index, since, quorum_latency, .. } = self.sample?;
+        let own = context.now.since(since);
         let others = quorum_latency?;
 
         // Use a shorter threshold once the entries held in memory reach half of the leader's limit
         // (`admission.rs`).
-        let threshold = if self.unsettled_reaches(1) {
-            self.election_timeout / 4
+        let threshold = if admission.unsettled_reaches(context.raft, 1) {
+            context.election_timeout / 4
         } else {
-            self.election_timeout
+            context.election_timeout
         };
-        (threshold.max(others * TIMES_SLOWER) <= own).then_some(SlowWrite { index, own, others })
+
+        let is_slow = threshold.max(others * TIMES_SLOWER) <= own;
+        (is_slow && self.retry.is_due(context.now)).then_some(SlowWrite { index, own, others })
+    }
+
+    /// Records that a slow write has started a transfer.
+    pub(crate) fn on_transfer(&mut self, now: Instant) {
+        self.retry.start(now);
+    }
+
+    fn measure(&mut self, now: Instant, raft: &Raft) {
+        let term = raft.term();
+        let last = raft.last().index;
+        let durable = raft.durable_index();
+        if !raft.is_leader() || durable == last {
+            self.sample = None;
+            self.newest = None;
+            return;
+        }
+
+        if self.newest.is_none_or(|newest| newest.term != term || newest.index != last) {
+            self.newest = Some(Sample { term, index: last, since: now, quorum_latency: None });
+        }
+
+        // A sample that is already durable would keep ageing, and make any busy disk look slow.
+        if self.sample.is_none_or(|sample| sample.term != term || sample.index <= durable) {
+            self.sample = self.newest;
+        }
+
+        for measured in self.sample.iter_mut().chain(&mut self.newest) {
+            if measured.index <= raft.commit_index() {
+                measured.quorum_latency.get_or_insert(now.since(measured.since));
+            }
+        }
+    }
+}
+
+/// Answers an append from `sender` before its sync, if this follower's `write_time` is long.
+pub(crate) fn maybe_report_received(
+    context: &Context<'_>,
+    sender: NodeId,
+    write_time: Duration,
+    outbox: &mut Outbox,
+) {
+    let is_slow = context.election_timeout / SLOW_WRITE_DIVISOR <= write_time;
+    if is_slow
+        && context.raft.leader() == Some(sender)
+        && let Some(index) = context.raft.unsynced_index()
+    {
+        outbox.send(context, sender, Body::Received { index });
     }
 }

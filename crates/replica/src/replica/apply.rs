@@ -1,7 +1,4 @@
-//! Schedules the jobs of the state machine, and releases the requests that wait for their results.
-//!
-//! **Invariant.** The replica records entries as applied only when their job has finished. Whenever
-//! the replica has the state machine, the state therefore reflects exactly `applied`.
+//! Chooses the next job of the state machine, and passes its results to the other parts.
 
 use std::ops::Range;
 use std::vec;
@@ -9,49 +6,27 @@ use std::vec;
 use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index, Instant};
 
-use crate::effects::{Fatal, Notice};
-use crate::machine::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
-use crate::membership::Members;
-use crate::replica::Replica;
+use crate::consistency::DIVERGED;
+use crate::error::Fatal;
+use crate::machine::apply_job::{Applied, ApplyDone, BackupRequest, Outcome, Task};
+use crate::marker;
+use crate::notice::Notice;
+use crate::replica::{Replica, context};
+use crate::snapshot::install::Install;
 use crate::state_machine::{Failure, RawStateMachine, WriteSnapshot};
-use crate::upgrade::Version;
+use crate::version::Version;
+
+/// The bytes of entries that [`Replica::read_applied`] reads at once.
+const READ_BYTES_MAX: u64 = 4 << 20;
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,
-    /// or if `is_blocking` is set.
-    pub(crate) fn poll_machine(&mut self, now: Instant, is_blocking: bool) -> Result<(), Fatal> {
-        let Some(machine) = self.machine.take() else { return Ok(()) };
-        let Some(task) = self.next_task(now)? else {
-            self.machine = Some(machine);
-            return Ok(());
-        };
-
-        let awaited = self.own.awaited();
-        let has_digest = self.has_digest;
-        let is_discarded = self.is_discarded;
-        let mut job =
-            ApplyJob { machine, task, awaited, has_digest, is_discarded, loads_values: false };
-        self.snapshots.job_began = now;
-
-        // A sole member has no repair to wait for, and a short job needs no file.
-        let is_short = !self.needs_maintenance && job.is_short();
-        job.loads_values =
-            !is_short && self.snapshots.has_value_files() && self.raft.peers().next().is_some();
-
-        if is_blocking || is_short {
-            return self.apply_done(now, job.run());
-        }
-        self.effects.apply = Some(job);
-        Ok(())
-    }
-
-    /// Requests the whole state for a backup. An [`ApplyJob`] passes the last applied entry, its
+    /// Requests the whole state for a backup. An apply job passes the last applied entry, its
     /// cluster version and the captured state to `receive`.
     pub fn backup(
         &mut self,
         receive: impl FnOnce(EntryId, Version, WriteSnapshot) + Send + 'static,
     ) {
-        self.backups.push_back(BackupRequest(Box::new(receive)));
+        self.machine.request_backup(BackupRequest(Box::new(receive)));
     }
 
     /// Prepares a read of the first applied entries in a range, for a continuous backup. It covers
@@ -60,50 +35,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// # Errors
     /// Fails if the first entry is compacted, or if the range begins after the next one to apply.
     pub fn read_applied(&self, range: Range<Index>) -> Result<ReadJob<D>, ReadError> {
-        self.log.begin_read(range.start, range.end.min(self.applied.index.next()), 4 << 20)
-    }
-
-    /// Returns whether the state machine is idle although it has work.
-    pub(crate) fn has_machine_work(&self) -> bool {
-        let has_work =
-            self.can_apply() || self.can_back_up() || self.can_adopt() || self.can_give_way();
-        self.machine.is_some() && (has_work || self.needs_maintenance)
-    }
-
-    fn can_back_up(&self) -> bool {
-        !self.backups.is_empty() && !self.lacks_state()
-    }
-
-    fn can_apply(&self) -> bool {
-        let awaits_checkpoint = self.retains_too_much && self.snapshots.writing.is_some();
-        let must_wait = awaits_checkpoint || self.awaits_values || self.lacks_state();
-        self.applied.index < self.raft.commit_index() && !must_wait
-    }
-
-    fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
-        // A capture describes the changes to the adopted files, so the adoption precedes it.
-        let task = self.begin_restore(now).or_else(|| self.begin_giving_way());
-        let task = task.or_else(|| self.begin_adoption());
-        if let Some(task) = task.or_else(|| self.begin_capture()) {
-            return Ok(Some(task));
-        }
-
-        if self.can_back_up() {
-            let applied = self.applied;
-            let version = self.cluster_version();
-            return Ok(self.backups.pop_front().map(|it| Task::Backup(applied, version, it)));
-        }
-
-        let commit_index = self.raft.commit_index();
-        assert!(self.applied.index <= commit_index, "only committed entries are applied");
-        if !self.can_apply() {
-            return Ok(self.needs_maintenance.then(|| Task::Apply(Vec::new())));
-        }
-
-        let bytes_max = self.limits.apply_bytes_max;
-        let read =
-            self.log.begin_read(self.applied.index.next(), commit_index.next(), bytes_max)?;
-        Ok(Some(if read.is_cached() { Task::Apply(read.run()?) } else { Task::Replay(read) }))
+        let end = range.end.min(self.applied().index.next());
+        self.log().begin_read(range.start, end, READ_BYTES_MAX)
     }
 
     /// Handles the result of [`crate::Effects::apply`].
@@ -111,53 +44,153 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// # Errors
     /// Fails if the log cannot be read or the state has diverged. The member must then stop.
     pub fn apply_done(&mut self, now: Instant, done: ApplyDone<M>) -> Result<(), Fatal> {
-        let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
-        self.retains_too_much = !is_discarded && machine.retains_too_much();
-        self.wants_checkpoint = !is_discarded && machine.wants_checkpoint();
-        self.is_machine_full = !is_discarded && machine.is_full();
-        self.machine = Some(machine);
-        self.is_discarded = is_discarded;
-        self.has_digest = has_digest;
-        self.needs_maintenance = needs_maintenance;
-
-        match outcome {
-            Outcome::Applied(applied) => {
-                let Applied { blocks, replies, digests, blocked } = applied?;
-                let mut replies = replies.into_iter();
-                let mut digests = digests.into_iter();
-
-                if !blocks.is_empty() {
-                    self.snapshots.apply_time += now.since(self.snapshots.job_began);
-                }
-
-                for block in &blocks {
-                    self.on_block_applied(block, &mut replies, &mut digests)?;
-                }
-                assert!(replies.next().is_none(), "one reply per waiting command");
-                self.applied_proposals.evict(self.limits.incarnations_max);
-
-                if let Some(failure) = blocked {
-                    self.on_blocked(failure);
-                }
+        match self.machine.finish_job(done) {
+            Outcome::Applied(applied) => self.on_applied(now, applied)?,
+            Outcome::Unreadable(error) => return Err(error.into()),
+            Outcome::Captured(checkpoint) => {
+                let last_included = self.applied();
+                let job =
+                    self.snapshots.on_captured(checkpoint, last_included, self.machine.meta());
+                self.effects.snapshot_jobs.push(job);
             }
-            Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
-            Outcome::Restored(result) => self.on_restored(now, result)?,
-            Outcome::Discarded => self.on_discarded(),
+            Outcome::Restored(result) => {
+                self.snapshots.on_restored(now, result, &mut self.outbox);
+                self.maybe_install(now)?;
+            }
+            Outcome::Discarded => {
+                self.snapshots.on_gave_way(self.machine.is_discarded(), &mut self.outbox)
+            }
             Outcome::Failed(failure) => self.on_failed(failure)?,
         }
-
         Ok(())
     }
 
-    /// Handles an entry that the state machine could not apply. The member now lacks its state, and
-    /// so fetches a peer's.
-    fn on_failed(&mut self, failure: Failure) -> Result<(), Fatal> {
-        if self.raft.peers().next().is_none() {
-            return Err(Fatal::StateFailed(failure));
+    /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,
+    /// or if `is_blocking` is set.
+    pub(super) fn poll_machine(&mut self, now: Instant, is_blocking: bool) -> Result<(), Fatal> {
+        if !self.machine.is_idle() {
+            return Ok(());
+        }
+        let Some(task) = self.next_task(now)? else { return Ok(()) };
+
+        let can_repair = self.snapshots.has_value_files() && self.has_peers();
+        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), can_repair);
+        if is_blocking || job.is_short() {
+            return self.apply_done(now, job.run());
         }
 
-        self.failed_index = failure.index;
-        self.effects.notices.push(Notice::StateFailed(failure));
+        self.effects.apply = Some(job);
+        Ok(())
+    }
+
+    /// Returns whether the state machine is idle although it has work.
+    pub(super) fn has_machine_work(&self) -> bool {
+        let needs_state = self.machine.has_backups() || self.snapshots.can_adopt();
+        let has_work = self.can_apply()
+            || (needs_state && !self.lacks_state())
+            || self.snapshots.can_give_way()
+            || self.machine.needs_maintenance();
+        self.machine.is_idle() && has_work
+    }
+
+    /// Continues from a restored checkpoint, once the core accepts it.
+    pub(super) fn maybe_install(&mut self, now: Instant) -> Result<(), Fatal> {
+        if !self.machine.is_installing() {
+            return Ok(());
+        }
+        let restored = self.snapshots.take_restored(&self.consensus.raft);
+        let Some(Install { checkpoint, meta }) = restored else { return Ok(()) };
+        let last_included = checkpoint.last_included();
+
+        // The checkpoint may contain proposals of this member. Their replies are lost, and a resend
+        // would apply them twice.
+        let own = &mut self.proposer.own;
+        let outcome = meta.applied_proposals.of(own.incarnation());
+        if !own.can_have_outcome(outcome) {
+            return Err(Fatal::UnexpectedProposal { index: last_included.index });
+        }
+        let unanswered = own.on_snapshot(outcome, last_included.term);
+        self.effects.unanswered = self.effects.unanswered.max(unanswered);
+
+        self.consensus.install(now, last_included, &meta.membership);
+        self.machine.on_installed(last_included, meta);
+        self.checks.on_snapshot();
+        self.snapshots.on_installed(checkpoint, &mut self.outbox);
+
+        self.process_ready();
+        Ok(())
+    }
+
+    fn has_peers(&self) -> bool {
+        self.peers().next().is_some()
+    }
+
+    fn can_apply(&self) -> bool {
+        let must_wait = self.lacks_state() || self.machine.must_wait(self.snapshots.is_writing());
+        self.applied().index < self.raft().commit_index() && !must_wait
+    }
+
+    /// Returns the next task. Entries come last, because a steady load would starve all others.
+    fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
+        if let Some(task) = self.next_snapshot_task(now) {
+            return Ok(Some(task));
+        }
+        if self.machine.has_backups() && !self.lacks_state() {
+            return Ok(self.machine.next_backup());
+        }
+
+        let applied = self.applied().index;
+        let commit_index = self.raft().commit_index();
+        assert!(applied <= commit_index, "only committed entries are applied");
+        if !self.can_apply() {
+            return Ok(self.machine.needs_maintenance().then(|| Task::Apply(Vec::new())));
+        }
+
+        // The driver must not wait for the disk, so the job reads the entries that are not cached.
+        let bytes_max = self.limits.apply_bytes_max;
+        let read = self.log().begin_read(applied.next(), commit_index.next(), bytes_max)?;
+        let task = if read.is_cached() { Task::Apply(read.run()?) } else { Task::Replay(read) };
+        Ok(Some(task))
+    }
+
+    fn next_snapshot_task(&mut self, now: Instant) -> Option<Task<D>> {
+        let context = context(now, &self.consensus, &self.machine);
+        if let Some(Install { checkpoint, meta }) = self.snapshots.begin_restore(&context) {
+            return Some(Task::Restore(checkpoint.clone(), meta.members().version));
+        }
+
+        self.snapshots.maybe_keep_state(context.raft.last().index);
+        if self.snapshots.can_give_way() {
+            return Some(Task::Discard);
+        }
+
+        // A capture describes the changes to the adopted files, so the adoption precedes it.
+        if !context.machine.lacks_state
+            && let Some(adoption) = self.snapshots.begin_adoption()
+        {
+            // The new files may have the value that the next entry needs.
+            self.machine.retry_entry();
+            return Some(Task::Adopt(adoption));
+        }
+
+        self.snapshots.begin_capture(&context.machine).map(Task::Capture)
+    }
+
+    fn on_applied(&mut self, now: Instant, applied: Applied<M::Reply>) -> Result<(), Fatal> {
+        let Applied { blocks, replies, digests, blocked } = applied;
+        self.snapshots.on_applied(&blocks, now.since(self.machine.job_began()));
+
+        let mut replies = replies.into_iter();
+        let mut digests = digests.into_iter();
+        for block in &blocks {
+            self.on_block_applied(block, &mut replies, &mut digests)?;
+        }
+        assert!(replies.next().is_none(), "one reply per waiting command");
+        self.machine.evict_incarnations(self.limits.incarnations_max);
+
+        if let Some(failure) = blocked {
+            self.on_blocked(failure);
+        }
         Ok(())
     }
 
@@ -167,66 +200,74 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         replies: &mut vec::IntoIter<M::Reply>,
         digests: &mut vec::IntoIter<u64>,
     ) -> Result<(), Fatal> {
-        assert_eq!(block.first(), self.applied.index.next(), "entries are applied in order");
-        if self.applied.term < block.term() {
-            self.own.on_term_applied(block.term());
+        // Terms never decrease along the log, so the unapplied proposals of earlier ones are lost.
+        if self.applied().term < block.term() {
+            self.proposer.own.on_term_applied(block.term());
         }
 
-        // `applied_proposals` needs only the last sequence number of each incarnation. Update it
-        // once per run of consecutive entries from the same incarnation.
-        let mut run: Option<(u64, u64)> = None;
         for entry in block.borrowed_entries() {
+            let index = entry.id.index;
             match entry.kind {
                 EntryKind::Command => {
-                    if let Some((incarnation, sequence)) = run
-                        && incarnation != entry.incarnation
-                    {
-                        self.applied_proposals.record(incarnation, sequence, block.last().index);
+                    // A repeated or forged proposal would give a client another request's reply.
+                    if !self.proposer.own.can_apply(entry.incarnation, entry.sequence) {
+                        return Err(Fatal::UnexpectedProposal { index });
                     }
-                    run = Some((entry.incarnation, entry.sequence));
 
-                    if !self.own.can_apply(entry.incarnation, entry.sequence) {
-                        return Err(Fatal::UnexpectedProposal { index: entry.id.index });
-                    }
-                    if self.own.on_applied(entry.incarnation, entry.sequence) {
+                    let has_reply = self.proposer.own.on_applied(entry.incarnation, entry.sequence);
+                    if has_reply {
                         let reply = replies.next().expect("one reply per waiting command");
                         self.effects.replies.push((entry.sequence, reply));
                     }
                     self.checks.on_command(entry.body.len());
                 }
                 EntryKind::Membership => {
-                    let members = Members::decode(entry.body);
-                    let members = members.expect("memberships were decoded when appended");
-
-                    let (since, before) = &self.membership;
-                    let version = members.version;
-                    let is_founding = since.value() == 0 && members.history.is_some();
-                    if before.version != version && !is_founding {
-                        self.effects.notices.push(Notice::Upgraded { version });
-                    }
-
-                    self.membership = (entry.id.index, members);
-                    self.membership_history.compact(entry.id.index);
+                    self.machine.on_membership(index, entry.body, &mut self.outbox);
+                    self.consensus.memberships.compact(index);
                 }
-                EntryKind::Check => self.on_check(entry.id.index, entry.body, digests)?,
+                EntryKind::Check => self.on_check_applied(index, entry.body, digests)?,
                 EntryKind::NoOp => {}
             }
         }
-        if let Some((incarnation, sequence)) = run {
-            self.applied_proposals.record(incarnation, sequence, block.last().index);
-        }
 
-        self.applied = block.last();
-        self.snapshots.on_applied(self.applied.index, block.bytes_len());
+        self.machine.on_block(block);
         Ok(())
     }
 
-    /// Releases the reads whose read index has been applied.
-    pub(crate) fn release_reads(&mut self) {
-        let applied = self.applied.index;
-        while let Some(read) = self.reads.pop_front_if(|read| read.index <= applied) {
-            self.effects.reads = self.effects.reads.max(Some(read.ticket));
-            self.fresh.on_released(read.ticket);
+    fn on_check_applied(
+        &mut self,
+        index: Index,
+        body: &[u8],
+        digests: &mut vec::IntoIter<u64>,
+    ) -> Result<(), Fatal> {
+        let disk = &self.consensus.setup.disk;
+        let checked =
+            self.checks.on_entry(index, body, digests, &self.machine.members().membership);
+        let notice = checked.map_err(|fatal| marker::prevent_restart(disk, DIVERGED, fatal))?;
+
+        self.outbox.notices.extend(notice);
+        Ok(())
+    }
+
+    /// Handles an entry that has had no effect, because it needs a value from a damaged file.
+    fn on_blocked(&mut self, failure: Failure) {
+        // The entry is tried again after each checkpoint, which must not end the repair's backoff.
+        let is_new = self.machine.on_failed(failure.index);
+        if is_new {
+            self.snapshots.hurry_repair(self.consensus.setup.election_timeout);
+            self.outbox.notify(Notice::StateFailed(failure));
         }
+    }
+
+    /// Handles an entry that the state machine could not apply. The member now lacks its state, and
+    /// so fetches a peer's.
+    fn on_failed(&mut self, failure: Failure) -> Result<(), Fatal> {
+        if !self.has_peers() {
+            return Err(Fatal::StateFailed(failure));
+        }
+
+        self.machine.on_failed(failure.index);
+        self.outbox.notify(Notice::StateFailed(failure));
+        Ok(())
     }
 }

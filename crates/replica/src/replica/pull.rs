@@ -5,7 +5,7 @@
 use quorate_log::{Block, Disk, Log, ReadError, ReadJob};
 use quorate_raft::{EntryId, Envelope, Index, Instant, Message, NodeId, Sizes, Term};
 
-use crate::effects::Fatal;
+use crate::error::Fatal;
 use crate::message::{Append, Body, PeerMessage};
 use crate::replica::Replica;
 use crate::state_machine::RawStateMachine;
@@ -58,10 +58,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// # Errors
     /// Fails if the log cannot be read. The member must then stop.
     pub fn pull(&mut self, now: Instant, peer: NodeId) -> Result<Option<Pulled<D>>, Fatal> {
+        // A later append would overtake the one that is being read, and the peer would reject it.
         if self.reading_for.contains(&peer) {
             return Ok(None);
         }
-        let Some(envelope) = self.raft.pull(now, peer, &LogSizes(&self.log)) else {
+
+        let sizes = LogSizes(&self.consensus.log);
+        let Some(envelope) = self.consensus.raft.pull(now, peer, &sizes) else {
             return Ok(None);
         };
 
@@ -72,9 +75,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(Some(Pulled::Message(self.message(to, term, body))));
         };
 
+        // The core has already limited the size, and counts on all these entries being sent.
         let previous = append.previous;
         let commit_index = append.commit_index;
-        let read = self.log.begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
+        let read = self.log().begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
         let job = AppendJob { header: AppendHeader { to, term, previous, commit_index }, read };
         if job.read.is_cached() {
             return Ok(self.append_read(job.run())?.map(Pulled::Message));
@@ -109,13 +113,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.reading_for.remove(&to);
 
         // Compaction may have removed the file. The core recovers as from a lost message.
-        let is_compacted = read.blocks.is_err() && previous.index < self.log.base().index;
-        if is_compacted || term != self.raft.term() {
+        let is_compacted = read.blocks.is_err() && previous.index < self.log().base().index;
+        if is_compacted || term != self.consensus.raft.term() {
             return Ok(None);
         }
 
         let body = Body::Append(Append { previous, blocks: read.blocks?, commit_index });
         Ok(Some(self.message(to, term, body)))
+    }
+
+    fn message(&self, to: NodeId, term: Term, body: Body) -> PeerMessage {
+        PeerMessage { from: self.raft().id(), to, term, history: self.history(), body }
     }
 }
 

@@ -9,7 +9,7 @@ use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
     Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// A state machine that applies each client request once. See [the module](super).
 ///

@@ -11,140 +11,110 @@
 use std::io;
 
 use quorate_log::Disk;
-use quorate_raft::{Installed, Instant};
+use quorate_raft::{Instant, Raft};
 
-use crate::effects::{Fatal, Notice};
-use crate::machine::apply_job::Task;
-use crate::membership::changes::MembershipHistory;
-use crate::replica::Replica;
+use crate::context::{Context, Outbox};
+use crate::notice::Notice;
 use crate::snapshot::meta::Meta;
+use crate::snapshot::retained::Succession;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::state_machine::RawStateMachine;
+use crate::snapshot::{SnapshotEffect, Snapshots};
 
 /// A received checkpoint that is not installed yet.
 #[derive(Debug)]
-pub(crate) struct Install<D: Disk, M> {
-    checkpoint: StoredCheckpoint<D>,
-    meta: Meta,
-    /// The restored state machine, which waits here until the core accepts the snapshot.
-    restored: Option<Box<M>>,
+pub(crate) struct Install<D: Disk> {
+    pub(crate) checkpoint: StoredCheckpoint<D>,
+    pub(crate) meta: Meta,
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Ends the transfer, and queues its checkpoint for the state machine.
-    pub(crate) fn on_fetched(&mut self, now: Instant, checkpoint: StoredCheckpoint<D>) {
-        self.snapshots.fetch = None;
-        self.snapshots.begun = None;
-
-        let last_included = checkpoint.last_included();
+impl<D: Disk> Snapshots<D> {
+    /// Queues a completely received checkpoint for the state machine.
+    pub(super) fn on_fetched(
+        &mut self,
+        now: Instant,
+        checkpoint: StoredCheckpoint<D>,
+        outbox: &mut Outbox,
+    ) -> Option<SnapshotEffect> {
+        // The rest of a later release's metadata may not decode, so its version comes first.
         if let Some(version) = Meta::version(checkpoint.file.meta())
-            && !self.versions.supported().covers(version)
+            && !self.setup.supported.covers(version)
         {
-            return self.versions.announce(version);
+            return Some(SnapshotEffect::Unsupported(version));
         }
 
-        let meta = Meta::decode(checkpoint.file.meta());
-        let Some(meta) = meta.filter(|meta| meta.is_valid_at(last_included)) else {
-            self.snapshots.fetch_retry.start(now);
-            self.effects.notices.push(Notice::NotUnderstood { last_included });
-            return;
+        let Some(meta) = Meta::of(&checkpoint.file) else {
+            self.next_fetch.delay(now);
+            outbox.notify(Notice::NotUnderstood { last_included: checkpoint.last_included() });
+            return None;
         };
 
-        self.install.get_or_insert(Install { checkpoint, meta, restored: None });
+        // A job may already be restoring an earlier checkpoint, whose metadata must stay.
+        self.install.get_or_insert(Install { checkpoint, meta });
+        None
     }
 
-    /// Returns the task that restores the queued checkpoint, unless the checkpoint is obsolete.
-    pub(crate) fn begin_restore(&mut self, now: Instant) -> Option<Task<D>> {
-        let Install { checkpoint, meta, .. } = self.install.as_ref()?;
-        let last_included = checkpoint.last_included();
-        let lacks_state = self.lacks_state();
-        let repairs_state = (lacks_state || self.has_failed())
-            && (self.repair_index_min()..=self.raft.commit_index()).contains(&last_included.index);
-        if !repairs_state && !self.raft.would_install(last_included) {
-            // The log caught up first, or the snapshot's term is not yet durable here. The file is
-            // pruned after a later snapshot.
-            if lacks_state {
-                self.snapshots.fetch_retry.start(now);
-            }
-            self.install = None;
-            return None;
+    /// Returns the queued checkpoint, which the state machine must now restore. Drops it instead if
+    /// it is obsolete.
+    pub(crate) fn begin_restore(&mut self, context: &Context<'_>) -> Option<&Install<D>> {
+        let Context { raft, machine, .. } = context;
+        let last_included = self.install.as_ref()?.checkpoint.last_included();
+
+        // The core needs no snapshot of entries that it has committed, but a lost state does.
+        let replacements = machine.replacement_index_min..=raft.commit_index();
+        let repairs_state = machine.needs_peer() && replacements.contains(&last_included.index);
+        if repairs_state || raft.would_install(last_included) {
+            return self.install.as_ref();
         }
 
-        Some(Task::Restore(checkpoint.clone(), meta.membership.1.version))
+        // The log caught up first, or the snapshot's term is not yet durable here. The file is
+        // pruned after a later snapshot.
+        if machine.lacks_state {
+            self.next_fetch.delay(context.now);
+        }
+        self.install = None;
+        None
     }
 
+    /// Handles the end of the job that restores the queued checkpoint.
     pub(crate) fn on_restored(
         &mut self,
         now: Instant,
         result: io::Result<()>,
-    ) -> Result<(), Fatal> {
-        let install = self.install.take().expect("a checkpoint was being restored");
+        outbox: &mut Outbox,
+    ) {
         // A local delta may have caused the failure, so the next transfer fetches all deltas.
-        self.snapshots.reuses = result.is_ok();
+        self.reuses = result.is_ok();
 
         if let Err(error) = result {
-            self.snapshots.fetch_retry.start(now);
+            let install = self.install.take().expect("a checkpoint was being restored");
             let last_included = install.checkpoint.last_included();
-            self.effects.notices.push(Notice::NotRestored { last_included, error });
-            return Ok(());
+            self.next_fetch.delay(now);
+            outbox.notify(Notice::NotRestored { last_included, error });
         }
-
-        self.install = Some(Install { restored: self.machine.take(), ..install });
-        self.maybe_install(now)
     }
 
-    /// Passes a restored checkpoint to the core.
+    /// Returns the restored checkpoint once the core accepts it.
     ///
     /// During the restore, late votes may have made this member the leader of an outdated term. The
     /// core then rejects the snapshot, so the state machine waits until the member has stepped
     /// down.
-    pub(crate) fn maybe_install(&mut self, now: Instant) -> Result<(), Fatal> {
-        let raft = &self.raft;
-        let is_ready = |install: &mut Install<D, M>| {
+    pub(crate) fn take_restored(&mut self, raft: &Raft) -> Option<Install<D>> {
+        self.install.take_if(|install| {
             let last_included = install.checkpoint.last_included();
-            install.restored.is_some()
-                && (last_included.index <= raft.commit_index() || raft.would_install(last_included))
-        };
-        let Some(Install { checkpoint, meta, restored }) = self.install.take_if(is_ready) else {
-            return Ok(());
-        };
-        if !self.own.can_have_outcome(meta.applied_proposals.of(self.own.incarnation())) {
-            return Err(Fatal::UnexpectedProposal { index: checkpoint.last_included().index });
-        }
+            last_included.index <= raft.commit_index() || raft.would_install(last_included)
+        })
+    }
 
-        self.machine = restored;
+    /// Retains a checkpoint that the state machine and the core have accepted.
+    pub(crate) fn on_installed(&mut self, checkpoint: StoredCheckpoint<D>, outbox: &mut Outbox) {
         let last_included = checkpoint.last_included();
-        let (index, members) = &meta.membership;
-        let installed = self.raft.install(now, last_included, (*index, members.membership.clone()));
-        match installed {
-            Installed::Reset => {
-                self.membership_history = MembershipHistory::new([meta.membership.clone()])
-            }
-            // The log still has the membership entries.
-            Installed::Kept | Installed::Nothing => {
-                self.membership_history.compact(last_included.index)
-            }
+        self.schedule.on_installed();
+
+        if self.last_included().index < last_included.index {
+            self.retain(checkpoint, Succession::Rotate);
+        } else if self.last_included() == last_included {
+            self.retain(checkpoint, Succession::Replace);
         }
-
-        self.applied = last_included;
-        self.awaits_values = false;
-        self.membership = meta.membership;
-        self.applied_proposals = meta.applied_proposals;
-
-        let outcome = self.applied_proposals.of(self.own.incarnation());
-        let unanswered = self.own.on_snapshot(outcome, last_included.term);
-        self.effects.unanswered = self.effects.unanswered.max(unanswered);
-
-        self.snapshots.restart_interval();
-        self.checks.on_snapshot();
-        if self.snapshots.last_included().index < last_included.index {
-            self.snapshots.set_newest(checkpoint);
-        } else if self.snapshots.last_included() == last_included {
-            self.snapshots.replace_newest(checkpoint);
-        }
-
-        self.effects.notices.push(Notice::Installed { last_included });
-        self.process_ready();
-        Ok(())
+        outbox.notify(Notice::Installed { last_included });
     }
 }

@@ -171,12 +171,12 @@ impl<D: Disk> SnapshotJob<D> {
 
     /// Runs one step of the job. Returns the rest of the job, or its result.
     pub fn step(self) -> ControlFlow<SnapshotDone<D>, Self> {
-        ControlFlow::Break(match self {
-            Self::Write(mut write) => SnapshotDone::Written(match write.step() {
+        let done = match self {
+            Self::Write(mut write) => match write.step() {
                 Ok(true) => return ControlFlow::Continue(Self::Write(write)),
-                Ok(false) => write.finish(),
-                Err(error) => Err(error),
-            }),
+                Ok(false) => SnapshotDone::Written(write.finish()),
+                Err(error) => SnapshotDone::Written(Err(error)),
+            },
             Self::Begin { disk, id, file_bytes } => {
                 SnapshotDone::Begun(SnapshotDownload::begin(&disk, id, file_bytes, FILE_BYTES_MAX))
             }
@@ -189,35 +189,55 @@ impl<D: Disk> SnapshotJob<D> {
             }
             Self::FinishDelta { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
             Self::Read { file, to, chunk, bytes_max, verifies } => {
-                let mut buffer = vec![0; bytes_max];
-                let chunk = file.read_raw(chunk.offset, &mut buffer).and_then(|count| {
-                    if verifies {
-                        file.verify_part(chunk.offset, bytes_max as u64)?;
-                    }
-                    buffer.truncate(count);
-                    Ok(SnapshotChunk { bytes: Bytes::from(buffer), ..chunk })
-                });
+                let bytes = read_part(&file, chunk.offset, bytes_max, verifies);
+                let chunk = bytes.map(|bytes| SnapshotChunk { bytes, ..chunk });
                 SnapshotDone::Read { to, file, chunk }
             }
             Self::Verify { disk, identity, file, offset } => {
-                // Open the file again, because the open file would hide that it was deleted.
-                let result = match SnapshotFile::open(&disk, identity, file.name()) {
-                    Ok(opened) => opened.verify_part(offset, STEP_BYTES),
-                    Err(error) if error.is_out_of_descriptors() => {
-                        file.verify_part(offset, STEP_BYTES)
-                    }
-                    Err(error) => Err(error),
-                };
+                let result = verify_part(&disk, identity, &file, offset);
                 SnapshotDone::Verified { file, result }
             }
             Self::RemoveDeltas { disk } => SnapshotDone::Pruned(prune_deltas(&disk, |_| true)),
             Self::Prune { disk, keep, identity, before, in_use } => {
                 SnapshotDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))
             }
-        })
+        };
+        ControlFlow::Break(done)
     }
 }
 
+fn read_part<D: Disk>(
+    file: &SnapshotFile<D>,
+    offset: u64,
+    bytes_max: usize,
+    verifies: bool,
+) -> Result<Bytes, SnapshotError> {
+    let mut buffer = vec![0; bytes_max];
+    let count = file.read_raw(offset, &mut buffer)?;
+    buffer.truncate(count);
+
+    // The receiver would find the damage too, but only this member can repair it.
+    if verifies {
+        file.verify_part(offset, bytes_max as u64)?;
+    }
+    Ok(Bytes::from(buffer))
+}
+
+fn verify_part<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    file: &SnapshotFile<D>,
+    offset: u64,
+) -> Result<(), SnapshotError> {
+    // Open the file again, because the open file would hide that it was deleted.
+    match SnapshotFile::open(disk, identity, file.name()) {
+        Ok(opened) => opened.verify_part(offset, STEP_BYTES),
+        Err(error) if error.is_out_of_descriptors() => file.verify_part(offset, STEP_BYTES),
+        Err(error) => Err(error),
+    }
+}
+
+/// Writes a snapshot file durably.
 pub(crate) fn write<D: Disk>(
     disk: &D,
     identity: Identity,

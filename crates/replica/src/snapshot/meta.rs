@@ -13,12 +13,12 @@
 //!
 //! No release moves the first three fields, so that every release can read the cluster version.
 
-use quorate_log::FileId;
+use quorate_log::{Disk, FileId, SnapshotFile};
 use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
 use crate::membership::Members;
 use crate::proposals::dedup::AppliedProposals;
-use crate::upgrade::Version;
+use crate::version::Version;
 
 const VERSION: u8 = 4;
 
@@ -84,9 +84,19 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
+    /// Returns the metadata of a snapshot file, or `None` if no member can have written it.
+    pub(crate) fn of<D: Disk>(file: &SnapshotFile<D>) -> Option<Self> {
+        Self::decode(file.meta()).filter(|meta| meta.is_valid_at(file.last_included()))
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        let (_, members) = &self.membership;
+        members
+    }
+
     /// Returns whether a member can have written this metadata for a snapshot that ends at
     /// `last_included`.
-    pub(crate) fn is_valid_at(&self, last_included: EntryId) -> bool {
+    fn is_valid_at(&self, last_included: EntryId) -> bool {
         let is_in_range = |number| (1..=NUMBER_MAX).contains(&number);
         is_in_range(last_included.index.value())
             && is_in_range(last_included.term.value())
@@ -94,7 +104,7 @@ impl Meta {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let number = |length: usize| {
+        let encode_length = |length: usize| {
             u32::try_from(length).expect("the length fits in 32 bits").to_le_bytes()
         };
 
@@ -102,18 +112,18 @@ impl Meta {
         let body = members.encode();
         let mut out = vec![VERSION];
         out.extend_from_slice(&index.value().to_le_bytes());
-        out.extend_from_slice(&number(body.len()));
+        out.extend_from_slice(&encode_length(body.len()));
         out.extend_from_slice(&body);
 
         out.extend_from_slice(&self.applied_proposals.evicted_through.value().to_le_bytes());
-        out.extend_from_slice(&number(self.applied_proposals.incarnations.len()));
+        out.extend_from_slice(&encode_length(self.applied_proposals.incarnations.len()));
         for (&incarnation, &(sequence, index)) in &self.applied_proposals.incarnations {
             for number in [incarnation, sequence, index.value()] {
                 out.extend_from_slice(&number.to_le_bytes());
             }
         }
 
-        out.extend_from_slice(&number(self.deltas.len()));
+        out.extend_from_slice(&encode_length(self.deltas.len()));
         for delta in &self.deltas {
             delta.encode(&mut out);
         }

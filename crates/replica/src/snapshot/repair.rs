@@ -13,18 +13,16 @@
 //! **Invariant.** A spare never enters the directory. The state machine copies only the values that
 //! it has verified, so a wrong or outdated spare costs one more attempt and nothing else.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_log::Disk;
-use quorate_raft::{Instant, NodeId};
+use quorate_raft::NodeId;
 
-use crate::effects::Notice;
-use crate::replica::Replica;
+use crate::context::{Context, Outbox};
+use crate::notice::Notice;
 use crate::retry::Retry;
-use crate::snapshot::meta::DeltaInfo;
-use crate::snapshot::values::{StoredValueFile, ValueFiles};
-use crate::state_machine::{Failure, RawStateMachine};
+use crate::snapshot::values::ValueFiles;
+use crate::snapshot::{SnapshotEffect, Snapshots};
 
 /// The number of searches for new damage in one election timeout. Each one visits all files.
 const CHECKS_PER_TIMEOUT: u32 = 4;
@@ -34,7 +32,7 @@ const PAUSE_EXPONENT_MAX: usize = 10;
 
 /// The progress of the repairs.
 #[derive(Debug)]
-pub(crate) struct ValueRepair<D: Disk> {
+pub(super) struct ValueRepair<D: Disk> {
     check: Retry,
     /// The delay between two fetches that have repaired nothing.
     fetch_retry: Retry,
@@ -45,13 +43,13 @@ pub(crate) struct ValueRepair<D: Disk> {
     /// The number of fetches that have brought spares since the damage last changed.
     useless_fetches: usize,
     /// True if a checkpoint must follow, even without a new entry.
-    pub(crate) needs_checkpoint: bool,
+    pub(super) needs_checkpoint: bool,
     /// The fetched files, until the state machine receives them.
-    pub(crate) spares: ValueFiles<D>,
+    pub(super) spares: ValueFiles<D>,
 }
 
 impl<D: Disk> ValueRepair<D> {
-    pub(crate) fn new(election_timeout: Duration) -> Self {
+    pub(super) fn new(election_timeout: Duration) -> Self {
         Self {
             check: Retry::new(election_timeout / CHECKS_PER_TIMEOUT),
             fetch_retry: Retry::new(election_timeout),
@@ -70,99 +68,106 @@ impl<D: Disk> ValueRepair<D> {
     }
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Reports new damage, and starts the next step of a repair if one is due.
-    pub(crate) fn poll_repair(&mut self, now: Instant) {
-        let repair = &mut self.snapshots.repair;
-        if !repair.check.is_due(now) {
-            return;
-        }
-        repair.check.start(now);
-
-        let damaged = self.snapshots.damaged_value_files();
-        self.report_damage(&damaged);
-
-        // A member without a state fetches a whole checkpoint, which replaces the damaged files.
-        let is_replaced = self.install.is_some() || self.snapshots.gives_way_to.is_some();
-        if self.lacks_state() || is_replaced || self.is_taking_snapshot() {
-            return;
-        }
-
-        if self.snapshots.repair.needs_checkpoint {
-            self.take_snapshot();
-        } else if damaged.is_empty() {
-            self.snapshots.fetch.take_if(|fetch| fetch.is_repair());
-        } else if self.snapshots.fetch.is_none() && self.snapshots.repair.fetch_retry.is_due(now) {
-            self.fetch_spares(now, &damaged);
-        }
+impl<D: Disk> Snapshots<D> {
+    /// Ends the pause between two fetches, because a new entry waits for a lost value.
+    pub(crate) fn hurry_repair(&mut self, election_timeout: Duration) {
+        self.repair.restart(election_timeout);
     }
 
-    /// Stops applying entries, because the next one needs a value from a damaged file.
-    pub(crate) fn on_blocked(&mut self, failure: Failure) {
-        self.awaits_values = true;
-
-        // The entry is tried again after each checkpoint.
-        if self.failed_index != failure.index {
-            self.failed_index = failure.index;
-            self.snapshots.repair.restart(self.election_timeout);
-            self.effects.notices.push(Notice::StateFailed(failure));
+    /// Reports new damage, and starts the next step of a repair if one is due.
+    pub(super) fn poll_repair(
+        &mut self,
+        context: &Context<'_>,
+        outbox: &mut Outbox,
+    ) -> Option<SnapshotEffect> {
+        if !self.repair.check.is_due(context.now) {
+            return None;
         }
+        self.repair.check.start(context.now);
+
+        let damaged = self.retained.newest_damage();
+        self.report_damage(context, &damaged, outbox);
+
+        // A peer's whole checkpoint replaces the damaged files, and an own one may do so.
+        let is_replaced =
+            context.machine.lacks_state || self.is_installing() || self.gives_way_to.is_some();
+        if is_replaced || self.is_requested || self.is_writing() {
+            return None;
+        }
+
+        if self.repair.needs_checkpoint {
+            self.request();
+        } else if damaged.is_empty() {
+            // The spares that are on their way are no longer needed.
+            self.fetch.take_if(|fetch| fetch.is_repair());
+        } else if self.fetch.is_none() && self.repair.fetch_retry.is_due(context.now) {
+            return self.fetch_spares(context, &damaged, outbox);
+        }
+        None
     }
 
     /// Handles the end of a fetch for a repair.
-    pub(crate) fn on_spares(&mut self, now: Instant, spares: ValueFiles<D>) {
-        self.snapshots.fetch = None;
-        self.snapshots.begun = None;
-        self.snapshots.needs_adoption = true;
+    pub(super) fn on_spares(&mut self, context: &Context<'_>, spares: ValueFiles<D>) {
+        self.needs_adoption = true;
 
-        let repair = &mut self.snapshots.repair;
+        let repair = &mut self.repair;
         repair.spares = spares;
         repair.needs_checkpoint = true;
 
         // A value that all members have lost must not keep whole files on the network. The pause
         // doubles once each file was tried with each peer.
-        let round = self.raft.peers().count() * repair.damaged_files;
+        let round = context.raft.peers().count() * repair.damaged_files;
         let exponent = (repair.useless_fetches / round.max(1)).min(PAUSE_EXPONENT_MAX);
         repair.useless_fetches += 1;
-        repair.fetch_retry = Retry::new(self.election_timeout * (1 << exponent));
-        repair.fetch_retry.start(now);
+        repair.fetch_retry = Retry::new(context.election_timeout * (1 << exponent));
+        repair.fetch_retry.start(context.now);
     }
 
-    fn report_damage(&mut self, damaged: &[Arc<StoredValueFile<D>>]) {
-        let repair = &mut self.snapshots.repair;
+    fn report_damage(
+        &mut self,
+        context: &Context<'_>,
+        damaged: &ValueFiles<D>,
+        outbox: &mut Outbox,
+    ) {
+        let repair = &mut self.repair;
 
         for file in damaged {
             let Some(cause) = file.take_new_damage() else { continue };
-            let path = self.snapshots.disk.path_of(&file.info.id().name());
-            self.effects.notices.push(Notice::ValuesDamaged { path, cause: cause.to_owned() });
+            let path = self.setup.disk.path_of(&file.info.id().name());
+            outbox.notify(Notice::ValuesDamaged { path, cause: cause.to_owned() });
             repair.needs_checkpoint = true;
         }
 
         if damaged.len() < repair.damaged_files {
-            self.effects.notices.push(Notice::ValuesRepaired { remaining: damaged.len() });
+            outbox.notify(Notice::ValuesRepaired { remaining: damaged.len() });
         }
         if damaged.len() != repair.damaged_files {
-            repair.restart(self.election_timeout);
+            repair.restart(context.election_timeout);
         }
         repair.damaged_files = damaged.len();
     }
 
-    /// Requests the copies for one of the `damaged` files. A sole member has nobody to ask.
-    fn fetch_spares(&mut self, now: Instant, damaged: &[Arc<StoredValueFile<D>>]) {
-        let peers: Vec<NodeId> = self.raft.peers().collect();
+    /// Requests the copies for one of the `damaged` files.
+    fn fetch_spares(
+        &mut self,
+        context: &Context<'_>,
+        damaged: &ValueFiles<D>,
+        outbox: &mut Outbox,
+    ) -> Option<SnapshotEffect> {
+        // The last peer may be gone since an entry began to wait. That entry must now fail.
+        let peers: Vec<NodeId> = context.raft.peers().collect();
         if peers.is_empty() {
-            // The last peer may be gone since an entry began to wait. That entry must now fail.
-            self.awaits_values = false;
-            return;
+            return Some(SnapshotEffect::NoRepair);
         }
 
         // Each file is tried with each peer, so a value that is lost everywhere blocks no other.
-        let repair = &mut self.snapshots.repair;
+        let repair = &mut self.repair;
         let from = peers[repair.fetches % peers.len()];
-        let file: DeltaInfo = damaged[repair.fetches / peers.len() % damaged.len()].info;
+        let file = damaged[repair.fetches / peers.len() % damaged.len()].info;
         repair.fetches += 1;
-        repair.fetch_retry.back_off(now);
+        repair.fetch_retry.back_off(context.now);
 
-        self.begin_repair_fetch(now, from, file);
+        self.begin_repair_fetch(context, from, file, outbox);
+        None
     }
 }

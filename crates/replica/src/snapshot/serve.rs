@@ -3,14 +3,13 @@
 use bytes::Bytes;
 use quorate_codec::ValueFileBody;
 use quorate_log::Disk;
-use quorate_raft::{EntryId, Instant, NodeId, Term};
+use quorate_raft::{EntryId, NodeId, Term};
 
+use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
-use crate::replica::Replica;
 use crate::snapshot::Snapshots;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::SnapshotJob;
-use crate::state_machine::RawStateMachine;
 
 /// The fields of a [`Body::SnapshotRequest`].
 #[derive(Clone, Copy, Debug)]
@@ -21,56 +20,72 @@ pub(crate) struct PartRequest {
     pub(crate) accepts_damage: bool,
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
+impl<D: Disk> Snapshots<D> {
     /// Handles a peer's request for a snapshot part. If that snapshot no longer exists, sends the
     /// first part of the newest one.
-    pub(crate) fn on_snapshot_request(&mut self, now: Instant, from: NodeId, request: PartRequest) {
-        if self.history.restored == Some(self.snapshots.last_included()) {
+    pub(crate) fn on_request(
+        &mut self,
+        context: &Context<'_>,
+        from: NodeId,
+        request: PartRequest,
+        outbox: &mut Outbox,
+    ) {
+        if self.setup.restored == Some(self.last_included()) {
             // The peer repeats its request, and then receives a snapshot that names the history.
-            return self.take_snapshot();
+            self.request();
+            return;
         }
 
         // A peer that repairs its files names the index that it needs, without a term.
         let wanted = request.last_included;
-        let is_missing = self.snapshots.last_included().index < wanted.index;
-        if wanted.term == Term::ZERO && is_missing && wanted.index <= self.applied.index {
-            self.take_snapshot();
+        let is_missing = self.last_included().index < wanted.index;
+        if wanted.term == Term::ZERO && is_missing && wanted.index <= context.machine.applied.index
+        {
+            self.request();
         }
 
-        let snapshots = &mut self.snapshots;
-        let mut older = snapshots.held.iter_mut().chain(&mut snapshots.older);
-        let requested = older.find(|kept| kept.checkpoint.last_included() == wanted);
-        let Some(kept) = requested.or(snapshots.newest.as_mut()) else { return };
+        self.send_part(context, from, request, outbox);
+    }
 
+    /// Queues the read of a part, or answers that its file is damaged.
+    fn send_part(
+        &mut self,
+        context: &Context<'_>,
+        to: NodeId,
+        mut request: PartRequest,
+        outbox: &mut Outbox,
+    ) {
+        let Some(kept) = self.retained.find_or_newest(request.last_included) else { return };
         let last_included = kept.checkpoint.last_included();
-        let first_part = PartRequest { delta: 0, offset: 0, ..request };
-        let PartRequest { delta, offset, accepts_damage, .. } =
-            if last_included == wanted { request } else { first_part };
+        if last_included != request.last_included {
+            // The position means nothing in another snapshot.
+            request = PartRequest { delta: 0, offset: 0, ..request };
+        }
+        let PartRequest { delta, offset, accepts_damage, .. } = request;
 
         // Two members may have lost different values of the same revisions, and heal each other.
         let values = kept.checkpoint.numbered_values(delta);
         let is_spare = accepts_damage && values.is_some_and(|values| values.file.is_some());
         let is_damaged = values.is_some_and(|values| values.is_damaged())
-            || snapshots.verification.is_damaged(&kept.checkpoint);
+            || self.verification.is_damaged(&kept.checkpoint);
         if is_damaged && !is_spare {
-            return self.send(from, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
+            outbox.send(context, to, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
+            return;
         }
 
-        kept.requested_at = Some(now);
+        // This keeps a later snapshot from removing the files during the transfer.
+        kept.requested_at = Some(context.now);
+
         let Some(file) = kept.checkpoint.numbered_file(delta).cloned() else { return };
         let file_bytes = file.file_bytes();
         let chunk = SnapshotChunk { last_included, delta, file_bytes, offset, bytes: Bytes::new() };
-
-        if offset < file_bytes && snapshots.may_queue_read(from, &chunk) {
-            let bytes_max = snapshots.policy.part_bytes;
+        if offset < file_bytes && self.may_queue_read(to, &chunk) {
+            let bytes_max = self.setup.policy.part_bytes;
             let verifies = !is_spare;
-            let read = SnapshotJob::Read { file, to: from, chunk, bytes_max, verifies };
-            snapshots.jobs.push_back(read);
+            self.jobs.push_back(SnapshotJob::Read { file, to, chunk, bytes_max, verifies });
         }
     }
-}
 
-impl<D: Disk> Snapshots<D> {
     /// Returns false if the same part is already queued for a peer, or if its window is full.
     fn may_queue_read(&self, peer: NodeId, new: &SnapshotChunk) -> bool {
         let mut waiting = 0;

@@ -18,9 +18,11 @@ use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::{EntryId, Term};
 
-use crate::snapshot::SnapshotPolicy;
+use crate::context::Outbox;
+use crate::notice::Notice;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
+use crate::snapshot::schedule::SnapshotPolicy;
 use crate::snapshot::stored::{Chains, Delta, Deltas, StoredCheckpoint};
 use crate::snapshot::values::{StoredValueFile, ValueFiles};
 use crate::state_machine::{
@@ -31,30 +33,30 @@ use crate::state_machine::{
 pub struct CheckpointWrite<D: Disk> {
     /// The function that writes the body of the snapshot file, in one step.
     pub head: WriteSnapshot,
-    pub(crate) disk: D,
-    pub(crate) identity: Identity,
-    pub(crate) policy: SnapshotPolicy,
-    pub(crate) last_included: EntryId,
-    pub(crate) meta: Meta,
+    disk: D,
+    identity: Identity,
+    policy: SnapshotPolicy,
+    last_included: EntryId,
+    meta: Meta,
     /// The chains that are not begun yet, in ascending order.
-    pub(crate) pending: VecDeque<PendingChain<D>>,
+    pending: VecDeque<PendingChain<D>>,
     /// The number of the chain that is being written.
-    pub(crate) chain: u8,
+    chain: u8,
     /// That chain's deltas in the previous checkpoint, which become those of the new one.
-    pub(crate) deltas: Deltas<D>,
+    deltas: Deltas<D>,
     /// The complete chains.
-    pub(crate) finished: Chains<D>,
+    finished: Chains<D>,
     /// True if the checksums of the reused deltas are verified.
-    pub(crate) verifies: bool,
+    verifies: bool,
     /// The damage that was found in a delta of the previous checkpoint.
-    pub(crate) damage: Option<SnapshotError>,
+    damage: Option<SnapshotError>,
     /// The value files of the previous checkpoint, which become those of the new one.
     values: ValueFiles<D>,
     /// The value files that are not begun yet.
     new_values: Option<NewValueFiles>,
     /// The error of the last value file that failed without failing the checkpoint.
     rewrite_error: Option<io::Error>,
-    pub(crate) stage: Stage<D>,
+    stage: Stage<D>,
 }
 
 /// The member and the entry for which a checkpoint is written.
@@ -89,10 +91,14 @@ pub(crate) enum Stage<D: Disk> {
     Delta(Box<DeltaWrite<D>>),
     /// Begins the next chain, or else the value files.
     NextChain,
-    /// Begins the next value file. After the last one, only the snapshot file remains.
+    /// Begins the next value file.
     NextValueFile,
     /// Writes the next part of a value file.
     ValueFile(Box<ValueFileWrite<D>>),
+    /// Only the snapshot file remains.
+    SnapshotFile,
+    /// The last step has not returned its successor.
+    Failed,
 }
 
 /// A value file that is being written. The state machine compresses it.
@@ -122,6 +128,28 @@ pub struct Written<D: Disk> {
     pub(crate) damage: Option<SnapshotError>,
     /// The reason why a value file was not rewritten.
     pub(crate) rewrite_error: Option<io::Error>,
+}
+
+impl<D: Disk> Written<D> {
+    /// Reports the write to the operator, and returns its checkpoint.
+    pub(super) fn report(self, outbox: &mut Outbox) -> StoredCheckpoint<D> {
+        let Self { checkpoint, damage, rewrite_error } = self;
+        if let Some(error) = damage {
+            outbox.notify(Notice::DeltaReplaced { error });
+        }
+        if let Some(error) = rewrite_error {
+            outbox.notify(Notice::NotRewritten { error });
+        }
+
+        // Only the index identifies the new files, because a base has term 0.
+        let last_included = checkpoint.last_included();
+        let listed = checkpoint.files().skip(1);
+        let new = listed.filter(|file| file.last_included().index == last_included.index);
+        let written = checkpoint.file.file_bytes() + new.map(|file| file.body_bytes()).sum::<u64>();
+
+        outbox.notify(Notice::Taken { last_included, bytes: checkpoint.bytes(), written });
+        checkpoint
+    }
 }
 
 impl<D: Disk> CheckpointWrite<D> {
@@ -169,39 +197,24 @@ impl<D: Disk> CheckpointWrite<D> {
 
     /// Does one step of the work. Returns false if only [`Self::finish`] remains.
     pub(crate) fn step(&mut self) -> io::Result<bool> {
-        match std::mem::replace(&mut self.stage, Stage::NextChain) {
-            Stage::Check(at, history) if at < self.deltas.0.len() => {
-                if let Err(error) = self.check(&self.deltas.0[at]) {
-                    self.damage = Some(error);
-                    self.deltas.0.clear();
-                }
-                self.stage = Stage::Check(at + 1, history);
-            }
-            Stage::Check(_, history) => self.begin_base(history)?,
-            Stage::Delta(mut delta) => {
-                let part_bytes = self.policy.part_bytes as u64;
-                let count = io::copy(&mut delta.from.by_ref().take(part_bytes), &mut delta.to)?;
-                delta.plain_bytes += count;
-                if count == part_bytes {
-                    self.stage = Stage::Delta(delta);
-                } else {
-                    self.finish_delta(*delta)?;
-                }
-            }
-            Stage::NextChain => return self.next_chain(),
-            Stage::NextValueFile => return self.next_value_file(),
+        self.stage = match std::mem::replace(&mut self.stage, Stage::Failed) {
+            Stage::NextChain => self.next_chain()?,
+            Stage::Check(position, history) => self.check_delta(position, history)?,
+            Stage::Delta(write) => self.write_delta_part(write)?,
+            Stage::NextValueFile => self.next_value_file()?,
             Stage::ValueFile(write) => {
                 let through = write.from.through;
-                let result = self.write_value_part(write);
-                self.tolerate_rewrite(through, result)?;
+                let written = self.write_value_part(write);
+                written.or_else(|error| self.skip_rewrite(through, error))?
             }
-        }
+            Stage::SnapshotFile | Stage::Failed => unreachable!("the last step has been done"),
+        };
 
-        Ok(true)
+        Ok(!matches!(self.stage, Stage::SnapshotFile))
     }
 
     /// Completes the current chain, and does the first step of the next one if there is any.
-    fn next_chain(&mut self) -> io::Result<bool> {
+    fn next_chain(&mut self) -> io::Result<Stage<D>> {
         self.finished.0.append(&mut self.deltas.0);
         let Some(PendingChain { chain, deltas, history }) = self.pending.pop_front() else {
             self.find_removed_values()?;
@@ -210,8 +223,27 @@ impl<D: Disk> CheckpointWrite<D> {
 
         self.chain = chain;
         self.deltas = deltas;
-        self.stage = Stage::Check(0, history);
-        self.step()
+        self.check_delta(0, history)
+    }
+
+    /// Checks the existing delta at `position`. After the last one, begins the first new delta.
+    fn check_delta(&mut self, position: usize, history: History) -> io::Result<Stage<D>> {
+        let Some(delta) = self.deltas.0.get(position) else { return self.begin_base(history) };
+
+        // A chain must have no gap, so one lost delta makes the whole history due.
+        if let Err(error) = self.check(delta) {
+            self.damage = Some(error);
+            self.deltas.0.clear();
+        }
+        Ok(Stage::Check(position + 1, history))
+    }
+
+    fn write_delta_part(&mut self, mut write: Box<DeltaWrite<D>>) -> io::Result<Stage<D>> {
+        let part_bytes = self.policy.part_bytes as u64;
+        let count = io::copy(&mut write.from.by_ref().take(part_bytes), &mut write.to)?;
+        write.plain_bytes += count;
+
+        if count == part_bytes { Ok(Stage::Delta(write)) } else { self.finish_delta(*write) }
     }
 
     /// Marks the value files that are open, but no longer in the directory. A repair copies them.
@@ -227,35 +259,30 @@ impl<D: Disk> CheckpointWrite<D> {
         Ok(())
     }
 
-    /// Begins the next value file. Returns false after the last one.
-    fn next_value_file(&mut self) -> io::Result<bool> {
+    /// Begins the next value file, if there is any.
+    fn next_value_file(&mut self) -> io::Result<Stage<D>> {
         let Some(from) = self.new_values.as_mut().and_then(Iterator::next) else {
             // The iterator holds a view of the state.
             self.new_values = None;
-            return Ok(false);
+            return Ok(Stage::SnapshotFile);
         };
-        self.stage = Stage::NextValueFile;
 
         let NewValueFile { after, through, .. } = from;
         let last_included = self.last_included;
         let id = FileId { last_included, after: Some(after), chain: FileId::VALUES, through };
 
-        let created = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes());
-        let result =
-            created.map(|to| self.stage = Stage::ValueFile(ValueFileWrite { id, from, to }.into()));
-        self.tolerate_rewrite(through, result)?;
-        Ok(true)
+        match SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes()) {
+            Ok(to) => Ok(Stage::ValueFile(Box::new(ValueFileWrite { id, from, to }))),
+            Err(error) => self.skip_rewrite(through, error),
+        }
     }
 
     /// Writes one part of a value file. After the last one, that file replaces those in its range.
-    fn write_value_part(&mut self, mut write: Box<ValueFileWrite<D>>) -> io::Result<()> {
-        self.stage = Stage::NextValueFile;
-
+    fn write_value_part(&mut self, mut write: Box<ValueFileWrite<D>>) -> io::Result<Stage<D>> {
         let part_bytes = self.policy.part_bytes as u64;
         let count = io::copy(&mut write.from.body.by_ref().take(part_bytes), &mut write.to)?;
         if count == part_bytes {
-            self.stage = Stage::ValueFile(write);
-            return Ok(());
+            return Ok(Stage::ValueFile(write));
         }
 
         let ValueFileWrite { id, from: NewValueFile { after, through, .. }, to } = *write;
@@ -264,17 +291,19 @@ impl<D: Disk> CheckpointWrite<D> {
         let first = self.values.partition_point(|file| file.info.through <= after);
         let end = self.values.partition_point(|file| file.info.through <= through);
         self.values.splice(first..end, [Arc::new(written)]);
-        Ok(())
+        Ok(Stage::NextValueFile)
     }
 
-    /// Ignores the failure of a value file that ends at `through`, if existing files cover it.
-    fn tolerate_rewrite(&mut self, through: u64, result: io::Result<()>) -> io::Result<()> {
+    /// Skips a failed value file that ends at `through`, if existing files cover it. Otherwise the
+    /// checkpoint fails, because its deltas would name values that no file has.
+    fn skip_rewrite(&mut self, through: u64, error: io::Error) -> io::Result<Stage<D>> {
         let is_rewrite = self.values.last().is_some_and(|last| through <= last.info.through);
-        if is_rewrite && let Err(error) = result {
-            self.rewrite_error = Some(error);
-            return Ok(());
+        if !is_rewrite {
+            return Err(error);
         }
-        result
+
+        self.rewrite_error = Some(error);
+        Ok(Stage::NextValueFile)
     }
 
     /// Opens a delta again, because an open file would hide that it was deleted.
@@ -293,7 +322,7 @@ impl<D: Disk> CheckpointWrite<D> {
     }
 
     /// Begins a base if it frees enough space, and otherwise the delta with the changes.
-    fn begin_base(&mut self, mut history: History) -> io::Result<()> {
+    fn begin_base(&mut self, mut history: History) -> io::Result<Stage<D>> {
         let is_due = self.is_too_large(&history) || self.policy.deltas_max <= self.deltas.0.len();
         let is_useful = |base: &Base| {
             let replaced = self.deltas.0.iter().filter(|one| one.info.through <= base.revision);
@@ -305,8 +334,7 @@ impl<D: Disk> CheckpointWrite<D> {
         match history.base.take().filter(|base| is_due && history.can_continue && is_useful(base)) {
             Some(base) => {
                 let delta = self.create(self.base_id(), base.revision, base.content)?;
-                self.stage = Stage::Delta(Box::new(DeltaWrite { then: Some(history), ..delta }));
-                Ok(())
+                Ok(Stage::Delta(Box::new(DeltaWrite { then: Some(history), ..delta })))
             }
             None => self.begin_delta(history),
         }
@@ -334,7 +362,7 @@ impl<D: Disk> CheckpointWrite<D> {
         Ok(DeltaWrite { id, from, to, plain_bytes: 0, is_merge: false, then: None })
     }
 
-    fn finish_delta(&mut self, write: DeltaWrite<D>) -> io::Result<()> {
+    fn finish_delta(&mut self, write: DeltaWrite<D>) -> io::Result<Stage<D>> {
         // An empty body has no frame, because its footer marks it as uncompressed.
         let file =
             if write.plain_bytes == 0 { write.to.into_inner() } else { write.to.finish()? };
@@ -343,7 +371,7 @@ impl<D: Disk> CheckpointWrite<D> {
         let delta = Delta::open(&self.disk, self.identity, write.id)?;
         let Some(history) = write.then else {
             self.deltas.push(delta);
-            return Ok(());
+            return Ok(Stage::NextChain);
         };
 
         self.deltas.0.retain(|one| delta.info.through < one.info.through);
@@ -351,14 +379,14 @@ impl<D: Disk> CheckpointWrite<D> {
         self.begin_delta(history)
     }
 
-    fn begin_delta(&mut self, history: History) -> io::Result<()> {
+    fn begin_delta(&mut self, history: History) -> io::Result<Stage<D>> {
         if !history.can_continue || self.is_too_large(&history) {
             self.deltas.0.clear();
         }
 
         let stored = self.deltas.revision();
         if stored == history.revision {
-            return Ok(());
+            return Ok(Stage::NextChain);
         }
 
         let sizes: Vec<_> = self.deltas.0.iter().map(Delta::bytes).collect();
@@ -373,8 +401,7 @@ impl<D: Disk> CheckpointWrite<D> {
         let is_merge = after != 0 && !merged.0.is_empty();
         let content = (history.encode)(earlier, stored)?;
         let delta = self.create(self.delta_id(after), history.revision, content)?;
-        self.stage = Stage::Delta(Box::new(DeltaWrite { is_merge, ..delta }));
-        Ok(())
+        Ok(Stage::Delta(Box::new(DeltaWrite { is_merge, ..delta })))
     }
 
     /// Writes the snapshot file, which completes the checkpoint.

@@ -18,15 +18,17 @@
 
 use std::collections::BTreeMap;
 
-use quorate_log::{BlockBuilder, Disk, EntryKind, Log, Recovered};
-use quorate_raft::{HardState, Index, Membership, NodeId, Run};
+use quorate_log::{BlockBuilder, Disk, EntryKind, prune_deltas};
+use quorate_raft::{HardState, Index, Membership, Run};
 
-use crate::effects::{Notice, OpenError};
-use crate::history::{SUPERSEDED, derive_id};
-use crate::marker;
-use crate::membership::Members;
-use crate::startup::fork::Fork;
-use crate::startup::{lost_entries, sync};
+use crate::config::Setup;
+use crate::error::OpenError;
+use crate::history::derive_id;
+use crate::marker::{self, LOST_ENTRIES, SUPERSEDED};
+use crate::membership::{Fork, Members};
+use crate::notice::Notice;
+use crate::startup::{OpenLog, sync};
+use crate::version::Version;
 
 /// The name of the marker file.
 pub(super) const NAME: &str = "alone";
@@ -35,74 +37,90 @@ pub(super) const NAME: &str = "alone";
 const TEXT: &str = "This member was started to go on alone, as the only one of its cluster. That \
                     was done, and is not done again until it was started once in the usual way.\n";
 
-/// Forces a new cluster if `force` is set. Its value is a random number and this member's
-/// id. If `force` is `None`, removes the marker file of an earlier forced start.
-pub(crate) fn apply_flag<D: Disk>(
+/// Forces a new cluster if `setup` has the flag. Otherwise removes the marker file of an earlier
+/// forced start.
+pub(super) fn apply_flag<D: Disk>(
     disk: &D,
-    log: &mut Log<D>,
-    recovered: &mut Recovered,
-    history: &mut Vec<(Index, Members)>,
-    force: Option<(u64, NodeId)>,
+    open: &mut OpenLog<D>,
+    setup: &Setup,
+    supported: Version,
 ) -> Result<Option<Notice>, OpenError> {
-    match force {
-        Some(force) => force_new_cluster(disk, log, recovered, history, force).map(Some),
-        None => marker::remove(disk, NAME).map(|()| None),
+    if !setup.force_new_cluster {
+        marker::remove(disk, NAME)?;
+        return Ok(None);
     }
+
+    // The new cluster commits all entries, so this program must be able to apply them.
+    for (_, members) in &open.memberships {
+        supported.check(members.version)?;
+    }
+
+    // An interrupted transfer may have left a history that the new cluster will not have.
+    prune_deltas(disk, |id| open.log.last().index < id.last_included.index)?;
+
+    if marker::exists(disk, NAME)? {
+        return Ok(Some(Notice::NewClusterAlreadyForced));
+    }
+    force_new_cluster(disk, open, setup).map(Some)
 }
 
 fn force_new_cluster<D: Disk>(
     disk: &D,
-    log: &mut Log<D>,
-    recovered: &mut Recovered,
-    history: &mut Vec<(Index, Members)>,
-    (random, member): (u64, NodeId),
+    open: &mut OpenLog<D>,
+    setup: &Setup,
 ) -> Result<Notice, OpenError> {
-    if marker::exists(disk, NAME)? {
-        return Ok(Notice::NewClusterAlreadyForced);
-    }
-
-    let (_, current) = history.last().expect("there is always a membership");
-    if log.last().index == Index::ZERO {
+    let own = setup.raft.id;
+    let current = open.members();
+    if open.log.last().index == Index::ZERO {
         return Err(OpenError::EmptyLog);
     }
-    if current.removed.contains(&member) {
+    if current.removed.contains(&own) {
         return Err(OpenError::WasRemoved);
     }
+    let removed = current.membership.members().filter(|id| *id != own).collect();
 
-    let removed = current.membership.members().filter(|id| *id != member).collect();
     // If no election followed the fork, a crash interrupted this function before its last step.
-    let is_last = |fork: &Fork| log.term_at(fork.index) == Some(recovered.hard_state.term);
-    let fork = match current.fork.filter(is_last) {
-        Some(fork) => fork,
-        None => {
-            let term = recovered.hard_state.term.next();
-            let index = log.last().index.next();
-            let fork = Fork { index, cluster: derive_id([random, index.value()]).get() };
-            let members = current.followed_by(Membership::of_voters([member]), &BTreeMap::new());
-            let members = Members { fork: Some(fork), ..members };
-
-            let mut builder = BlockBuilder::new();
-            builder.push(EntryKind::Membership, 0, 0, &members.encode());
-            if current.is_restored() {
-                // The membership is the founding entry, and a second entry ends the founding.
-                builder.push(EntryKind::NoOp, 0, 0, &[]);
-            }
-            let block = builder.finish(index, term);
-
-            // Record a vote for this member in the new term, as if it had been elected. It is the
-            // only voter of the new cluster, so no other entry there has this term and index.
-            recovered.hard_state = HardState { term, voted_for: Some(member) };
-            log.append(Some(recovered.hard_state), [&block]);
-            sync(log)?;
-            recovered.runs.push(Run { term, count: block.count().into() });
-            history.push((index, members));
-            fork
-        }
+    let term = open.recovered.hard_state.term;
+    let fork = match current.fork {
+        Some(fork) if open.log.term_at(fork.index) == Some(term) => fork,
+        Some(_) | None => append_fork(open, setup)?,
     };
 
     // Until the fork is durable, these markers must keep the member out of its old cluster.
     marker::remove(disk, SUPERSEDED)?;
-    marker::remove(disk, lost_entries::NAME)?;
+    marker::remove(disk, LOST_ENTRIES)?;
     marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
-    Ok(Notice::NewClusterForced { removed, last: log.last(), cluster: fork.cluster })
+    Ok(Notice::NewClusterForced { removed, last: open.log.last(), cluster: fork.cluster })
+}
+
+/// Durably appends the membership that has only this member, and a new cluster id.
+fn append_fork<D: Disk>(open: &mut OpenLog<D>, setup: &Setup) -> Result<Fork, OpenError> {
+    let own = setup.raft.id;
+    let term = open.recovered.hard_state.term.next();
+    let index = open.log.last().index.next();
+
+    // The incarnation is random, so two survivors never choose the same id.
+    let fork = Fork { index, cluster: derive_id([setup.incarnation, index.value()]).get() };
+    let members = open.members().followed_by(Membership::of_voters([own]), &BTreeMap::new());
+    let members = Members { fork: Some(fork), ..members };
+
+    let mut builder = BlockBuilder::new();
+    builder.push(EntryKind::Membership, 0, 0, &members.encode());
+    if open.members().is_restored() {
+        // The membership is the founding entry, and a second entry ends the founding.
+        builder.push(EntryKind::NoOp, 0, 0, &[]);
+    }
+    let block = builder.finish(index, term);
+
+    // Record a vote for this member in the new term, as if it had been elected. It is the only
+    // voter of the new cluster, so no other entry there has this term and index.
+    let hard_state = HardState { term, voted_for: Some(own) };
+    open.log.append(Some(hard_state), [&block]);
+    sync(&mut open.log)?;
+
+    // The core starts from this description, which must match the log.
+    open.recovered.hard_state = hard_state;
+    open.recovered.runs.push(Run { term, count: block.count().into() });
+    open.memberships.push((index, members));
+    Ok(fork)
 }

@@ -17,10 +17,10 @@ use std::io;
 use quorate_log::{Disk, DiskFile};
 use quorate_raft::Index;
 
-use crate::effects::OpenError;
+use crate::error::OpenError;
 use crate::history::derive_id;
 use crate::marker::failed;
-use crate::membership::Members;
+use crate::membership::{Fork, Members};
 
 /// The file name, and the temporary name used while writing.
 const NAME: &str = "fork";
@@ -33,53 +33,36 @@ const BYTES: usize = 24;
 /// startup then rebuilds it.
 const DAMAGED: &str = "the file is damaged; if the log is intact, move the file away and restart";
 
-/// The point at which a cluster received a new id. Later forks compare as greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Fork {
-    /// The index of the membership entry that began the cluster.
-    pub index: Index,
-    /// The cluster's id.
-    pub cluster: u64,
+/// Reads the `fork` file from the data directory, if it exists.
+fn load<D: Disk>(disk: &D) -> Result<Option<Fork>, OpenError> {
+    let file = match disk.open(NAME) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(failed(disk, NAME)(error)),
+    };
+
+    let mut fields = [[0; 8]; 3];
+    let read = file.read_at(fields.as_flattened_mut(), 0).map_err(failed(disk, NAME))?;
+    let [index, cluster, hash] = fields.map(u64::from_le_bytes);
+    if read != BYTES || hash != derive_id([index, cluster]).get() {
+        return Err(failed(disk, NAME)(io::Error::other(DAMAGED)));
+    }
+
+    Ok(Some(Fork { index: Index::new(index), cluster }))
 }
 
-impl Fork {
-    /// Reads the `fork` file from the data directory, if it exists.
-    pub(crate) fn load<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
-        let file = match disk.open(NAME) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed(disk, NAME)(error)),
-        };
+/// Writes the `fork` file durably.
+fn save<D: Disk>(disk: &D, fork: Fork) -> io::Result<()> {
+    let index = fork.index.value();
+    let hash = derive_id([index, fork.cluster]).get();
+    let fields = [index, fork.cluster, hash].map(u64::to_le_bytes);
 
-        let mut bytes = [0; BYTES];
-        let read = file.read_at(&mut bytes, 0).map_err(failed(disk, NAME))?;
-        let (numbers, _) = bytes[..read].as_chunks::<8>();
-        match numbers {
-            [index, cluster, sum] => {
-                let [index, cluster, sum] = [index, cluster, sum].map(|n| u64::from_le_bytes(*n));
-                let is_valid = sum == derive_id([index, cluster]).get();
-                is_valid.then_some(Some(Self { index: Index::new(index), cluster }))
-            }
-            _ => None,
-        }
-        .ok_or_else(|| failed(disk, NAME)(io::Error::other(DAMAGED)))
-    }
-
-    /// Writes the `fork` file durably.
-    pub(crate) fn save<D: Disk>(self, disk: &D) -> Result<(), OpenError> {
-        let index = self.index.value();
-        let cluster = self.cluster;
-        let bytes = [index, cluster, derive_id([index, cluster]).get()].map(u64::to_le_bytes);
-
-        let write = || {
-            let file = disk.create(NAME_NEW)?;
-            file.write_at(bytes.as_flattened(), 0)?;
-            file.sync_data()?;
-            disk.rename(NAME_NEW, NAME)?;
-            disk.sync_dir()
-        };
-        write().map_err(failed(disk, NAME))
-    }
+    // A crash must leave either the old file or the new one, because a torn one prevents the start.
+    let file = disk.create(NAME_NEW)?;
+    file.write_at(fields.as_flattened(), 0)?;
+    file.sync_data()?;
+    disk.rename(NAME_NEW, NAME)?;
+    disk.sync_dir()
 }
 
 /// The sources of the cluster id that are available before the log is read.
@@ -99,7 +82,7 @@ impl ClusterIds {
         founded: u64,
         joined: Option<Fork>,
     ) -> Result<Self, OpenError> {
-        Ok(Self { founded, saved: Fork::load(disk)?, joined })
+        Ok(Self { founded, saved: load(disk)?, joined })
     }
 
     /// Returns the latest fork, including the forks in `history`.
@@ -123,7 +106,7 @@ impl ClusterIds {
         if newest != self.saved
             && let Some(fork) = newest
         {
-            fork.save(disk)?;
+            save(disk, fork).map_err(failed(disk, NAME))?;
         }
         Ok(self.cluster(history))
     }
@@ -138,14 +121,14 @@ mod tests {
     #[test]
     fn the_file_round_trips_and_damage_is_detected() {
         let disk = MemDisk::new();
-        assert_eq!(Fork::load(&disk).expect("a missing file is valid"), None);
+        assert_eq!(load(&disk).expect("a missing file is valid"), None);
 
         let fork = Fork { index: Index::new(3), cluster: u64::MAX };
-        fork.save(&disk).expect("the disk works");
-        assert_eq!(Fork::load(&disk).expect("the data is intact"), Some(fork));
+        save(&disk, fork).expect("the disk works");
+        assert_eq!(load(&disk).expect("the data is intact"), Some(fork));
 
         disk.rot(NAME, 9, 1);
-        let error = Fork::load(&disk).expect_err("a byte changed").to_string();
+        let error = load(&disk).expect_err("a byte changed").to_string();
         assert!(error.contains("fork cannot be used: the file is damaged"), "{error}");
     }
 }

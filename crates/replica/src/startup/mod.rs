@@ -20,39 +20,59 @@ pub(crate) mod survivor;
 use bytes::Bytes;
 use quorate_log::{
     Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotError, partial_snapshot,
-    prune_deltas, snapshots, sweep_snapshots,
+    snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
 
-use crate::consistency::{Checks, check_marker};
-use crate::effects::{Notice, OpenError, Setup};
-use crate::history::{HistoryState, SUPERSEDED};
-use crate::marker;
+use crate::config::Setup;
+use crate::consensus::{Consensus, ConsensusSetup, without_contexts};
+use crate::consistency::{self, Checks};
+use crate::error::OpenError;
+use crate::machine::Machine;
+use crate::marker::{self, SUPERSEDED};
 use crate::membership::Members;
 use crate::membership::changes::MembershipHistory;
+use crate::notice::Notice;
 use crate::proposals::dedup::AppliedProposals;
-use crate::replica::{Parts, Replica};
 use crate::snapshot::meta::Meta;
+use crate::snapshot::schedule::SnapshotPolicy;
 use crate::snapshot::stored::{Chains, StoredCheckpoint};
 use crate::snapshot::write::{CheckpointWrite, Destination};
-use crate::snapshot::{SnapshotPolicy, Snapshots};
+use crate::snapshot::{Existing, SnapshotSetup, Snapshots};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
 use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
+use crate::upgrade::Versions;
 use crate::upgrade::delay::Run;
-use crate::upgrade::{Version, Versions};
+use crate::version::Version;
+
+/// The parts of a replica that depend on the contents of its data directory.
+pub(crate) struct Started<D: Disk, M> {
+    pub(crate) consensus: Consensus<D>,
+    pub(crate) machine: Machine<M>,
+    pub(crate) snapshots: Snapshots<D>,
+    pub(crate) checks: Checks,
+    pub(crate) versions: Versions,
+    pub(crate) notices: Vec<Notice>,
+}
+
+/// An open log, and what the core must know of it.
+struct OpenLog<D: Disk> {
+    log: Log<D>,
+    recovered: Recovered,
+    /// The membership before the first entry, followed by those in the log.
+    memberships: Vec<(Index, Members)>,
+}
 
 /// The contents of a data directory.
 struct Found<D: Disk> {
-    log: Log<D>,
-    recovered: Recovered,
-    /// The snapshot to start from. It is always present if the log has been compacted.
-    start: Option<StartSnapshot<D>>,
+    log: OpenLog<D>,
+    start: StartSnapshot<D>,
     /// True if more than two snapshots exist.
     needs_pruning: bool,
 }
 
-/// The snapshot that a member starts from.
+/// The snapshot that a member starts from. Without any, it is the empty state before entry 1.
 struct StartSnapshot<D: Disk> {
     last_included: EntryId,
     meta: Meta,
@@ -62,155 +82,179 @@ struct StartSnapshot<D: Disk> {
     older: Option<StoredCheckpoint<D>>,
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Opens or creates the log on `disk` and starts as a follower. Returns the replica and the
-    /// notices from recovery.
-    ///
-    /// `machine` must be in its initial state. It is restored from the newest snapshot. Later
-    /// entries are applied once they are known to be committed.
-    ///
-    /// # Errors
-    /// Fails if the log belongs to another member, has a newer format, is damaged, or starts after
-    /// every snapshot. Also fails if the settings are inconsistent, or if the directory is marked
-    /// as diverged, superseded or an old copy.
-    pub fn open(
-        setup: Setup,
-        disk: D,
-        machine: M,
-        now: Instant,
-    ) -> Result<(Self, Vec<Notice>), OpenError> {
-        Self::open_or_replace(setup, disk, machine, now, &mut |_, _| None)
+/// Recovers the directory `disk`, and restores `machine` from it. A quarantine changes the
+/// directory id in `setup`. See [`crate::Replica::open_or_replace`].
+pub(crate) fn start<D: Disk, M: RawStateMachine>(
+    setup: &mut Setup,
+    disk: D,
+    mut machine: M,
+    now: Instant,
+    may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
+) -> Result<Started<D, M>, OpenError> {
+    // Opening the log writes to it, so these refusals come first.
+    let is_divergence_cleared = consistency::check_marker(&disk)?;
+    check_history_markers(&disk, setup)?;
+    let supported = Version { release: setup.upgrades.release, machine: machine.version() };
+    supported.check(setup.bootstrap.version)?;
+
+    // The log is unreadable if a rejoin is needed, so the peers get the id that is known without it.
+    let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
+    let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
+
+    let mut notices = Vec::new();
+    let mut opener = LogOpener { disk: &disk, setup, may_rejoin, notices: &mut notices };
+    let found = opener.find(&mut machine, supported)?;
+    found.check_state(setup, &mut notices)?;
+
+    let Found { mut log, start, needs_pruning } = found;
+    notices.extend(force_new_cluster::apply_flag(&disk, &mut log, setup, supported)?);
+
+    let election_timeout = setup.raft.election_timeout_min;
+    let directory = setup.identity.directory;
+    let run = Run { directory, incarnation: log.recovered.incarnation, supported };
+    let earlier_time = run.take_running_time(&disk);
+    let versions = Versions::new(run, earlier_time, setup.upgrades, election_timeout, now);
+
+    let consensus_setup = log.persist_cluster(&disk, setup, &cluster_ids)?;
+    let consensus = log.into_consensus(consensus_setup, setup, &start, now)?;
+    let checks = Checks::new(
+        setup.checks,
+        setup.raft.heartbeat_interval,
+        election_timeout,
+        consensus.log.last().index,
+        is_divergence_cleared,
+    );
+
+    let machine = Machine::new(machine, start.applied(), start.meta.clone());
+    let snapshots = start.into_snapshots(disk, setup, supported, needs_pruning)?;
+    Ok(Started { consensus, machine, snapshots, checks, versions, notices })
+}
+
+/// Fails if the directory must not take part in its cluster again. It may still force a new one.
+fn check_history_markers<D: Disk>(disk: &D, setup: &Setup) -> Result<(), OpenError> {
+    lost_entries::check_marker(disk, setup.force_new_cluster)?;
+    if !setup.force_new_cluster && marker::exists(disk, SUPERSEDED)? {
+        return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
+    }
+    Ok(())
+}
+
+impl<D: Disk> Found<D> {
+    /// Fails if the state of the compacted entries is lost, and no peer can send it.
+    fn check_state(&self, setup: &Setup, notices: &mut Vec<Notice>) -> Result<(), OpenError> {
+        let base = self.log.recovered.base;
+        if base.index <= self.start.applied().index {
+            return Ok(());
+        }
+
+        let has_peers = self.log.members().membership.members().any(|id| id != setup.raft.id);
+        if setup.force_new_cluster || !has_peers {
+            return Err(replace_log::missing(base, notices));
+        }
+
+        notices.push(Notice::StateMissing { base });
+        Ok(())
+    }
+}
+
+impl<D: Disk> OpenLog<D> {
+    /// Makes a log continue the snapshot `start`, and decodes its memberships.
+    fn after(
+        start: &StartSnapshot<D>,
+        mut log: Log<D>,
+        mut recovered: Recovered,
+    ) -> Result<Self, OpenError> {
+        if log.term_at(start.last_included.index) != Some(start.last_included.term) {
+            reset_log(&mut log, &mut recovered, start.last_included)?;
+        }
+
+        let base = recovered.base.index;
+        let memberships = memberships(base, &start.meta.membership, &recovered.memberships)?;
+        Ok(Self { log, recovered, memberships })
     }
 
-    /// Opens the replica like [`Self::open`], but may quarantine the log if the log or its snapshot
-    /// is damaged.
-    ///
-    /// `may_rejoin` receives the cluster id and a description of the damage, and returns a new data
-    /// directory id. The member then catches up from the leader as if it had lost its disk.
-    ///
-    /// `may_rejoin` must verify that a quorum of the *other* members is serving and that this node
-    /// is still a member. Otherwise it must return `None`.
-    ///
-    /// # Errors
-    /// See [`Self::open`].
-    pub fn open_or_replace(
-        mut setup: Setup,
-        disk: D,
-        mut machine: M,
+    /// Returns the members at the end of the log.
+    fn members(&self) -> &Members {
+        let (_, members) = self.memberships.last().expect("there is always a membership");
+        members
+    }
+
+    /// Saves the cluster id that the log ends with, and returns the settings for this incarnation.
+    fn persist_cluster(
+        &self,
+        disk: &D,
+        setup: &Setup,
+        cluster_ids: &ClusterIds,
+    ) -> Result<ConsensusSetup<D>, OpenError> {
+        let cluster = cluster_ids.persist(disk, &self.memberships)?;
+        Ok(ConsensusSetup {
+            disk: disk.clone(),
+            cluster,
+            fork: cluster_ids.newest(&self.memberships).map(|fork| fork.cluster),
+            incarnation: setup.incarnation,
+            election_timeout: setup.raft.election_timeout_min,
+            authenticates_peers: setup.authenticates_peers,
+        })
+    }
+
+    /// Starts the core on this log.
+    fn into_consensus(
+        self,
+        consensus_setup: ConsensusSetup<D>,
+        setup: &Setup,
+        start: &StartSnapshot<D>,
         now: Instant,
-        may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
-    ) -> Result<(Self, Vec<Notice>), OpenError> {
-        let is_cleared = check_marker(&disk)?;
-        lost_entries::check_marker(&disk, setup.force_new_cluster)?;
-        if !setup.force_new_cluster && marker::exists(&disk, SUPERSEDED)? {
-            return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
-        }
-
-        let supported = Version { release: setup.upgrades.release, machine: machine.version() };
-        supported.check(setup.bootstrap.version)?;
-
-        let mut notices = Vec::new();
-        let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
-        let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
-        let Found { mut log, mut recovered, start, needs_pruning } =
-            LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
-                .find(&mut machine, supported)?;
-
-        let last_included = start.as_ref().map_or(EntryId::ZERO, |start| start.last_included);
-        if log.term_at(last_included.index) != Some(last_included.term) {
-            reset_log(&mut log, &mut recovered, last_included)?;
-        }
-
-        let (applied, meta) = match &start {
-            Some(start) if start.restored.is_some() => (last_included, Some(&start.meta)),
-            Some(start) => (EntryId::ZERO, Some(&start.meta)),
-            None => (EntryId::ZERO, None),
-        };
-        let membership =
-            meta.map_or_else(|| initial_membership(&setup), |meta| meta.membership.clone());
-        let applied_proposals = meta.map(|meta| meta.applied_proposals.clone()).unwrap_or_default();
-        let mut history = memberships(recovered.base.index, &membership, &recovered.memberships)?;
-
-        if applied.index < recovered.base.index {
-            let others = history.last().map(|(_, members)| members.membership.members());
-            let has_others = others.is_some_and(|mut all| all.any(|id| id != setup.raft.id));
-            if setup.force_new_cluster || !has_others {
-                return Err(replace_log::missing(recovered.base, &notices));
-            }
-            notices.push(Notice::StateMissing { base: recovered.base });
-        }
-
-        if setup.force_new_cluster {
-            // The new cluster commits all entries.
-            history.iter().try_for_each(|(_, members)| supported.check(members.version))?;
-            // An interrupted transfer may have left a history that the new cluster will not have.
-            prune_deltas(&disk, |id| log.last().index < id.last_included.index)?;
-        }
-
-        let force = setup.force_new_cluster.then_some((setup.incarnation, setup.raft.id));
-        notices.extend(force_new_cluster::apply_flag(
-            &disk,
-            &mut log,
-            &mut recovered,
-            &mut history,
-            force,
-        )?);
-
-        let directory = setup.identity.directory;
-        let run = Run { directory, incarnation: recovered.incarnation, supported };
-        let earlier_time = run.take_running_time(&disk);
-
-        let cluster = cluster_ids.persist(&disk, &history)?;
-        let memberships = history.iter().map(|(at, entry)| (*at, entry.membership.clone()));
+    ) -> Result<Consensus<D>, OpenError> {
+        let Self { log, recovered, memberships } = self;
         let restored = Restored {
             hard_state: recovered.hard_state,
             base: recovered.base,
             runs: recovered.runs,
-            memberships: memberships.collect(),
-            founders: founders(&setup, &membership.1, &history),
-            commit_index: last_included.index,
+            memberships: without_contexts(&memberships),
+            founders: founders(setup, start.meta.members(), &memberships),
+            commit_index: start.last_included.index,
         };
 
-        let election_timeout = setup.raft.election_timeout_min;
-        let interval = setup.raft.heartbeat_interval;
-        let checks =
-            Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
-        let fork = cluster_ids.newest(&history).map(|fork| fork.cluster);
-        let backup = membership.1.is_restored().then_some(last_included);
+        let raft = Raft::new(setup.raft.clone(), restored, now)?;
+        Ok(Consensus::new(consensus_setup, raft, log, MembershipHistory::new(memberships)))
+    }
+}
 
-        let raft = Raft::new(setup.raft, restored, now)?;
-        let begun = partial_snapshot(&disk)?;
-        let kept = start.map_or([None, None], |start| [start.restored, start.older]);
-        let mut snapshots =
-            Snapshots::new(disk, setup.identity, setup.snapshots, kept, election_timeout);
-        snapshots.begun = begun;
-        if needs_pruning {
-            snapshots.prune();
-        }
-
-        let parts = Parts {
-            cluster,
-            history: HistoryState::new(fork, backup, election_timeout),
-            authenticates_peers: setup.authenticates_peers,
-            raft,
-            log,
-            machine,
-            snapshots,
-            applied,
-            membership,
-            membership_history: MembershipHistory::new(history),
-            applied_proposals,
-            checks,
-            versions: Versions::new(run, earlier_time, setup.upgrades, election_timeout, now),
-            leader_priority: setup.leader_priority,
-            incarnation: setup.incarnation,
-            election_timeout,
-            proposals_max: setup.proposals_max,
-            proposal_bytes_max: setup.proposal_bytes_max,
-            limits: setup.limits,
+impl<D: Disk> StartSnapshot<D> {
+    /// Returns the start of a member without a snapshot.
+    fn initial(setup: &Setup) -> Self {
+        let meta = Meta {
+            membership: initial_membership(setup),
+            applied_proposals: AppliedProposals::default(),
+            deltas: Vec::new(),
         };
+        Self { last_included: EntryId::ZERO, meta, restored: None, older: None }
+    }
 
-        Ok((Self::new(parts), notices))
+    /// Returns the last entry that the state machine reflects.
+    fn applied(&self) -> EntryId {
+        if self.restored.is_some() { self.last_included } else { EntryId::ZERO }
+    }
+
+    fn into_snapshots(
+        self,
+        disk: D,
+        setup: &Setup,
+        supported: Version,
+        needs_pruning: bool,
+    ) -> Result<Snapshots<D>, OpenError> {
+        let partial = partial_snapshot(&disk)?;
+        let existing =
+            Existing { newest: self.restored, older: self.older, partial, needs_pruning };
+
+        let snapshot_setup = SnapshotSetup {
+            disk,
+            identity: setup.identity,
+            policy: setup.snapshots,
+            supported,
+            restored: self.meta.members().is_restored().then_some(self.last_included),
+        };
+        Ok(Snapshots::new(snapshot_setup, existing, setup.raft.election_timeout_min))
     }
 }
 
@@ -222,29 +266,30 @@ impl<D: Disk> LogOpener<'_, D> {
         supported: Version,
     ) -> Result<Found<D>, OpenError> {
         let (mut log, mut recovered) = self.open()?;
-        self.notices.extend(std::mem::take(&mut recovered.notes).into_iter().map(Notice::Log));
+        self.notices.extend(recovered.notes.drain(..).map(Notice::Log));
 
         sweep_snapshots(self.disk)?;
         let found = snapshots(self.disk, self.setup.identity)?;
-        let files = found.iter().filter_map(|found| found.file.as_ref().ok());
-        files.filter_map(|it| Meta::version(it.meta())).try_for_each(|it| supported.check(it))?;
-
+        check_versions(&found, supported)?;
         let needs_pruning = found.len() > 2;
         let damage = replace_log::damage(&found, recovered.base.index);
 
         let mut start = self.restore_newest(found, &log, machine)?;
-        // A log that has all its entries needs no snapshot.
-        start = start.filter(|b| b.restored.is_some() || recovered.base != EntryId::ZERO);
-
-        if start.is_none() && recovered.base != EntryId::ZERO {
+        if recovered.base == EntryId::ZERO {
+            // A log that has all its entries needs nothing from a damaged snapshot.
+            start = start.filter(|start| start.restored.is_some());
+        } else if start.is_none() {
             (log, recovered) = self.replace(log, recovered.base, damage)?;
+
             // The new log is empty, so even a snapshot that was too old for the previous log is
             // useful.
             let found = snapshots(self.disk, self.setup.identity)?;
             start = self.restore_newest(found, &log, machine)?;
         }
 
-        Ok(Found { log, recovered, start, needs_pruning })
+        let start = start.unwrap_or_else(|| StartSnapshot::initial(self.setup));
+        let log = OpenLog::after(&start, log, recovered)?;
+        Ok(Found { log, start, needs_pruning })
     }
 
     /// Restores the newest valid snapshot that includes the compacted entries of `log`. If no such
@@ -255,70 +300,91 @@ impl<D: Disk> LogOpener<'_, D> {
         log: &Log<D>,
         machine: &mut M,
     ) -> Result<Option<StartSnapshot<D>>, OpenError> {
-        let base = log.base().index;
-        let disk = self.disk;
-        let identity = self.setup.identity;
-        let notices = &mut *self.notices;
-        let open = |file| StoredCheckpoint::open(disk, identity, file);
         let mut damaged = None;
-        let mut found = found.into_iter();
+        let mut candidates = found.into_iter();
 
-        while let Some(FoundSnapshot { name, last_included, file }) = found.next() {
-            if last_included.index < base {
+        while let Some(candidate) = candidates.next() {
+            // The log lacks the entries that follow this snapshot, and all older ones.
+            if candidate.last_included.index < log.base().index {
                 break;
             }
 
-            let file = match check_descriptors(file)? {
-                Ok(file) => file,
-                Err(error) => {
-                    notices.push(Notice::SnapshotUnusable { error: error.to_string() });
-                    continue;
-                }
-            };
-
-            let Some(meta) =
-                Meta::decode(file.meta()).filter(|meta| meta.is_valid_at(last_included))
-            else {
-                let error = format!("{name} has metadata in an unsupported format");
-                notices.push(Notice::SnapshotUnusable { error });
-                continue;
-            };
-
-            // A restore's snapshot is useless after a quarantine, because it has no history.
-            if meta.membership.1.is_restored() && last_included.index != base {
-                continue;
+            let Some(mut start) = self.restore(candidate, log, machine)? else { continue };
+            if let Some(restored) = &start.restored {
+                start.older = open_older(self.disk, self.setup.identity, candidates, restored)?;
+                return Ok(Some(start));
             }
-
-            let opened = check_descriptors(open(file))?.map_err(std::io::Error::from);
-
-            // The checkpoint is usable without those values, but a sole member would lose them.
-            if let Ok(checkpoint) = &opened
-                && checkpoint.lacks_value_files()
-                && can_rebuild(disk, identity, log, checkpoint)?
-            {
-                let error = format!("a value file of {name} is missing or damaged");
-                notices.push(Notice::SnapshotUnusable { error });
-                continue;
-            }
-
-            match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
-                Ok(checkpoint) => {
-                    machine.set_version(meta.membership.1.version);
-
-                    let older = open_older(disk, identity, found, &checkpoint)?;
-                    let restored = Some(checkpoint);
-                    return Ok(Some(StartSnapshot { last_included, meta, restored, older }));
-                }
-                Err(error) => {
-                    notices.push(Notice::SnapshotUnusable { error: error.to_string() });
-                    let start = StartSnapshot { last_included, meta, restored: None, older: None };
-                    damaged = damaged.or(Some(start));
-                }
-            }
+            damaged = damaged.or(Some(start));
         }
 
         Ok(damaged)
     }
+
+    /// Tries to restore one snapshot. Returns `None` if not even its membership should be used.
+    fn restore<M: RawStateMachine>(
+        &mut self,
+        FoundSnapshot { name, last_included, file }: FoundSnapshot<D>,
+        log: &Log<D>,
+        machine: &mut M,
+    ) -> Result<Option<StartSnapshot<D>>, OpenError> {
+        let Some(file) = self.usable(file)? else { return Ok(None) };
+        let Some(meta) = Meta::of(&file) else {
+            self.report_unusable(format!("{name} has metadata in an unsupported format"));
+            return Ok(None);
+        };
+
+        // A restore's snapshot is useless after a quarantine, because it has no history.
+        if meta.members().is_restored() && last_included.index != log.base().index {
+            return Ok(None);
+        }
+
+        // From here on, a failure still leaves the membership, with which a peer can be asked.
+        let mut start = StartSnapshot { last_included, meta, restored: None, older: None };
+        let identity = self.setup.identity;
+        let opened = StoredCheckpoint::open(self.disk, identity, file);
+        let Some(checkpoint) = self.usable(opened)? else { return Ok(Some(start)) };
+
+        // The checkpoint is usable without those values, but a sole member would lose them.
+        if checkpoint.lacks_value_files() && can_rebuild(self.disk, identity, log, &checkpoint)? {
+            self.report_unusable(format!("a value file of {name} is missing or damaged"));
+            return Ok(None);
+        }
+
+        match checkpoint.restore(machine) {
+            Ok(()) => {
+                machine.set_version(start.meta.members().version);
+                start.restored = Some(checkpoint);
+            }
+            Err(error) => self.report_unusable(error.to_string()),
+        }
+        Ok(Some(start))
+    }
+
+    /// Returns what was `opened`, or reports its damage.
+    fn usable<T>(&mut self, opened: Result<T, SnapshotError>) -> Result<Option<T>, OpenError> {
+        if let Err(error) = &opened {
+            check_descriptors(error)?;
+            self.report_unusable(error.to_string());
+        }
+        Ok(opened.ok())
+    }
+
+    fn report_unusable(&mut self, error: String) {
+        self.notices.push(Notice::SnapshotUnusable { error });
+    }
+}
+
+/// Fails if a later release has written a snapshot. It would otherwise be skipped as damaged.
+fn check_versions<D: Disk>(
+    found: &[FoundSnapshot<D>],
+    supported: Version,
+) -> Result<(), OpenError> {
+    for file in found.iter().filter_map(|found| found.file.as_ref().ok()) {
+        if let Some(version) = Meta::version(file.meta()) {
+            supported.check(version)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a replay of `log` reaches the state of `checkpoint` without any lost file.
@@ -328,10 +394,13 @@ fn can_rebuild<D: Disk>(
     log: &Log<D>,
     checkpoint: &StoredCheckpoint<D>,
 ) -> Result<bool, OpenError> {
+    // A log that ends earlier, or has other entries, would lead to another state.
     let last_included = checkpoint.last_included();
     if log.term_at(last_included.index) != Some(last_included.term) {
         return Ok(false);
     }
+
+    // A complete log needs no checkpoint to start from.
     if log.base() == EntryId::ZERO {
         return Ok(true);
     }
@@ -359,8 +428,9 @@ fn open_older<D: Disk>(
 ) -> Result<Option<StoredCheckpoint<D>>, OpenError> {
     for FoundSnapshot { file, .. } in found {
         let open = |file| StoredCheckpoint::open_sharing(disk, identity, file, &newest.values);
-        if let Ok(older) = check_descriptors(file.and_then(open))? {
-            return Ok(Some(older));
+        match file.and_then(open) {
+            Ok(older) => return Ok(Some(older)),
+            Err(error) => check_descriptors(&error)?,
         }
     }
     Ok(None)
@@ -368,13 +438,8 @@ fn open_older<D: Disk>(
 
 /// Ends the start if a file was not opened because too many are open. Treating it as damaged would
 /// discard intact data.
-fn check_descriptors<T>(
-    opened: Result<T, SnapshotError>,
-) -> Result<Result<T, SnapshotError>, OpenError> {
-    match opened {
-        Err(error) if error.is_out_of_descriptors() => Err(OpenError::Descriptors),
-        opened => Ok(opened),
-    }
+fn check_descriptors(error: &SnapshotError) -> Result<(), OpenError> {
+    if error.is_out_of_descriptors() { Err(OpenError::Descriptors) } else { Ok(()) }
 }
 
 /// Resets the log so that it continues after the snapshot at `last_included`. This is needed if the
@@ -487,7 +552,7 @@ pub fn bootstrap_checkpoint<D: Disk>(
     members: Members,
     (last_included, checkpoint): (EntryId, Checkpoint),
 ) -> Result<(), OpenError> {
-    let (mut log, recovered) = Log::open(disk.clone(), identity, options)?;
+    let (mut log, mut recovered) = Log::open(disk.clone(), identity, options)?;
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
     }
@@ -512,7 +577,7 @@ pub fn bootstrap_checkpoint<D: Disk>(
     while write.step()? {}
     write.finish()?;
 
-    let mut recovered = recovered;
+    // The checkpoint comes first, because a log that begins after it is useless without it.
     reset_log(&mut log, &mut recovered, last_included)?;
     log.close().map_err(OpenError::Close)
 }

@@ -13,9 +13,11 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index, Term};
 
-use crate::effects::{Notice, OpenError, Setup};
+use crate::config::Setup;
+use crate::error::OpenError;
 use crate::marker;
 use crate::membership::Members;
+use crate::notice::Notice;
 use crate::snapshot::meta::Meta;
 
 /// The context for opening or replacing a log.
@@ -51,45 +53,70 @@ impl<D: Disk> LogOpener<'_, D> {
     /// Such a member has no peer to catch up from. It has also promised its vote to no other
     /// member, so a lost vote is harmless.
     fn open_covered(&self) -> Result<Option<(Log<D>, Recovered)>, OpenError> {
-        let Setup { identity, log: options, .. } = *self.setup;
-        let is_only_voter = |members: &Members| {
-            let membership = &members.membership;
-            !membership.is_joint() && membership.incoming.iter().eq([&identity.node()])
-        };
-
-        // Each vote since an earlier start of this kind follows its anchor, so that start can be
-        // repeated although the cluster has grown.
-        let prefix = format!("covered-{:016x}-", identity.directory);
-        let names = self.disk.list().map_err(marker::failed(self.disk, ""))?;
-        for covered in names.iter().filter_map(|name| parse_entry(name.strip_prefix(&prefix)?)) {
-            if let Some(opened) = Log::open_after(self.disk.clone(), identity, options, covered)? {
-                return Ok(Some(opened));
-            }
+        if let Some(opened) = self.reopen_covered()? {
+            return Ok(Some(opened));
         }
 
-        let found = snapshots(self.disk, identity)?;
-        let newest = found.first().and_then(|it| Meta::decode(it.file.as_ref().ok()?.meta()));
-        if !newest.is_some_and(|meta| is_only_voter(&meta.membership.1)) {
+        let found = snapshots(self.disk, self.setup.identity)?;
+        if !found.first().is_some_and(|newest| self.is_only_voter_in_snapshot(newest)) {
             return Ok(None);
         }
 
         // The oldest snapshot comes first, so that it remains a fallback if it covers the damage.
         for snapshot in found.iter().rev() {
             let covered = snapshot.last_included;
-            let opened = Log::open_after(self.disk.clone(), identity, options, covered)?;
-            let Some((log, recovered)) = opened else { continue };
-
-            let members = recovered.memberships.last().map(|(_, body)| Members::decode(body));
-            if !members.is_none_or(|it| it.as_ref().is_some_and(is_only_voter)) {
+            let Some((log, recovered)) = self.open_after(covered)? else { continue };
+            if self.may_have_added_voters(&recovered) {
                 return Ok(None);
             }
 
+            // The damage stays in the log, so each later start needs this permission again.
+            let prefix = self.marker_prefix();
             let name = format!("{prefix}{}-{}", covered.term.value(), covered.index.value());
             marker::write(self.disk, &name, "").map_err(marker::failed(self.disk, &name))?;
             return Ok(Some((log, recovered)));
         }
 
         Ok(None)
+    }
+
+    /// Repeats an earlier start of this kind. Each vote since then follows its anchor, so that is
+    /// safe although the cluster may have grown.
+    fn reopen_covered(&self) -> Result<Option<(Log<D>, Recovered)>, OpenError> {
+        let prefix = self.marker_prefix();
+        let names = self.disk.list().map_err(marker::failed(self.disk, ""))?;
+
+        for covered in names.iter().filter_map(|name| parse_entry(name.strip_prefix(&prefix)?)) {
+            if let Some(opened) = self.open_after(covered)? {
+                return Ok(Some(opened));
+            }
+        }
+        Ok(None)
+    }
+
+    fn open_after(&self, covered: EntryId) -> Result<Option<(Log<D>, Recovered)>, LogError> {
+        Log::open_after(self.disk.clone(), self.setup.identity, self.setup.log, covered)
+    }
+
+    fn marker_prefix(&self) -> String {
+        format!("covered-{:016x}-", self.setup.identity.directory)
+    }
+
+    fn is_only_voter_in_snapshot(&self, snapshot: &FoundSnapshot<D>) -> bool {
+        let Ok(file) = &snapshot.file else { return false };
+        Meta::decode(file.meta()).is_some_and(|meta| self.is_only_voter(meta.members()))
+    }
+
+    /// Returns whether the log ends with a membership that has other voters, or is unreadable.
+    fn may_have_added_voters(&self, recovered: &Recovered) -> bool {
+        let Some((_, body)) = recovered.memberships.last() else { return false };
+        let Some(members) = Members::decode(body) else { return true };
+        !self.is_only_voter(&members)
+    }
+
+    fn is_only_voter(&self, members: &Members) -> bool {
+        let membership = &members.membership;
+        !membership.is_joint() && membership.incoming.iter().eq([&self.setup.identity.node()])
     }
 
     /// Replaces a log whose compacted entries up to `base` are in no usable snapshot. Fails unless

@@ -3,18 +3,22 @@
 //! The state is that of the newest usable checkpoint, followed by the readable entries of the log.
 //! No data is changed, so the directory remains available for a better attempt.
 
-use quorate_log::{Block, Disk, Entry, EntryKind, FoundSnapshot, Identity, Salvage, snapshots};
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use quorate_log::{Block, Disk, EntryKind, FoundSnapshot, Identity, Salvage, snapshots};
 use quorate_raft::{EntryId, Index};
 
-use crate::effects::OpenError;
-use crate::machine::apply_job::apply;
+use crate::error::OpenError;
+use crate::machine::apply_job::apply_blocks;
+use crate::marker::LOST_ENTRIES;
 use crate::membership::Members;
-use crate::proposals::Awaited;
+use crate::proposals::own::Awaited;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::startup::lost_entries;
-use crate::state_machine::RawStateMachine;
-use crate::upgrade::{Release, Version};
+use crate::startup::check_versions;
+use crate::state_machine::{Failure, RawStateMachine};
+use crate::version::{Release, Version};
 
 /// The result of [`salvage`].
 #[derive(Debug)]
@@ -47,6 +51,8 @@ pub fn salvage<D: Disk, M: RawStateMachine>(
 ) -> Result<Salvaged, OpenError> {
     let identity =
         Salvage::identity(disk)?.ok_or_else(|| OpenError::NoData { path: disk.path_of("") })?;
+
+    // A running member would replace the files while they are read.
     let _lock = Salvage::lock(disk)?;
     let supported = Version { release, machine: machine.version() };
 
@@ -58,101 +64,108 @@ pub fn salvage<D: Disk, M: RawStateMachine>(
         loss: None,
         skipped: Vec::new(),
     };
-    for found in snapshots(disk, identity)? {
-        if salvaged.restore(disk, found, machine, supported)? {
-            break;
-        }
-    }
+    salvaged.restore_newest(disk, machine, supported)?;
 
+    // Entries without the state before them would yield a wrong state, not a partial one.
     let log = Salvage::open(disk.clone(), identity, salvaged.last)?;
     if salvaged.last == EntryId::ZERO && log.base() != EntryId::ZERO {
         let reason = salvaged.skipped.pop().unwrap_or_else(|| "files are missing".to_owned());
         return Err(OpenError::MissingSnapshot { base: log.base(), reason });
     }
-    for blocks in log.read() {
-        match blocks {
-            Ok(blocks) => salvaged.apply(blocks, machine, supported)?,
-            Err(error) => {
-                salvaged.loss = Some(error.to_string());
-            }
-        }
-        if salvaged.loss.is_some() {
-            break;
-        }
-    }
 
+    let failure = salvaged.replay(&log, machine, supported)?;
     salvaged.last_index_seen = salvaged.last_index_seen.max(log.last_index);
-    salvaged.loss = salvaged.loss.take().or_else(|| salvaged.describe_loss(disk, &log));
+    salvaged.loss = failure.or_else(|| salvaged.describe_loss(disk, &log));
     Ok(salvaged)
 }
 
 impl Salvaged {
-    /// Restores one checkpoint, and returns whether it is usable.
-    fn restore<D: Disk>(
+    /// Restores the newest usable checkpoint, if there is one.
+    fn restore_newest<D: Disk>(
         &mut self,
         disk: &D,
-        FoundSnapshot { name, last_included, file }: FoundSnapshot<D>,
-        machine: &mut impl RawStateMachine,
-        supported: Version,
-    ) -> Result<bool, OpenError> {
-        self.last_index_seen = self.last_index_seen.max(last_included.index);
-        if let Some(version) = file.as_ref().ok().and_then(|file| Meta::version(file.meta())) {
-            supported.check(version)?;
-        }
-
-        let restored = file.map_err(|error| error.to_string()).and_then(|file| {
-            let meta = Meta::decode(file.meta());
-            let meta = meta.ok_or_else(|| format!("{name} has metadata in an unknown format"))?;
-            let checkpoint = StoredCheckpoint::open(disk, self.identity, file);
-            let checkpoint = checkpoint.map_err(|error| error.to_string())?;
-            checkpoint.restore(machine).map_err(|error| error.to_string())?;
-            Ok(meta.membership.1)
-        });
-
-        match restored {
-            Ok(members) => {
-                machine.set_version(members.version);
-                self.last = last_included;
-                self.members = members;
-                Ok(true)
-            }
-            Err(reason) => {
-                self.skipped.push(reason);
-                Ok(false)
-            }
-        }
-    }
-
-    fn apply(
-        &mut self,
-        blocks: Vec<Block>,
         machine: &mut impl RawStateMachine,
         supported: Version,
     ) -> Result<(), OpenError> {
-        let entries: Vec<_> = blocks.iter().flat_map(Block::entries).collect();
-        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Membership) {
-            let members = Members::decode(&entry.body);
-            supported
-                .check(members.ok_or(OpenError::Membership { index: entry.id.index })?.version)?;
-        }
+        for found in snapshots(disk, self.identity)? {
+            let last_included = found.last_included;
+            self.last_index_seen = self.last_index_seen.max(last_included.index);
+            check_versions(std::slice::from_ref(&found), supported)?;
 
-        let loads_values = false;
-        apply(machine, blocks, Awaited::NONE, loads_values);
-        while machine.maintain() {}
-
-        // The state machine has ignored the entries from its failure on.
-        let failure = machine.failure();
-        let is_applied =
-            |entry: &&Entry| failure.as_ref().is_none_or(|it| entry.id.index < it.index);
-        for entry in entries.iter().take_while(is_applied) {
-            if entry.kind == EntryKind::Membership {
-                self.members = Members::decode(&entry.body).expect("it was decoded before");
+            match self.restore(disk, found, machine) {
+                Ok(members) => {
+                    self.last = last_included;
+                    self.members = members;
+                    break;
+                }
+                Err(reason) => self.skipped.push(reason.to_string()),
             }
-            self.last = entry.id;
         }
-
-        self.loss = failure.map(|failure| failure.cause);
         Ok(())
+    }
+
+    /// Restores one checkpoint, and returns its members.
+    fn restore<D: Disk>(
+        &self,
+        disk: &D,
+        found: FoundSnapshot<D>,
+        machine: &mut impl RawStateMachine,
+    ) -> Result<Members, Box<dyn Error>> {
+        let file = found.file?;
+        let Some(meta) = Meta::decode(file.meta()) else {
+            return Err(format!("{} has metadata in an unknown format", found.name).into());
+        };
+
+        StoredCheckpoint::open(disk, self.identity, file)?.restore(machine)?;
+        machine.set_version(meta.members().version);
+        Ok(meta.members().clone())
+    }
+
+    /// Applies the log up to its first unreadable or failing entry. Returns the cause of that end.
+    fn replay<D: Disk>(
+        &mut self,
+        log: &Salvage<D>,
+        machine: &mut impl RawStateMachine,
+        supported: Version,
+    ) -> Result<Option<String>, OpenError> {
+        for blocks in log.read() {
+            let blocks = match blocks {
+                Ok(blocks) => blocks,
+                Err(error) => return Ok(Some(error.to_string())),
+            };
+            let memberships = decode_memberships(&blocks, supported)?;
+
+            // There is no peer, so an entry cannot wait for a lost value.
+            let loads_values = false;
+            let applied = apply_blocks(machine, blocks, Awaited::NONE, loads_values);
+            while machine.maintain() {}
+
+            let failure = machine.failure();
+            self.advance(&applied.blocks, memberships, failure.as_ref());
+            if let Some(failure) = failure {
+                return Ok(Some(failure.cause));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Records applied blocks. The state machine has ignored the entries from its `failure` on.
+    fn advance(
+        &mut self,
+        blocks: &[Block],
+        mut memberships: BTreeMap<Index, Members>,
+        failure: Option<&Failure>,
+    ) {
+        for entry in blocks.iter().flat_map(Block::borrowed_entries) {
+            if failure.is_some_and(|failure| failure.index <= entry.id.index) {
+                return;
+            }
+
+            self.last = entry.id;
+            if let Some(members) = memberships.remove(&entry.id.index) {
+                self.members = members;
+            }
+        }
     }
 
     fn describe_loss<D: Disk>(&self, disk: &D, log: &Salvage<D>) -> Option<String> {
@@ -164,10 +177,27 @@ impl Salvaged {
             Some("the log ends before the checkpoint, so its end may be lost".to_owned())
         } else if !self.skipped.is_empty() && self.last.index < self.last_index_seen {
             Some("only an unusable checkpoint has the later entries".to_owned())
-        } else if disk.open(lost_entries::NAME).is_ok() {
+        } else if disk.open(LOST_ENTRIES).is_ok() {
             Some("the directory is an old copy".to_owned())
         } else {
             None
         }
     }
+}
+
+/// Decodes the membership entries of some blocks. Fails if this program must not apply them.
+fn decode_memberships(
+    blocks: &[Block],
+    supported: Version,
+) -> Result<BTreeMap<Index, Members>, OpenError> {
+    let mut memberships = BTreeMap::new();
+    for entry in blocks.iter().flat_map(Block::borrowed_entries) {
+        if entry.kind == EntryKind::Membership {
+            let index = entry.id.index;
+            let members = Members::decode(entry.body).ok_or(OpenError::Membership { index })?;
+            supported.check(members.version)?;
+            memberships.insert(index, members);
+        }
+    }
+    Ok(memberships)
 }

@@ -7,9 +7,10 @@ use quorate_log::{Disk, Identity, Log, Options, snapshots};
 use quorate_raft::{EntryId, NodeId};
 
 use super::force_new_cluster;
-use crate::effects::{Notice, OpenError};
+use crate::error::OpenError;
 use crate::marker;
 use crate::membership::Members;
+use crate::notice::Notice;
 use crate::snapshot::meta::Meta;
 
 /// The state of a member's log, as far as the choice of a survivor depends on it.
@@ -69,18 +70,16 @@ impl Survivor {
         let mut last = log.last();
         let mut members = recovered.memberships.last().and_then(|(_, body)| Members::decode(body));
 
-        let mut found = snapshots(disk, identity)?.into_iter();
-        let newest =
-            found.find_map(|it| Some((it.last_included, Meta::decode(it.file.ok()?.meta())?)));
-        if let Some((last_included, meta)) = newest {
+        if let Some((last_included, meta)) = newest_meta(disk, identity)? {
             // The member may have stopped before it reset its log to an installed snapshot.
-            if recovered.base.index <= last_included.index
-                && log.term_at(last_included.index) != Some(last_included.term)
-            {
+            let replaces_log = recovered.base.index <= last_included.index
+                && log.term_at(last_included.index) != Some(last_included.term);
+            if replaces_log {
                 last = last_included;
-                members = None;
             }
-            members = members.or(Some(meta.membership.1));
+            if replaces_log || members.is_none() {
+                members = Some(meta.members().clone());
+            }
         }
 
         log.close().map_err(OpenError::Close)?;
@@ -122,6 +121,15 @@ impl Survivor {
         let is_same_founding = own.history.zip(others.history).is_none_or(|(a, b)| a == b);
         self.founded == other.founded && own.backup == others.backup && is_same_founding
     }
+}
+
+/// Returns the last entry and the metadata of the newest snapshot whose metadata is readable.
+fn newest_meta<D: Disk>(
+    disk: &D,
+    identity: Identity,
+) -> Result<Option<(EntryId, Meta)>, OpenError> {
+    let mut files = snapshots(disk, identity)?.into_iter().filter_map(|found| found.file.ok());
+    Ok(files.find_map(|file| Some((file.last_included(), Meta::decode(file.meta())?))))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::fingerprint::Fingerprint;
 use super::{StateMachine, decode};
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// The size of the state that each command pays for. A larger state is copied less often.
 const BYTES_PER_COMMAND: usize = 1024;

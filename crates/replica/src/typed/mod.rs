@@ -29,7 +29,7 @@ pub use self::audit::Witness;
 use self::validate::{DEPTH_MAX, Invalid, validate};
 use crate::sessions::SavedReply;
 use crate::state_machine::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// The start of a state in RON. MessagePack never uses the first byte.
 const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";

@@ -14,7 +14,7 @@ use quorate_codec::fnv1a;
 use quorate_log::{Disk, DiskFile};
 
 use crate::marker;
-use crate::upgrade::Version;
+use crate::version::Version;
 
 /// The name of the file. It has the time in nanoseconds and a checksum, as little-endian numbers of
 /// 64 bits.

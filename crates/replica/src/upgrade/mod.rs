@@ -13,125 +13,24 @@
 
 pub(crate) mod delay;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
-use std::{fmt, io};
 
 use quorate_log::Disk;
-use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, NodeId};
+use quorate_raft::{Index, Instant, Membership, NodeId, PeerView};
 
-use crate::membership::changes::ChangeRejected;
-use crate::replica::Replica;
+use crate::context::Context;
 use crate::retry::Retry;
-use crate::state_machine::RawStateMachine;
 use crate::upgrade::delay::Run;
-
-/// A release of quorate that has changed what members write, send or apply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Release {
-    /// The first number of the release.
-    pub major: u16,
-    /// The second number of the release.
-    pub minor: u16,
-}
-
-impl Release {
-    /// The oldest release that this build supports.
-    pub const FIRST: Self = Self { major: 0, minor: 4 };
-
-    /// The newest release that this build supports.
-    pub const CURRENT: Self = Self { major: 0, minor: 4 };
-
-    /// Returns the next minor release.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self { minor: self.minor + 1, ..self }
-    }
-}
-
-/// A cluster version. Its two parts rise independently.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version {
-    /// The release of quorate whose formats and rules are in effect.
-    pub release: Release,
-    /// The [version of the state machine](RawStateMachine::version).
-    pub machine: u32,
-}
-
-impl Version {
-    /// The lowest version.
-    pub const FIRST: Self = Self { release: Release::FIRST, machine: 0 };
-
-    /// Returns whether both parts are at least those of `other`.
-    #[must_use]
-    pub fn covers(self, other: Self) -> bool {
-        self.lowest(other) == other
-    }
-
-    /// Returns the version as one number, for its encodings.
-    #[must_use]
-    pub fn to_number(self) -> u64 {
-        let Release { major, minor } = self.release;
-        u64::from(major) << 48 | u64::from(minor) << 32 | u64::from(self.machine)
-    }
-
-    /// Reverses [`Self::to_number`].
-    #[must_use]
-    #[expect(clippy::cast_possible_truncation, reason = "each cast selects one part")]
-    pub const fn from_number(number: u64) -> Self {
-        let release = Release { major: (number >> 48) as u16, minor: (number >> 32) as u16 };
-        Self { release, machine: number as u32 }
-    }
-
-    /// Fails unless a program that supports this version may run at version `needed`.
-    pub(crate) fn check(self, needed: Self) -> Result<(), UnsupportedVersion> {
-        self.covers(needed).then_some(()).ok_or(UnsupportedVersion { needed, supported: self })
-    }
-
-    pub(crate) fn lowest(self, other: Self) -> Self {
-        Self { release: self.release.min(other.release), machine: self.machine.min(other.machine) }
-    }
-
-    /// Returns the lowest version that covers both.
-    #[must_use]
-    pub fn highest(self, other: Self) -> Self {
-        Self { release: self.release.max(other.release), machine: self.machine.max(other.machine) }
-    }
-}
-
-impl Default for Version {
-    fn default() -> Self {
-        Self::FIRST
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.release.major, self.release.minor)?;
-        if self.machine == 0 { Ok(()) } else { write!(f, " with state machine {}", self.machine) }
-    }
-}
-
-/// A cluster version that is too new for this program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the cluster version is {needed}, but this program supports only {supported}. A finalized \
-     upgrade cannot be rolled back. Start this member on the same data with a program that \
-     supports quorate {needed} or later"
-)]
-pub struct UnsupportedVersion {
-    /// The cluster version.
-    pub needed: Version,
-    /// The highest version that this program supports.
-    pub supported: Version,
-}
+use crate::version::{Release, UnsupportedVersion, Version};
 
 /// A member's settings for upgrades.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpgradePolicy {
     /// The time for which this member must run before the leader raises the version by itself. With
-    /// `None`, only [`Replica::finalize_upgrade`] raises it. The default is 24 hours. A restart
-    /// resets the time, unless [`Replica::save_upgrade_delay`] precedes it.
+    /// `None`, only [`crate::Replica::finalize_upgrade`] raises it. The default is 24 hours. A
+    /// restart resets the time, unless [`crate::Replica::save_upgrade_delay`] precedes it.
     pub delay: Option<Duration>,
     /// The newest release that this member supports. Only tests change it.
     pub release: Release,
@@ -232,10 +131,6 @@ impl Versions {
         }
     }
 
-    pub(crate) fn supported(&self) -> Version {
-        self.own.version
-    }
-
     /// Returns the highest version that these founders support. Each has greeted before its vote.
     pub(crate) fn of_founders(&self, founders: &Membership) -> Version {
         let peers = founders.members().filter_map(|id| self.peers.get(&id));
@@ -252,131 +147,92 @@ impl Versions {
     pub(crate) fn announce(&mut self, version: Version) {
         self.announced = self.announced.highest(version);
     }
-}
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
-    /// Returns the cluster version as of the last applied entry.
-    #[must_use]
-    pub fn cluster_version(&self) -> Version {
-        self.members_applied().version
+    /// Fails unless this program supports the `committed` version, and each announced one.
+    ///
+    /// A peer's greeting is enough, because this member may be unable to decode that peer's frames.
+    pub(crate) fn check(&self, committed: Version) -> Result<(), UnsupportedVersion> {
+        self.own.version.check(committed.highest(self.announced))
     }
 
-    /// Returns the greeting for a peer that connects to this member.
-    #[must_use]
-    pub fn greeting(&self, now: Instant) -> Greeting {
-        let own = self.versions.own;
-        Greeting { cluster: self.cluster_version(), supported: own.version, delay: own.delay(now) }
+    /// Returns the greeting of a member that has applied the version `cluster`.
+    pub(crate) fn greeting(&self, now: Instant, cluster: Version) -> Greeting {
+        Greeting { cluster, supported: self.own.version, delay: self.own.delay(now) }
     }
 
-    /// Handles the greeting on a connection that this member has opened to `peer`. Call this before
-    /// [`Self::connected`]. If the cluster version is unsupported, the next [`Self::poll`] fails.
-    pub fn greeted(&mut self, now: Instant, peer: NodeId, greeting: Greeting) {
-        let peers = &mut self.versions.peers;
-        let raft = &self.raft;
+    pub(crate) fn on_greeting(&mut self, context: &Context<'_>, peer: NodeId, greeting: Greeting) {
+        // The table would otherwise keep every replaced directory and every removed member.
+        let raft = context.raft;
         let is_known = |id: &NodeId| raft.peers().any(|known| known.value() == id.value());
-        peers.retain(|id, _| id.value() != peer.value() && (raft.is_blank() || is_known(id)));
-        peers.insert(peer, Support::new(greeting.supported, greeting.delay, now));
+        self.peers.retain(|id, _| id.value() != peer.value() && (raft.is_blank() || is_known(id)));
 
-        self.versions.announce(greeting.cluster);
+        self.peers.insert(peer, Support::new(greeting.supported, greeting.delay, context.now));
+        self.announce(greeting.cluster);
     }
 
     /// Returns the state of an upgrade. Only the leader knows which members respond.
-    #[must_use]
-    pub fn upgrade(&self, now: Instant) -> Upgrade {
-        let members = self.members();
-        let Versions { own, peers, .. } = &self.versions;
-        let last_known = |id| if id == self.raft.id() { Some(own) } else { peers.get(&id) };
-        let known = || members.membership.members().filter_map(last_known);
-        let highest = known().map(|it| it.version).fold(members.version, Version::highest);
-        if highest == members.version || self.raft.is_blank() {
+    pub(crate) fn upgrade(&self, context: &Context<'_>) -> Upgrade {
+        let current = context.members.version;
+        let members = || context.members.membership.members();
+        let known = || members().filter_map(|id| self.last_known(context, id));
+
+        let highest = known().map(|support| support.version).fold(current, Version::highest);
+        if highest == current || context.raft.is_blank() {
             return Upgrade::None;
         }
 
-        let mut silent = self.raft.peer_views();
-        silent.retain(|peer| {
-            peer.match_index == Index::ZERO
-                || self.election_timeout <= now.since(peer.heard_at)
-                || Some(peer.heard_at) <= peers.get(&peer.id).and_then(|support| support.lost_at)
-        });
-
-        let version_of = |id| match last_known(id) {
-            Some(support) if silent.iter().all(|peer| peer.id != id) => support.version,
-            Some(_) | None => members.version,
+        // A silent member may have been rolled back, so its last greeting proves nothing.
+        let silent = self.silent_peers(context);
+        let version_of = |id| match self.last_known(context, id) {
+            Some(support) if !silent.contains(&id) => support.version,
+            Some(_) | None => current,
         };
-        let ids = || members.membership.members();
-        let target = ids().map(version_of).fold(highest, Version::lowest);
 
-        if target == members.version || !target.covers(members.version) {
-            let waiting = ids().filter(|id| !version_of(*id).covers(highest));
-            let mut members: Vec<_> = waiting.map(NodeId::value).collect();
-            members.sort_unstable();
-            members.dedup();
-            return Upgrade::Waiting { target: highest, members };
+        let target = members().map(version_of).fold(highest, Version::lowest);
+        if target == current || !target.covers(current) {
+            // During the replacement of a disk, two ids have the same number.
+            let waiting = members().filter(|id| !version_of(*id).covers(highest));
+            let numbers: BTreeSet<_> = waiting.map(NodeId::value).collect();
+            return Upgrade::Waiting { target: highest, members: numbers.into_iter().collect() };
         }
 
         let last = known().max_by_key(|support| support.ready_at);
-        let delay = last.and_then(|support| support.delay(now));
+        let delay = last.and_then(|support| support.delay(context.now));
         Upgrade::Ready { target, delay }
     }
 
-    /// Lets the next start continue this member's [`UpgradePolicy::delay`]. Call this at a clean
-    /// stop, before the log is closed. It blocks on the disk, but only during an upgrade.
-    ///
-    /// # Errors
-    /// Fails if the disk fails. The next start then begins the delay again.
-    pub fn save_upgrade_delay(&self, now: Instant) -> io::Result<()> {
-        let Versions { run, started_at, earlier_time, .. } = self.versions;
-        if self.raft.is_blank() || self.members().version.covers(run.supported) {
+    /// Returns whether this member should raise the version now, because all delays have ended.
+    pub(crate) fn poll(&mut self, context: &Context<'_>) -> bool {
+        if !context.raft.is_leader() || !self.retry.is_due(context.now) {
+            return false;
+        }
+
+        self.retry.start(context.now);
+        matches!(self.upgrade(context), Upgrade::Ready { delay: Some(Duration::ZERO), .. })
+    }
+
+    /// Saves the running time for the next start, if an upgrade is pending.
+    pub(crate) fn save_delay(&self, context: &Context<'_>, disk: &impl Disk) -> io::Result<()> {
+        if context.raft.is_blank() || context.members.version.covers(self.run.supported) {
             return Ok(());
         }
 
-        let running_time = earlier_time.saturating_add(now.since(started_at));
-        run.save_running_time(&self.snapshots.disk, running_time)
+        let running_time = self.earlier_time.saturating_add(context.now.since(self.started_at));
+        self.run.save_running_time(disk, running_time)
     }
 
-    /// Raises the cluster version to the highest one that all members support, without a delay.
-    /// Returns the entry for [`Self::change_outcome`], or `None` if no upgrade is pending.
-    ///
-    /// # Errors
-    /// Fails like [`Self::change_membership`], and with [`ChangeRejected::NotUpgraded`].
-    pub fn finalize_upgrade(&mut self, now: Instant) -> Result<Option<EntryId>, ChangeRejected> {
-        let Membership { incoming: voters, learners, .. } = self.members().membership.clone();
-        let unchanged = MembershipChange { voters, learners, expected: None };
-        self.raft.can_change_membership(now, &unchanged)?;
+    fn last_known(&self, context: &Context<'_>, id: NodeId) -> Option<&Support> {
+        if id == context.raft.id() { Some(&self.own) } else { self.peers.get(&id) }
+    }
 
-        let target = match self.upgrade(now) {
-            Upgrade::None => return Ok(None),
-            Upgrade::Waiting { target, members } => {
-                return Err(ChangeRejected::NotUpgraded { member: members[0], target });
-            }
-            Upgrade::Ready { target, .. } => target,
+    /// Returns the peers that have not responded recently, or not since they lost a connection.
+    fn silent_peers(&self, context: &Context<'_>) -> Vec<NodeId> {
+        let is_silent = |peer: &PeerView| {
+            let lost_at = self.peers.get(&peer.id).and_then(|support| support.lost_at);
+            peer.match_index == Index::ZERO
+                || context.election_timeout <= context.now.since(peer.heard_at)
+                || lost_at.is_some_and(|lost_at| peer.heard_at <= lost_at)
         };
-
-        self.membership_history.new_version = Some(target);
-        let entry = self.change_membership(now, &unchanged, BTreeMap::new());
-        self.membership_history.new_version = None;
-        entry.map(Some)
-    }
-
-    /// Fails once an unsupported version is committed, before this member acts on that commit. As
-    /// a leader, it might otherwise write a membership without the later release's fields.
-    ///
-    /// A peer's greeting is enough, because this member may be unable to decode that peer's frames.
-    pub(crate) fn check_version(&self) -> Result<(), UnsupportedVersion> {
-        let committed = self.membership_history.version_at(self.raft.commit_index());
-        self.versions.supported().check(committed.highest(self.versions.announced))
-    }
-
-    /// Raises the cluster version if this member is the leader, and all delays have ended.
-    pub(crate) fn maybe_finalize_upgrade(&mut self, now: Instant) {
-        if !self.raft.is_leader() || !self.versions.retry.is_due(now) {
-            return;
-        }
-
-        self.versions.retry.start(now);
-        if let Upgrade::Ready { delay: Some(Duration::ZERO), .. } = self.upgrade(now) {
-            // A rejected change is retried later.
-            self.finalize_upgrade(now).ok();
-        }
+        context.raft.peer_views().into_iter().filter(is_silent).map(|peer| peer.id).collect()
     }
 }

@@ -79,32 +79,25 @@ impl<D: Disk> Assembly<D> {
             Err(error) => return Err(download.reject(error)),
         };
 
+        // A file that lists nothing is complete by itself, and has no values for a repair. Invalid
+        // metadata is reported before the install.
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| !meta.deltas.is_empty()) else {
-            return match purpose {
-                Purpose::Install { .. } => Ok(Fetched::Complete(download.finish(identity)?.into())),
-                Purpose::Repair(_) => {
-                    download.discard().map(|()| Fetched::Spares(Spares(Vec::new())))
-                }
-            };
+            if let Purpose::Repair(_) = purpose {
+                download.discard()?;
+                return Ok(Fetched::Spares(Spares(Vec::new())));
+            }
+            return Ok(Fetched::Complete(download.finish(identity)?.into()));
         };
 
         // A later transfer must not resume this file. Another sender's file for the same entry may
         // have the same size, but list other deltas.
         download.discard()?;
 
-        let (mut ids, repair) = match purpose {
-            Purpose::Install { reuses, damaged } => {
-                let mut ids = deltas(&disk)?;
-                ids.retain(|id| (reuses || id.chain == FileId::VALUES) && !damaged.contains(id));
-                (ids, None)
-            }
-            Purpose::Repair(revisions) => (Vec::new(), Some(revisions)),
+        let local = reusable(&disk, identity, file.last_included(), &purpose)?;
+        let repair = match purpose {
+            Purpose::Install { .. } => None,
+            Purpose::Repair(revisions) => Some(revisions),
         };
-
-        // A later delta may lack versions that were not yet compacted at the snapshot's entry.
-        ids.retain(|id| id.last_included.index <= file.last_included().index);
-        let local = ids.into_iter().filter_map(|id| Delta::open(&disk, identity, id).ok());
-        let local = local.collect();
         let chosen = Chains(Vec::new());
 
         Box::new(Self { disk, identity, file, meta, chosen, local, repair }).advance()
@@ -209,6 +202,25 @@ impl<D: Disk> Assembly<D> {
         let values = take_values(&mut self.chosen);
         Ok(StoredCheckpoint { file: Arc::new(file), chains: self.chosen, values })
     }
+}
+
+/// Opens the local files that may replace those of a peer's checkpoint at `last_included`.
+fn reusable<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    last_included: EntryId,
+    purpose: &Purpose,
+) -> Result<Vec<Delta<D>>, SnapshotError> {
+    let Purpose::Install { reuses, damaged } = purpose else { return Ok(Vec::new()) };
+
+    let mut ids = deltas(disk)?;
+    ids.retain(|id| (*reuses || id.chain == FileId::VALUES) && !damaged.contains(id));
+
+    // A later delta may lack versions that were not yet compacted at the snapshot's entry.
+    ids.retain(|id| id.last_included.index <= last_included.index);
+
+    // A file that cannot be opened is fetched instead.
+    Ok(ids.into_iter().filter_map(|id| Delta::open(disk, identity, id).ok()).collect())
 }
 
 /// Removes the value files, which a transfer treats as the last chain.

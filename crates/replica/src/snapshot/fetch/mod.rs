@@ -10,22 +10,27 @@
 pub(crate) mod assembly;
 pub(crate) mod window;
 
-use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
-use quorate_raft::{EntryId, Index, Instant, NodeId, Term, WantedSnapshot};
+use std::time::Duration;
 
-use crate::effects::Notice;
+use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
+use quorate_raft::{EntryId, Index, Instant, NodeId, Raft, Term};
+
+use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
-use crate::replica::Replica;
+use crate::notice::Notice;
 use crate::retry::Retry;
 use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 use crate::snapshot::fetch::window::ReceiveWindow;
 use crate::snapshot::job::SnapshotJob;
 use crate::snapshot::meta::DeltaInfo;
-use crate::state_machine::RawStateMachine;
+use crate::snapshot::{SnapshotEffect, Snapshots};
+
+/// The number by which messages name the snapshot file. Its deltas have the numbers from 1.
+const SNAPSHOT_FILE: u32 = 0;
 
 /// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
 /// time.
-const REQUESTS_MAX: u32 = 4;
+pub(crate) const REQUESTS_MAX: u32 = 4;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
@@ -54,8 +59,38 @@ enum State<D: Disk> {
     Requesting,
     /// Receiving the parts of one snapshot.
     Receiving(Transfer<D>),
-    /// A job is creating or verifying the file. The value is the sender's part size.
-    Busy(u64),
+    /// A job is creating the file, or verifying the complete one.
+    Busy {
+        /// The size of the parts that follow, or 0 if none do.
+        part_bytes: u64,
+    },
+}
+
+/// The results of earlier fetches, which determine the next one.
+#[derive(Debug)]
+pub(super) struct NextFetch {
+    /// The delay after a failed fetch.
+    retry: Retry,
+    /// The partly received snapshot on disk, whose transfer can be resumed.
+    partial: Option<EntryId>,
+    /// The peer that sent an unusable snapshot. The next fetch tries another peer.
+    failed_sender: Option<NodeId>,
+}
+
+impl NextFetch {
+    pub(super) fn new(election_timeout: Duration, partial: Option<EntryId>) -> Self {
+        Self { retry: Retry::new(election_timeout), partial, failed_sender: None }
+    }
+
+    pub(super) fn delay(&mut self, now: Instant) {
+        self.retry.start(now);
+    }
+
+    /// Starts over with another peer, because the file of `sender` is unusable.
+    fn avoid(&mut self, sender: Option<NodeId>) {
+        self.failed_sender = sender;
+        self.partial = None;
+    }
 }
 
 /// A transfer in progress.
@@ -70,6 +105,25 @@ struct Transfer<D: Disk> {
     parts: ReceiveWindow,
     /// The partial file, or `None` while a job writes to it.
     file: Option<SnapshotDownload<D>>,
+}
+
+impl<D: Disk> Transfer<D> {
+    /// Returns whether `chunk` belongs to the file that is being received.
+    fn expects(&self, chunk: &SnapshotChunk) -> bool {
+        self.last_included == chunk.last_included
+            && self.delta == chunk.delta
+            && self.file_bytes == chunk.file_bytes
+    }
+
+    /// Returns the write of the next part, if it has arrived and the previous write has finished.
+    fn next_write(&mut self) -> Option<SnapshotJob<D>> {
+        let part = self.file.take()?;
+        let Some((offset, bytes)) = self.parts.take() else {
+            self.file = Some(part);
+            return None;
+        };
+        Some(SnapshotJob::WritePart { part, offset, bytes })
+    }
 }
 
 impl<D: Disk> Fetch<D> {
@@ -99,383 +153,417 @@ impl<D: Disk> Fetch<D> {
     /// Returns the deadline for a response, or `None` while the transfer waits for the disk.
     fn deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Busy(_) | State::Receiving(Transfer { file: None, .. }) => None,
+            State::Busy { .. } | State::Receiving(Transfer { file: None, .. }) => None,
             State::Requesting | State::Receiving(_) => self.retry.deadline(),
         }
     }
 }
 
-impl<D: Disk, M: RawStateMachine> Replica<D, M> {
+impl<D: Disk> Snapshots<D> {
     /// Returns the time at which a response is overdue or the next fetch must start.
-    pub(crate) fn fetch_deadline(&self) -> Option<Instant> {
-        match &self.snapshots.fetch {
-            Some(fetch) => fetch.deadline(),
-            None => (self.lacks_state() && self.install.is_none())
-                .then(|| self.snapshots.fetch_retry.deadline().unwrap_or_default()),
+    pub(super) fn fetch_deadline(&self, lacks_state: bool) -> Option<Instant> {
+        if let Some(fetch) = &self.fetch {
+            return fetch.deadline();
         }
+
+        let needs_fetch = lacks_state && !self.is_installing();
+        needs_fetch.then(|| self.next_fetch.retry.deadline().unwrap_or_default())
     }
 
-    /// Returns whether the state machine needs a peer's snapshot. This happens if the local
-    /// snapshot is damaged, if an entry failed, or if a restore failed after the old state was
-    /// discarded.
-    pub(crate) fn lacks_state(&self) -> bool {
-        self.is_discarded || self.applied.index < self.log.base().index
-    }
-
-    /// Returns whether an entry has needed a lost value, and is still not applied.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.applied.index < self.failed_index
-    }
-
-    /// Returns the lowest index of a snapshot that repairs a lacking state.
-    pub(crate) fn repair_index_min(&self) -> Index {
-        self.applied.index.max(self.log.base().index).max(self.failed_index)
-    }
-
-    /// Handles the leader's message that this member needs a snapshot.
-    pub(crate) fn on_snapshot_needed(&mut self, now: Instant, wanted: WantedSnapshot) {
-        self.want_snapshot(now, wanted.from, wanted.last.index);
-    }
-
-    fn want_snapshot(&mut self, now: Instant, from: NodeId, index_min: Index) {
+    /// Fetches a snapshot that reaches `index_min`, preferably from the peer `from`.
+    pub(crate) fn want_snapshot(
+        &mut self,
+        context: &Context<'_>,
+        mut from: NodeId,
+        index_min: Index,
+        outbox: &mut Outbox,
+    ) {
         // Replace `index_min` even if the new value is lower. A former leader may have required an
         // index that no remaining member's snapshot reaches. If the snapshot being fetched is now
-        // too old, `on_snapshot_chunk` detects that with the next part.
-        if let Some(fetch) = &mut self.snapshots.fetch {
+        // too old, `on_chunk` detects that with the next part.
+        if let Some(fetch) = &mut self.fetch {
             fetch.index_min = index_min;
             fetch.repair = None;
-        } else if self.snapshots.gives_way_to.is_some() {
-            self.snapshots.fetch_retry.start(now);
-        } else if self.snapshots.fetch_retry.is_due(now) && self.install.is_none() {
-            let is_damaged = self.snapshots.failed.take() == Some(from);
-            let other = self.peer_after(from).filter(|_| is_damaged);
-            let fetch =
-                Fetch::new(other.unwrap_or(from), index_min, Retry::new(self.election_timeout));
-            self.snapshots.fetch = Some(fetch);
-            self.request_parts(now);
+            return;
         }
+
+        // A transfer would reuse the files that are about to be removed.
+        if self.gives_way_to.is_some() {
+            self.next_fetch.delay(context.now);
+            return;
+        }
+        if self.is_installing() || !self.next_fetch.retry.is_due(context.now) {
+            return;
+        }
+
+        // The sender may be unaware that its snapshot is damaged, and would send it again.
+        let failed_sender = self.next_fetch.failed_sender.take();
+        if failed_sender == Some(from) {
+            from = peer_after(context.raft, from);
+        }
+
+        self.fetch = Some(Fetch::new(from, index_min, Retry::new(context.election_timeout)));
+        self.request_parts(context, outbox);
     }
 
     /// Starts to fetch a peer's value files for the revisions of a damaged `file`.
-    pub(crate) fn begin_repair_fetch(&mut self, now: Instant, from: NodeId, file: DeltaInfo) {
+    pub(super) fn begin_repair_fetch(
+        &mut self,
+        context: &Context<'_>,
+        from: NodeId,
+        file: DeltaInfo,
+        outbox: &mut Outbox,
+    ) {
         // An earlier checkpoint may still have the last of these values in its log.
         let index_min = file.last_included.index;
-        let fetch = Fetch::new(from, index_min, Retry::new(self.election_timeout));
+        let fetch = Fetch::new(from, index_min, Retry::new(context.election_timeout));
 
-        self.snapshots.fetch = Some(Fetch { repair: Some(file), ..fetch });
-        self.request_parts(now);
-    }
-
-    /// Returns the peer after `last` in round-robin order.
-    fn peer_after(&self, last: NodeId) -> Option<NodeId> {
-        self.raft.peers().find(|peer| last < *peer).or_else(|| self.raft.peers().next())
+        self.fetch = Some(Fetch { repair: Some(file), ..fetch });
+        self.request_parts(context, outbox);
     }
 
     /// Starts, retries or cancels a fetch, depending on the time and the state of the log.
-    pub(crate) fn poll_fetch(&mut self, now: Instant) {
-        if self.lacks_state() {
-            let leader = self.raft.leader().filter(|leader| *leader != self.raft.id());
-            let Some(from) = leader.or_else(|| self.raft.peers().next()) else {
+    pub(crate) fn poll_fetch(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        let Context { raft, machine, .. } = context;
+
+        // The leader sees only the log, so it offers no snapshot for a lost state.
+        if machine.lacks_state {
+            let leader = raft.leader().filter(|leader| *leader != raft.id());
+            let Some(from) = leader.or_else(|| raft.peers().next()) else {
                 // There is no peer yet, but one may be added later.
-                self.snapshots.fetch_retry.start(now);
+                self.next_fetch.delay(context.now);
                 return;
             };
-            self.want_snapshot(now, from, self.repair_index_min());
+            self.want_snapshot(context, from, machine.replacement_index_min, outbox);
         }
 
-        let Some(fetch) = &self.snapshots.fetch else { return };
+        let Some(fetch) = &self.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
-        let needs_files = self.lacks_state() || self.has_failed() || fetch.is_repair();
-        if fetch.index_min <= self.raft.commit_index() && !needs_files {
+        let needs_files = machine.needs_peer() || fetch.is_repair();
+        if fetch.index_min <= raft.commit_index() && !needs_files {
             // The log has caught up without the snapshot.
-            self.snapshots.fetch = None;
-        } else if deadline <= now {
-            self.on_overdue(now);
+            self.fetch = None;
+        } else if deadline <= context.now {
+            self.on_overdue(context, outbox);
         }
     }
 
     /// Handles a response timeout. The link may be slow or broken, or the sender may be restarting.
-    fn on_overdue(&mut self, now: Instant) {
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
+    fn on_overdue(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        let Some(fetch) = &mut self.fetch else { return };
         fetch.timeouts += 1;
+
+        // On a slow link, even the first part may need more than an election timeout.
+        fetch.retry.back_off(context.now);
 
         match &mut fetch.state {
             State::Receiving(transfer) if fetch.timeouts < REQUESTS_MAX => {
-                fetch.retry.back_off(now);
-                transfer.parts.on_timeout();
-                self.request_parts(now);
+                transfer.parts.on_timeout()
             }
-            State::Requesting | State::Receiving(_) | State::Busy(_) => self.switch_sender(now),
+            State::Requesting | State::Receiving(_) | State::Busy { .. } => {
+                self.switch_sender(context)
+            }
         }
+        self.request_parts(context, outbox);
     }
 
     /// Requests a snapshot, or the next parts of the current one.
-    fn request_parts(&mut self, now: Instant) {
-        let has_failed = self.has_failed();
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-
-        // No peer may have a snapshot that is recent enough. One takes it if it sees the index.
-        let needs_recent = has_failed || fetch.is_repair();
-        let wanted =
-            if needs_recent { EntryId::new(Term::ZERO, fetch.index_min) } else { EntryId::ZERO };
-
-        let (last_included, delta, offsets) = match &mut fetch.state {
-            // Prefer a snapshot that is already partly on disk.
-            State::Requesting => (self.snapshots.begun.unwrap_or(wanted), 0, vec![0]),
-            State::Receiving(transfer) => {
-                (transfer.last_included, transfer.delta, transfer.parts.request(now))
-            }
-            State::Busy(_) => return,
-        };
-
-        fetch.retry.start(now);
+    fn request_parts(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        let Some(fetch) = &mut self.fetch else { return };
         let to = fetch.from;
         let accepts_damage = fetch.is_repair();
-        for offset in offsets {
-            self.send(to, Body::SnapshotRequest { last_included, delta, offset, accepts_damage });
-        }
-    }
-
-    /// Switches to the leader, or to the next peer if the leader is unknown or was just tried.
-    fn switch_sender(&mut self, now: Instant) {
-        let own = self.raft.id();
-        let Some(last) = self.snapshots.fetch.as_ref().map(|fetch| fetch.from) else { return };
-        let leader = self.raft.leader().filter(|leader| *leader != own && *leader != last);
-        let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
-
-        // A repair chooses its own peers.
-        let is_blocked = self.has_failed() && !self.lacks_state();
-        self.snapshots.fetch.take_if(|fetch| fetch.is_repair() || is_blocked);
-
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-        // Lengthen the timeout, because on a slow link the first part may need more than an
-        // election timeout.
-        fetch.retry.back_off(now);
-        *fetch = Fetch::new(other, fetch.index_min, fetch.retry);
-        self.request_parts(now);
-    }
-
-    /// Handles a received part of a snapshot.
-    pub(crate) fn on_snapshot_chunk(&mut self, now: Instant, from: NodeId, chunk: SnapshotChunk) {
-        let SnapshotChunk { last_included, delta, file_bytes, offset, bytes } = chunk;
-        let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else {
-            return;
+        let mut request = |last_included, delta, offset| {
+            let body = Body::SnapshotRequest { last_included, delta, offset, accepts_damage };
+            outbox.send(context, to, body);
         };
 
         match &mut fetch.state {
-            State::Busy(_) => {}
-            State::Requesting | State::Receiving(_) if file_bytes == 0 => {
-                // Try another peer, and then this one again, which repairs its files meanwhile.
-                self.snapshots.fetch = None;
-                self.snapshots.failed = Some(from);
-                self.snapshots.begun = None;
-                self.snapshots.fetch_retry.start(now);
-                self.effects.notices.push(Notice::SenderDamaged { sender: from });
+            State::Requesting => {
+                // No peer may have a recent enough snapshot. One takes it if it sees the index.
+                let needs_recent = context.machine.failed_index.is_some() || fetch.is_repair();
+                let index = if needs_recent { fetch.index_min } else { Index::ZERO };
+                let any = EntryId::new(Term::ZERO, index);
+
+                // Prefer a snapshot that is already partly on disk.
+                request(self.next_fetch.partial.unwrap_or(any), SNAPSHOT_FILE, 0);
             }
-            State::Receiving(transfer)
-                if (transfer.last_included, transfer.delta, transfer.file_bytes)
-                    == (last_included, delta, file_bytes) =>
-            {
-                if last_included.index < fetch.index_min {
-                    // The leader has compacted the entries that follow this snapshot.
-                    self.restart_transfer(now);
-                } else if transfer.parts.on_part(now, offset, bytes, self.election_timeout) {
-                    fetch.timeouts = 0;
-                    self.write_next();
-                    self.request_parts(now);
+            State::Receiving(transfer) => {
+                for offset in transfer.parts.request(context.now) {
+                    request(transfer.last_included, transfer.delta, offset);
                 }
             }
-            // This is a late response, because a transfer begins with the snapshot file.
-            State::Requesting | State::Receiving(_) if delta != 0 => {}
-            // Ignore this part of a different snapshot, which may be a late response to an earlier
-            // request. If the sender has deleted the snapshot being fetched, it offers the newer
-            // one again after the next timeout.
-            State::Receiving(transfer)
-                if fetch.timeouts == 0 || last_included.index <= transfer.last_included.index => {}
-            State::Receiving(_) => {
-                self.restart_transfer(now);
-                self.begin(last_included.into(), file_bytes, bytes.len());
+            State::Busy { .. } => return,
+        }
+        fetch.retry.start(context.now);
+    }
+
+    /// Switches to the leader, or to the next peer if the leader is unknown or was just tried.
+    fn switch_sender(&mut self, context: &Context<'_>) {
+        let Context { raft, machine, .. } = context;
+        let Some(fetch) = self.fetch.take() else { return };
+
+        // A repair chooses its own peers.
+        let awaits_repair = machine.failed_index.is_some() && !machine.lacks_state;
+        if fetch.is_repair() || awaits_repair {
+            return;
+        }
+
+        let leader = raft.leader().filter(|leader| *leader != raft.id() && *leader != fetch.from);
+        let other = leader.unwrap_or_else(|| peer_after(raft, fetch.from));
+        self.fetch = Some(Fetch::new(other, fetch.index_min, fetch.retry));
+    }
+
+    /// Handles a received part of a snapshot.
+    pub(crate) fn on_chunk(
+        &mut self,
+        context: &Context<'_>,
+        from: NodeId,
+        chunk: SnapshotChunk,
+        outbox: &mut Outbox,
+    ) {
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.from == from) else { return };
+
+        match &mut fetch.state {
+            State::Busy { .. } => {}
+            State::Requesting | State::Receiving(_) if chunk.is_damaged() => {
+                // Try another peer, and then this one again, which repairs its files meanwhile.
+                self.fetch = None;
+                self.next_fetch.avoid(Some(from));
+                self.next_fetch.delay(context.now);
+                outbox.notify(Notice::SenderDamaged { sender: from });
             }
-            State::Requesting if last_included.index < fetch.index_min => {
-                // The snapshot is too old. Another peer is tried after the timeout.
-                self.snapshots.begun = None;
+            State::Receiving(transfer) if transfer.expects(&chunk) => {
+                // The leader has compacted the entries that follow this snapshot.
+                if chunk.last_included.index < fetch.index_min {
+                    self.restart_transfer(context.now, outbox);
+                    return;
+                }
+
+                let timeout = context.election_timeout;
+                let is_new =
+                    transfer.parts.on_part(context.now, chunk.offset, chunk.bytes, timeout);
+                if is_new {
+                    fetch.timeouts = 0;
+                    self.jobs.extend(transfer.next_write());
+                    self.request_parts(context, outbox);
+                }
             }
-            State::Requesting => self.begin(last_included.into(), file_bytes, bytes.len()),
+            State::Requesting | State::Receiving(_) => self.on_offer(context.now, &chunk, outbox),
         }
     }
 
+    /// Handles a part of a snapshot that is not being received yet.
+    fn on_offer(&mut self, now: Instant, chunk: &SnapshotChunk, outbox: &mut Outbox) {
+        let Some(fetch) = &self.fetch else { return };
+
+        // This is a late response, because a transfer begins with the snapshot file.
+        if chunk.delta != SNAPSHOT_FILE {
+            return;
+        }
+
+        let offered = chunk.last_included.index;
+        if let State::Receiving(transfer) = &fetch.state {
+            // This too may be a late response. If the sender has deleted the snapshot being
+            // fetched, it offers the newer one again after the next timeout.
+            if fetch.timeouts == 0 || offered <= transfer.last_included.index {
+                return;
+            }
+            self.restart_transfer(now, outbox);
+        } else if offered < fetch.index_min {
+            // The snapshot is too old. Another peer is tried after the timeout.
+            self.next_fetch.partial = None;
+            return;
+        }
+
+        self.begin_file(chunk.last_included.into(), chunk.file_bytes, chunk.bytes.len());
+    }
+
     /// Creates the file, or reopens a partial one.
-    fn begin(&mut self, id: FileId, file_bytes: u64, part_bytes: usize) {
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-        fetch.state = State::Busy(u64::try_from(part_bytes).expect("lengths have 64 bits"));
-        let disk = self.snapshots.disk.clone();
-        self.snapshots.jobs.push_back(SnapshotJob::Begin { disk, id, file_bytes });
+    fn begin_file(&mut self, id: FileId, file_bytes: u64, part_bytes: usize) {
+        let Some(fetch) = &mut self.fetch else { return };
+        fetch.state = State::Busy { part_bytes: part_bytes as u64 };
+        self.jobs.push_back(SnapshotJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
     }
 
     /// Abandons the current snapshot because it is no longer available or is too old.
-    fn restart_transfer(&mut self, now: Instant) {
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-        if let State::Receiving(Transfer { last_included, file_bytes, parts, .. }) = &fetch.state
-            && 0 < parts.end()
+    fn restart_transfer(&mut self, now: Instant, outbox: &mut Outbox) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if let State::Receiving(transfer) = &fetch.state
+            && 0 < transfer.parts.end()
         {
-            let last_included = *last_included;
-            let file_bytes = *file_bytes;
-            let received = parts.end();
-            self.effects.notices.push(Notice::StartedOver { last_included, received, file_bytes });
+            outbox.notify(Notice::StartedOver {
+                last_included: transfer.last_included,
+                received: transfer.parts.end(),
+                file_bytes: transfer.file_bytes,
+            });
         }
 
         fetch.state = State::Requesting;
         fetch.assembly = None;
         fetch.fits_after_removal = false;
         fetch.retry.start(now);
-        self.snapshots.begun = None;
+        self.next_fetch.partial = None;
     }
 
-    /// Schedules the write of the next part, if it has arrived and the previous write has finished.
-    fn write_next(&mut self) {
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-        if let State::Receiving(transfer) = &mut fetch.state
-            && let Some(part) = transfer.file.take()
-        {
-            match transfer.parts.take() {
-                Some((offset, bytes)) => {
-                    self.snapshots.jobs.push_back(SnapshotJob::WritePart { part, offset, bytes });
-                }
-                None => transfer.file = Some(part),
-            }
-        }
-    }
-
-    /// Handles the result of [`SnapshotJob::Begin`].
-    pub(crate) fn on_begun(
+    /// Handles the success of [`SnapshotJob::Begin`].
+    pub(super) fn on_begun(
         &mut self,
-        now: Instant,
-        begun: Result<SnapshotDownload<D>, SnapshotError>,
+        context: &Context<'_>,
+        file: SnapshotDownload<D>,
+        outbox: &mut Outbox,
     ) {
-        let file = match begun {
-            Ok(file) => file,
-            Err(error) => return self.abort_fetch(now, error),
-        };
-
         let id = file.id();
-        let file_bytes = file.file_bytes();
-        if id.after.is_none() {
-            self.snapshots.begun = Some(id.last_included);
+        let is_snapshot_file = id.after.is_none();
+        if is_snapshot_file {
+            self.next_fetch.partial = Some(id.last_included);
         }
 
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-        let State::Busy(part_bytes) = fetch.state else { return };
-        let missing =
-            fetch.assembly.as_ref().and_then(|one| Some((one.last_included(), one.missing()?)));
-        let (last_included, delta) = match missing {
-            Some((last_included, (delta, info))) if info.id() == id => (last_included, delta),
-            None if id.after.is_none() => (id.last_included, 0),
-            // The file belongs to an abandoned transfer.
-            Some(_) | None => return,
+        // The transfer may have been abandoned during the job, and another one begun.
+        let Some(fetch) = &mut self.fetch else { return };
+        let State::Busy { part_bytes } = fetch.state else { return };
+        let (last_included, delta) = match &fetch.assembly {
+            Some(assembly) => match assembly.missing() {
+                Some((number, info)) if info.id() == id => (assembly.last_included(), number),
+                Some(_) | None => return,
+            },
+            None if is_snapshot_file => (id.last_included, SNAPSHOT_FILE),
+            None => return,
         };
 
+        let file_bytes = file.file_bytes();
         let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
         let transfer = Transfer { last_included, delta, id, file_bytes, parts, file: None };
         fetch.state = State::Receiving(transfer);
-        self.on_part_written(now, Ok(file));
+
+        // A resumed file may already be complete.
+        self.on_part_written(context, file, outbox);
     }
 
-    /// Handles the result of [`SnapshotJob::WritePart`].
-    pub(crate) fn on_part_written(
+    /// Handles the success of [`SnapshotJob::WritePart`].
+    pub(super) fn on_part_written(
         &mut self,
-        now: Instant,
-        part: Result<SnapshotDownload<D>, SnapshotError>,
+        context: &Context<'_>,
+        file: SnapshotDownload<D>,
+        outbox: &mut Outbox,
     ) {
-        let part = match part {
-            Ok(part) => part,
-            Err(error) => return self.abort_fetch(now, error),
+        // The transfer may have been abandoned during the write.
+        let Some(Fetch { state: State::Receiving(transfer), .. }) = &mut self.fetch else { return };
+        if transfer.id != file.id() {
+            return;
+        }
+
+        if file.is_complete() {
+            self.finish_file(context, file);
+        } else {
+            transfer.file = Some(file);
+            self.jobs.extend(transfer.next_write());
+            self.request_parts(context, outbox);
+        }
+    }
+
+    /// Queues the verification of a completely received file.
+    fn finish_file(&mut self, context: &Context<'_>, part: SnapshotDownload<D>) {
+        let Some(fetch) = &mut self.fetch else { return };
+        fetch.state = State::Busy { part_bytes: 0 };
+        if let Some(assembly) = fetch.assembly.take() {
+            self.jobs.push_back(SnapshotJob::FinishDelta { part, assembly });
+            return;
+        }
+
+        // A checkpoint after the waiting entry may have compacted the lost value. It is installed
+        // as a whole, which skips that entry.
+        if let Some(failed_index) = context.machine.failed_index
+            && failed_index <= part.id().last_included.index
+            && fetch.is_repair()
+        {
+            fetch.repair = None;
+            fetch.index_min = failed_index;
+        }
+
+        let purpose = match fetch.repair {
+            Some(file) => Purpose::Repair(file.after..file.through),
+            None => Purpose::Install { reuses: self.reuses, damaged: self.retained.all_damage() },
         };
-
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
-        match &mut fetch.state {
-            State::Receiving(transfer) if transfer.id == part.id() => {
-                if part.is_complete() {
-                    // A checkpoint after the waiting entry replaces its values (`repair.rs`).
-                    let covered = self.applied.index.next()..=transfer.last_included.index;
-                    let is_later = fetch.assembly.is_none() && covered.contains(&self.failed_index);
-                    if is_later && fetch.repair.take().is_some() {
-                        fetch.index_min = self.failed_index;
-                    }
-
-                    fetch.state = State::Busy(0);
-                    let identity = self.snapshots.identity;
-                    let disk = self.snapshots.disk.clone();
-                    let repair = fetch.repair;
-                    let job = match fetch.assembly.take() {
-                        Some(assembly) => SnapshotJob::FinishDelta { part, assembly },
-                        None => {
-                            let purpose = self.purpose(repair);
-                            SnapshotJob::Finish { disk, purpose, part, identity }
-                        }
-                    };
-                    self.snapshots.jobs.push_back(job);
-                } else {
-                    transfer.file = Some(part);
-                    self.write_next();
-                    self.request_parts(now);
-                }
-            }
-            // The transfer was abandoned during the write.
-            State::Requesting | State::Receiving(_) | State::Busy(_) => {}
-        }
+        let disk = self.setup.disk.clone();
+        let identity = self.setup.identity;
+        self.jobs.push_back(SnapshotJob::Finish { disk, purpose, part, identity });
     }
 
-    /// Returns the purpose of a transfer, which may be the `repair` of a file.
-    fn purpose(&self, repair: Option<DeltaInfo>) -> Purpose {
-        if let Some(DeltaInfo { after, through, .. }) = repair {
-            return Purpose::Repair(after..through);
-        }
+    /// Handles the failure of any job of a transfer.
+    pub(super) fn abort_fetch(
+        &mut self,
+        context: &Context<'_>,
+        error: SnapshotError,
+        outbox: &mut Outbox,
+    ) {
+        let fetch = self.fetch.take();
 
-        let damaged = self.snapshots.retained_damage();
-        Purpose::Install { reuses: self.snapshots.reuses, damaged }
-    }
-
-    fn abort_fetch(&mut self, now: Instant, error: SnapshotError) {
-        let fetch = self.snapshots.fetch.take();
-        let from = fetch.as_ref().map(|fetch| fetch.from);
+        // After a local I/O error, the same transfer resumes. Any other error is the sender's.
         if !matches!(error, SnapshotError::Io { .. }) {
-            // The sender's file is unusable, so start over with another peer. After a local I/O
-            // error, the same transfer resumes instead.
-            self.snapshots.failed = from;
-            self.snapshots.begun = None;
+            self.next_fetch.avoid(fetch.as_ref().map(|fetch| fetch.from));
         }
+
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
             // The deltas of abandoned transfers may have filled the disk.
-            self.snapshots.prune();
-            if let Some(fetch) =
-                fetch.filter(|fetch| fetch.fits_after_removal && !fetch.is_repair())
+            self.prune();
+            if let Some(fetch) = fetch
+                && fetch.fits_after_removal
+                && !fetch.is_repair()
             {
-                self.on_no_space_for(fetch.index_min);
+                self.on_no_space_for(context, fetch.index_min);
             }
         }
 
-        self.snapshots.fetch_retry.start(now);
-        self.effects.notices.push(Notice::NotReceived { error });
+        self.next_fetch.delay(context.now);
+        outbox.notify(Notice::NotReceived { error });
     }
 
-    /// Handles the result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishDelta`].
-    pub(crate) fn on_received(&mut self, now: Instant, fetched: Result<Fetched<D>, SnapshotError>) {
+    /// Handles the success of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishDelta`].
+    pub(super) fn on_received(
+        &mut self,
+        context: &Context<'_>,
+        fetched: Fetched<D>,
+        outbox: &mut Outbox,
+    ) -> Option<SnapshotEffect> {
         match fetched {
-            Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
-            Ok(Fetched::Spares(Spares(files))) => self.on_spares(now, files),
-            Ok(Fetched::Incomplete(assembly)) => {
-                let fits_after_removal = self.snapshots.fits_after_removal(&assembly);
-                let Some(fetch) = &mut self.snapshots.fetch else { return };
-                fetch.fits_after_removal = fits_after_removal;
-
-                let (_, info) = assembly.missing().expect("a delta is missing");
-                fetch.assembly = Some(assembly);
-                self.begin(info.id(), info.file_bytes, self.snapshots.policy.part_bytes);
+            Fetched::Complete(checkpoint) => {
+                self.end_fetch();
+                return self.on_fetched(context.now, checkpoint, outbox);
             }
-            Err(error) => self.abort_fetch(now, error),
+            Fetched::Spares(Spares(files)) => {
+                self.end_fetch();
+                self.on_spares(context, files);
+            }
+            Fetched::Incomplete(assembly) => self.fetch_next_delta(assembly),
         }
+        None
+    }
+
+    fn fetch_next_delta(&mut self, assembly: Box<Assembly<D>>) {
+        let fits_after_removal = self.fits_after_removal(&assembly);
+        let Some(fetch) = &mut self.fetch else { return };
+        fetch.fits_after_removal = fits_after_removal;
+
+        let (_, info) = assembly.missing().expect("a delta is missing");
+        fetch.assembly = Some(assembly);
+        self.begin_file(info.id(), info.file_bytes, self.setup.policy.part_bytes);
+    }
+
+    fn end_fetch(&mut self) {
+        self.fetch = None;
+        self.next_fetch.partial = None;
+    }
+
+    /// Returns the received bytes of the current file.
+    #[cfg(test)]
+    pub(crate) fn received_bytes(&self) -> Option<u64> {
+        let State::Receiving(transfer) = &self.fetch.as_ref()?.state else { return None };
+        Some(transfer.parts.end())
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// Returns the peer after `last` in round-robin order, or `last` if there are no peers.
+fn peer_after(raft: &Raft, last: NodeId) -> NodeId {
+    let next = raft.peers().find(|peer| last < *peer);
+    next.or_else(|| raft.peers().next()).unwrap_or(last)
+}

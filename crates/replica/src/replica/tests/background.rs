@@ -1,12 +1,12 @@
 //! Races between background jobs that the simulator rarely produces.
 
-use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, deltas};
+use quorate_log::{BlockBuilder, EntryKind, FileId, SnapshotDownload, SnapshotWriter, deltas};
 
 use super::*;
 use crate::snapshot::stored::{Chains, Delta};
 use crate::snapshot::write::{CheckpointWrite, Destination};
 use crate::state_machine::{Checkpoint, DeltaReader, History};
-use crate::{Append, Pulled, Purpose, SnapshotPolicy};
+use crate::{Append, Assembly, Pulled, Purpose, SnapshotPolicy};
 
 /// Writes an empty delta for the revisions up to 7.
 fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
@@ -18,13 +18,13 @@ fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
 
 /// Requests a prune, and returns whether a delta that no snapshot file lists survives.
 fn keeps_unlisted_delta(replica: &mut Replica<MemDisk, Stateless>) -> bool {
-    let id = delta(&replica.snapshots.disk, 10).info.id();
+    let id = delta(&replica.consensus.setup.disk, 10).info.id();
     replica.snapshots.prune();
     for job in replica.poll_blocking(Instant::default()).unwrap().snapshot_jobs {
         replica.snapshot_done(Instant::default(), job.run());
     }
 
-    deltas(&replica.snapshots.disk).unwrap().contains(&id)
+    deltas(&replica.consensus.setup.disk).unwrap().contains(&id)
 }
 
 #[test]
@@ -33,10 +33,10 @@ fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
     let mut replica = fetching_follower(now);
     assert!(!keeps_unlisted_delta(&mut replica));
 
-    replica.snapshots.writing = Some(Index::ZERO);
+    replica.snapshots.set_writing(Some(Index::ZERO));
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being written");
 
-    replica.snapshots.writing = None;
+    replica.snapshots.set_writing(None);
     deliver(&mut replica, now, &large(10), 0);
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being fetched");
 }
@@ -104,7 +104,7 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     let mut replica = fetching_follower(now);
     let file = large(10);
     let last_included = file.last_included();
-    replica.on_fetched(now, file.into());
+    replica.snapshot_done(now, fetched(file));
     let restore = replica.poll(now).unwrap().apply.unwrap();
 
     let mut builder = BlockBuilder::new();
@@ -122,10 +122,10 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
         PeerMessage { from, to, term: last_included.term, history: HistoryId::EMPTY, body },
     );
     settle(&mut replica, now);
-    assert_eq!(replica.raft.commit_index(), commit_index);
+    assert_eq!(replica.consensus.raft.commit_index(), commit_index);
 
     replica.apply_done(now, restore.run()).unwrap();
-    assert_eq!(replica.applied, last_included, "no entry of the snapshot is applied again");
+    assert_eq!(replica.applied(), last_included, "no entry of the snapshot is applied again");
     assert_eq!(replica.members(), &later, "the log keeps its later membership");
 }
 

@@ -6,20 +6,20 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{Identity, MemDisk, Options, SnapshotFile};
-use quorate_raft::{Config, Membership, Message, Term};
+use quorate_log::{Identity, MemDisk, Options, SnapshotError, SnapshotFile};
+use quorate_raft::{Config, Index, Membership, Message, Term};
 
 use super::*;
-use crate::PeerMessage;
-use crate::effects::Setup;
 use crate::history::HistoryId;
 use crate::proposals::dedup::AppliedProposals;
-use crate::snapshot::SnapshotPolicy;
+use crate::snapshot::fetch::REQUESTS_MAX;
 use crate::snapshot::job::{SnapshotDone, write};
 use crate::snapshot::meta::Meta;
 use crate::snapshot::write::Written;
 use crate::state_machine::{Command, ReplyMode, WriteSnapshot};
-use crate::{CheckPolicy, Members};
+use crate::{
+    Body, CheckPolicy, Fetched, Members, Notice, PeerMessage, Setup, SnapshotChunk, SnapshotPolicy,
+};
 
 const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
 
@@ -78,7 +78,7 @@ fn setup(bootstrap: Members) -> Setup {
         proposals_max: 10,
         proposal_bytes_max: 1 << 20,
         authenticates_peers: true,
-        limits: crate::Limits::default(),
+        limits: Limits::default(),
     }
 }
 
@@ -112,7 +112,6 @@ fn installing_a_snapshot_restores_its_metadata() {
         PeerMessage { from, to, term: Term::new(5), history: HistoryId::EMPTY, body },
     );
     settle(&mut replica, now);
-    replica.applied_proposals.record(8, 1, Index::new(1));
 
     let mut applied_proposals =
         AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
@@ -127,15 +126,15 @@ fn installing_a_snapshot_restores_its_metadata() {
     let file = write(&MemDisk::new(), IDENTITY, last_included, &meta.encode(), body);
     install(&mut replica, now, file.expect("the disk works"));
 
-    assert_eq!(replica.applied, last_included);
-    assert_eq!(replica.applied_proposals, meta.applied_proposals);
-    assert_eq!(replica.membership, meta.membership);
-    assert_eq!(replica.raft.membership(), &meta.membership.1.membership);
-    assert_eq!(replica.raft.last(), last_included);
+    assert_eq!(replica.applied(), last_included);
+    assert_eq!(replica.machine.meta().applied_proposals, meta.applied_proposals);
+    assert_eq!(replica.machine.meta().membership, meta.membership);
+    assert_eq!(replica.consensus.raft.membership(), &meta.membership.1.membership);
+    assert_eq!(replica.consensus.raft.last(), last_included);
 }
 
 fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: SnapshotFile<MemDisk>) {
-    replica.on_fetched(now, file.into());
+    replica.snapshot_done(now, fetched(file));
     replica.poll_machine(now, true).expect("the log is readable");
 }
 
@@ -146,13 +145,13 @@ fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     let file = large(10);
     let last_included = file.last_included();
 
-    replica.on_fetched(now, file.into());
+    replica.snapshot_done(now, fetched(file));
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
-    replica.want_snapshot(now, NodeId::new(2), last_included.index);
-    assert!(replica.snapshots.fetch.is_none() && replica.raft.last() < last_included);
+    want_snapshot(&mut replica, now, last_included.index);
+    assert!(!replica.snapshots.is_fetching() && replica.consensus.raft.last() < last_included);
 
     replica.apply_done(now, job.run()).unwrap();
-    assert_eq!((replica.applied, replica.raft.last()), (last_included, last_included));
+    assert_eq!((replica.applied(), replica.consensus.raft.last()), (last_included, last_included));
 }
 
 /// Returns a follower in term 5 that needs a snapshot.
@@ -177,7 +176,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
         settle(&mut replica, now);
     }
 
-    assert!(replica.snapshots.fetch.is_some(), "a fetch has started");
+    assert!(replica.snapshots.is_fetching(), "a fetch has started");
     replica
 }
 
@@ -206,7 +205,8 @@ fn deliver(
     let last_included = file.last_included();
     let file_bytes = file.file_bytes();
     let chunk = SnapshotChunk { delta: 0, last_included, file_bytes, offset, bytes };
-    replica.on_snapshot_chunk(now, NodeId::new(2), chunk);
+    let context = context(now, &replica.consensus, &replica.machine);
+    replica.snapshots.on_chunk(&context, NodeId::new(2), chunk, &mut replica.outbox);
 
     let mut notices = Vec::new();
     loop {
@@ -222,10 +222,18 @@ fn deliver(
 }
 
 fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
-    match replica.snapshots.fetch.as_ref()?.state {
-        State::Receiving(ref transfer) => Some(transfer.parts.end()),
-        State::Requesting | State::Busy(_) => None,
-    }
+    replica.snapshots.received_bytes()
+}
+
+/// Returns the result of the last job of a transfer.
+fn fetched(file: SnapshotFile<MemDisk>) -> SnapshotDone<MemDisk> {
+    SnapshotDone::Finished(Ok(Fetched::Complete(file.into())))
+}
+
+/// Asks for a snapshot of member 2.
+fn want_snapshot(replica: &mut Replica<MemDisk, Stateless>, now: Instant, index_min: Index) {
+    let context = context(now, &replica.consensus, &replica.machine);
+    replica.snapshots.want_snapshot(&context, NodeId::new(2), index_min, &mut replica.outbox);
 }
 
 /// Duplicate, early and late parts are never written at the wrong offset.
@@ -246,7 +254,7 @@ fn parts_are_assembled_in_order() {
     }
 
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert_eq!(replica.applied, file.last_included());
+    assert_eq!(replica.applied(), file.last_included());
 }
 
 /// During a transfer, the sender switches to a newer snapshot of the same size. The receiver
@@ -268,7 +276,7 @@ fn parts_of_two_snapshots_are_not_put_together() {
     assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
     assert!(warnings.is_empty(), "{warnings:?}");
 
-    now = now.after(replica.election_timeout);
+    now = now.after(replica.consensus.setup.election_timeout);
     assert_eq!(requested(&mut replica, now), [(before.last_included(), next)]);
     let over = deliver(&mut replica, now, &file, 0);
     assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
@@ -280,7 +288,7 @@ fn parts_of_two_snapshots_are_not_put_together() {
     }
 
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert_eq!(replica.applied, file.last_included());
+    assert_eq!(replica.applied(), file.last_included());
 }
 
 /// Returns the snapshot and offset of each request that the replica sends now.
@@ -305,12 +313,12 @@ fn a_partial_transfer_resumes_after_a_restart() {
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 
-    let disk = replica.snapshots.disk.clone();
+    let disk = replica.consensus.setup.disk.clone();
     drop(replica);
     let opened = Replica::open(setup(members(&[1, 2])), disk, Stateless, now);
     let (mut replica, _) = opened.expect("the data is intact");
 
-    replica.want_snapshot(now, NodeId::new(2), Index::new(10));
+    want_snapshot(&mut replica, now, Index::new(10));
     assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)]);
     let warnings = deliver(&mut replica, now, &file, 0);
     assert!(warnings.is_empty(), "{warnings:?}");
@@ -327,7 +335,7 @@ fn requests_to_a_silent_sender_are_retried_with_backoff() {
     deliver(&mut replica, now, &file, 0);
     let next = received(&replica).expect("the transfer is incomplete");
 
-    let mut timeout = replica.election_timeout;
+    let mut timeout = replica.consensus.setup.election_timeout;
     for _ in 1..REQUESTS_MAX {
         now = now.after(timeout);
         assert_eq!(requested(&mut replica, now), [(file.last_included(), next)]);
@@ -345,12 +353,12 @@ fn another_peer_is_tried_after_a_damaged_snapshot() {
     let mut replica = fetching_follower_of(&[1, 2, 3], now);
     let third = NodeId::new(3);
     let error = SnapshotError::TooLarge { file: "a part".to_owned(), bytes: 2, bytes_max: 1 };
-    replica.abort_fetch(now, error);
+    replica.snapshot_done(now, SnapshotDone::Finished(Err(error)));
 
-    let now = now.after(replica.election_timeout);
-    replica.want_snapshot(now, NodeId::new(2), Index::new(10));
-    let fetch = replica.snapshots.fetch.as_ref().expect("a fetch has started");
-    assert_eq!(fetch.from, third);
+    let now = now.after(replica.consensus.setup.election_timeout);
+    want_snapshot(&mut replica, now, Index::new(10));
+    let request = replica.outbox.messages.pop().expect("a fetch has started");
+    assert_eq!(request.to, third);
 }
 
 /// The membership recorded for snapshots changes only once its entry is applied. The core uses the
@@ -369,19 +377,27 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
         learners: [NodeId::new(2)].into(),
         expected: None,
     };
-    let proposed = replica.raft.change_membership(now, &target).expect("it leads");
+    let proposed = replica.consensus.raft.change_membership(now, &target).expect("it leads");
     replica.process_ready();
-    assert_eq!(replica.membership, (Index::ZERO, members(&[1])), "it is not committed");
+    assert_eq!(
+        replica.machine.meta().membership,
+        (Index::ZERO, members(&[1])),
+        "it is not committed"
+    );
 
     settle(&mut replica, now);
     let expected = Membership { learners: target.learners, ..members(&[1]).membership };
-    assert_eq!(replica.membership, (proposed.first.index, expected.clone().into()));
+    assert_eq!(replica.machine.meta().membership, (proposed.first.index, expected.clone().into()));
 
     replica.into_log().close().expect("the disk works");
     let opened = Replica::open(setup(members(&[1])), disk, Stateless, now);
     let (replica, _) = opened.expect("the log reopens");
-    assert_eq!(replica.raft.commit_index(), Index::ZERO, "it does not know that it is committed");
-    assert_eq!(replica.raft.membership(), &expected);
+    assert_eq!(
+        replica.consensus.raft.commit_index(),
+        Index::ZERO,
+        "it does not know that it is committed"
+    );
+    assert_eq!(replica.consensus.raft.membership(), &expected);
 }
 
 /// The member applied later entries while the snapshot was in transit, so the snapshot is ignored.
@@ -395,7 +411,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
 
     replica.enqueue(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("accepted");
     settle(&mut replica, now);
-    let applied = replica.applied;
+    let applied = replica.applied();
     assert_eq!(applied.index, Index::new(4));
 
     let meta = Meta {
@@ -408,8 +424,8 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let file = write(&MemDisk::new(), IDENTITY, last_included, &meta.encode(), body);
 
     install(&mut replica, now, file.expect("the disk works"));
-    assert_eq!(replica.applied, applied);
-    assert_eq!(replica.membership, (Index::ZERO, members(&[1])));
+    assert_eq!(replica.applied(), applied);
+    assert_eq!(replica.machine.meta().membership, (Index::ZERO, members(&[1])));
     assert_eq!(replica.snapshots.last_included(), EntryId::ZERO, "the snapshot is not kept");
 }
 
@@ -420,16 +436,16 @@ fn compaction_waits_until_the_log_reset_is_durable() {
     let file = large(10);
     let last_included = file.last_included();
     install(&mut replica, now, file);
-    assert_eq!(replica.raft.last(), last_included);
+    assert_eq!(replica.consensus.raft.last(), last_included);
 
     // Simulate a local snapshot that completes at this moment.
-    replica.compact(last_included.index);
+    replica.consensus.compact(last_included.index);
     settle(&mut replica, now);
-    assert!(replica.reset.is_none(), "it is durable now");
-    assert_eq!(replica.log.base(), last_included);
+    assert!(!replica.consensus.has_pending_reset(), "it is durable now");
+    assert_eq!(replica.consensus.log.base(), last_included);
 
     settle(&mut replica, now);
-    assert!(!replica.log.has_leftovers(), "the old deltas are removed");
+    assert!(!replica.consensus.log.has_leftovers(), "the old deltas are removed");
 }
 
 /// A newer snapshot is installed while a local one is being written.
@@ -439,7 +455,7 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     let mut replica = fetching_follower(now);
     let newer = large(10);
     let last_included = newer.last_included();
-    replica.snapshots.writing = Some(Index::new(4));
+    replica.snapshots.set_writing(Some(Index::new(4)));
     install(&mut replica, now, newer);
     settle(&mut replica, now);
 
@@ -452,5 +468,5 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
         })),
     );
     assert_eq!(replica.last_included(), last_included);
-    assert!(replica.snapshots.writing.is_none(), "the next may be taken");
+    assert!(!replica.snapshots.is_writing(), "the next may be taken");
 }

@@ -1,0 +1,198 @@
+//! Keeps the log within its history, and stops a member whose log is superseded or an old copy.
+//!
+//! `history.rs` and `startup/lost_entries.rs` state the invariants.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use quorate_log::Disk;
+use quorate_raft::{Event, Index, Instant, NodeId};
+
+use crate::consensus::Consensus;
+use crate::context::Outbox;
+use crate::error::Fatal;
+use crate::history::HistoryId;
+use crate::marker::{self, LOST_ENTRIES, SUPERSEDED};
+use crate::membership::Members;
+use crate::notice::Notice;
+use crate::retry::Retry;
+
+/// The number of election timeouts between two notices about other histories.
+const NOTICE_TIMEOUTS: u32 = 10;
+
+/// The knowledge about histories that the current membership does not hold.
+#[derive(Debug)]
+pub(crate) struct HistoryState {
+    /// The id of the latest forced new cluster, which earlier memberships lack.
+    fork: Option<NonZeroU64>,
+    /// The id of the first leader that an empty member followed.
+    followed: Option<NonZeroU64>,
+    /// The last peer that had data, and its history.
+    witness: Option<(NodeId, HistoryId)>,
+    /// The URLs of a member of etcd that has called with this cluster's id.
+    etcd_peer: Option<String>,
+    notice: Retry,
+}
+
+impl HistoryState {
+    pub(crate) fn new(fork: Option<u64>, timeout: Duration) -> Self {
+        let fork = fork.and_then(NonZeroU64::new);
+        let notice = Retry::new(timeout * NOTICE_TIMEOUTS);
+        Self { fork, followed: None, witness: None, etcd_peer: None, notice }
+    }
+}
+
+impl<D: Disk> Consensus<D> {
+    /// Returns the history of this member's data directory.
+    pub(crate) fn history(&self) -> HistoryId {
+        let members = self.members();
+        match self.history.fork.or(members.history).or(self.history.followed) {
+            Some(id) if !self.raft.is_blank() => HistoryId::Founded(id),
+            expected => HistoryId::Blank { expected, backup: members.backup },
+        }
+    }
+
+    /// Handles a call from `peer`, and returns whether the two may exchange messages.
+    pub(crate) fn contacted(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        history: HistoryId,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let own = self.history();
+        let conflict = own.conflict(history);
+        let is_founded = matches!(history, HistoryId::Founded(_));
+        if !is_founded && !history.is_restored() {
+            return conflict.is_none();
+        }
+
+        // The peer has data, so this member must not found a second history beside it.
+        self.history.witness = Some((peer, history));
+        if own == HistoryId::EMPTY || is_founded && conflict.is_none() {
+            self.raft.on_founded_peer(peer);
+        }
+
+        let Some(conflict) = conflict else { return true };
+        if self.history.notice.is_due(now) {
+            self.history.notice.start(now);
+            outbox.notify(Notice::OtherHistory { peer, conflict });
+        }
+        false
+    }
+
+    /// Handles a call from `peer`, a member of etcd with this cluster's id, and these URLs.
+    pub(crate) fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {
+        // A member that etcd removed before the import may never have learned of that.
+        if !self.members().removed.contains(&peer) {
+            self.history.etcd_peer = Some(urls);
+        }
+    }
+
+    /// Binds an empty member to the history of its first leader, before that leader sends any data.
+    pub(crate) fn maybe_follow_history(
+        &mut self,
+        from: NodeId,
+        history: HistoryId,
+        outbox: &mut Outbox,
+    ) {
+        if let HistoryId::Founded(id) = history
+            && self.raft.leader() == Some(from)
+            && self.history() == HistoryId::EMPTY
+        {
+            self.history.followed = Some(id);
+            outbox.notify(Notice::Rejoining { history });
+        }
+    }
+
+    /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
+    pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
+        // A blank member has founded nothing yet. It keeps its callers for the moment when it has.
+        if self.raft.is_blank() {
+            return Ok(());
+        }
+
+        let own = self.history();
+        let witness = self.history.witness.take().filter(|(_, theirs)| own != *theirs);
+        let etcd_peer = self.history.etcd_peer.take();
+        let rival = match (witness, etcd_peer) {
+            (Some((peer, theirs)), _) => Rival::Member { peer, theirs },
+            (None, Some(urls)) => Rival::Etcd { urls },
+            (None, None) => return Ok(()),
+        };
+
+        // Any other member has peers that vouch for its history, or replaces the old one on purpose.
+        if !self.members().is_only_founder(self.raft.id()) {
+            return Ok(());
+        }
+
+        // Anyone may have made this call, so a marker would let anyone prevent all later starts.
+        if !self.setup.authenticates_peers {
+            return Err(Fatal::Contradicted { statement: rival.statement() });
+        }
+
+        let fatal = match rival {
+            Rival::Member { peer, theirs } => Fatal::Superseded { own, peer, theirs },
+            Rival::Etcd { urls } => Fatal::SupersededByEtcd { urls },
+        };
+        Err(marker::prevent_restart(&self.setup.disk, SUPERSEDED, fatal))
+    }
+
+    /// Fails if the core has proof that entries were lost.
+    pub(crate) fn check_lost_entries(&self, events: &[Event]) -> Result<(), Fatal> {
+        for event in events {
+            if let Event::AcknowledgedEntryMissing { entry, is_proven: true } = event {
+                return Err(self.on_lost_entries(entry.index));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the log has had only this voter `since` an index, but `current` has others.
+    pub(crate) fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
+        let is_settled = since == self.raft.membership_index();
+        let is_other = |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
+        let has_other_voter = current.membership.incoming.iter().any(is_other);
+        let is_old_copy = is_settled && self.is_only_voter() && has_other_voter;
+        if is_old_copy {
+            return Err(self.on_lost_entries(self.log.last().index.next()));
+        }
+        Ok(())
+    }
+
+    /// Returns whether this member is a quorum by itself.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.members().membership.is_quorum(|id| id == self.raft.id())
+    }
+
+    /// Records the loss of the entry at `index` if it is proven, and returns the reason to stop.
+    fn on_lost_entries(&self, index: Index) -> Fatal {
+        // Anyone may have forged the report, and no other voter could refill an empty directory.
+        if self.is_only_voter() && !self.setup.authenticates_peers {
+            let statement = "the cluster has other voters, and this data directory is an old copy";
+            return Fatal::Contradicted { statement: statement.to_owned() };
+        }
+
+        marker::prevent_restart(&self.setup.disk, LOST_ENTRIES, Fatal::EntriesLost { index })
+    }
+}
+
+/// A caller that belongs to a sole founder's cluster, but has other data.
+enum Rival {
+    Member { peer: NodeId, theirs: HistoryId },
+    Etcd { urls: String },
+}
+
+impl Rival {
+    /// Returns the caller's statement, for [`Fatal::Contradicted`].
+    fn statement(&self) -> String {
+        match self {
+            Self::Member { peer, theirs } => {
+                format!("member {:x} has {theirs} of the same cluster", peer.value())
+            }
+            Self::Etcd { urls } => {
+                format!("the etcd member at {urls:?} still runs a cluster with the same id")
+            }
+        }
+    }
+}

@@ -1,0 +1,723 @@
+//! The proposals of this member's clients, from arrival until they are applied.
+//!
+//! Proposals are numbered in order of arrival and encoded once, in batches that are log blocks. A
+//! batch is either *queued* or *sent* in some term. A leader sends a batch by appending it, and a
+//! follower by forwarding it.
+//!
+//! Terms never decrease along the log. Once an entry of a new term is applied, any unapplied batch
+//! sent in an earlier term is therefore lost. Only then is the batch queued again. As a result, **a
+//! proposal is applied at most once**, given two conditions:
+//! - A leader accepts each batch only once in its term (`dedup.rs`).
+//! - Batches are sent in order. [`OwnProposals::next_to_send`] sends nothing while a batch of an
+//!   earlier term is in flight.
+//!
+//! # Abandoned proposals
+//!
+//! A proposal is *abandoned* once its caller has left. **It is then neither sent nor sent again.**
+//! Otherwise a member that was cut off could overwrite newer data, minutes after a timeout. A copy
+//! that is already on its way may still be applied.
+//!
+//! Dropping a proposal leaves a hole in the sequence numbers. The leader accepts holes between
+//! batches, because each batch names its predecessor. A late copy of a dropped proposal then either
+//! arrives before its successors, or the leader rejects it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_log::{Block, BlockBuilder, EntryKind};
+use quorate_raft::{Index, Term};
+
+use crate::limits::Limits;
+use crate::proposals::dedup::ProposalOutcome;
+
+/// The queue of this member's unapplied proposals.
+#[derive(Debug)]
+pub(crate) struct OwnProposals {
+    /// The id of this run of the process. Each entry contains it, because sequence numbers repeat
+    /// after a restart.
+    incarnation: u64,
+    /// The sequence number of the next proposal. Numbering starts at 1, since 0 means no proposal.
+    next: u64,
+    /// The closed batches that are not fully applied, in order.
+    batches: VecDeque<Batch>,
+    /// The batch that collects new proposals. It is closed when it is sent or full, so a backlog is
+    /// sent in a few large batches.
+    open: BlockBuilder,
+    /// The number of batches in flight, at the front of `batches`. A leader may have them.
+    sent: usize,
+    /// The position of the batch to send next. It is below `sent` during a resend.
+    cursor: usize,
+    /// The term and the highest sequence number that was sent in it.
+    last_sent: (Term, u64),
+    /// The predecessor of the next queued batch, if that is sent in the term of `last_sent`.
+    next_previous: u64,
+    /// The number of proposals in `batches`.
+    count: u64,
+    /// The payload bytes in `batches`.
+    bytes: u64,
+    /// The abandoned proposals that are not dropped yet.
+    abandoned: BTreeSet<u64>,
+    /// The highest sequence number that was dropped while in flight. It may still be applied.
+    dropped_through: u64,
+    /// The sequence number of the last applied proposal.
+    applied_through: u64,
+    /// The sequence number up to which proposals get no reply, because a snapshot was installed.
+    unanswered_through: u64,
+    limits: Limits,
+}
+
+/// The proposals for which the state machine must produce a reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Awaited {
+    incarnation: u64,
+    unanswered_through: u64,
+}
+
+impl Awaited {
+    /// No proposal needs a reply.
+    pub(crate) const NONE: Self = Self { incarnation: 0, unanswered_through: u64::MAX };
+
+    pub(crate) fn contains(self, incarnation: u64, sequence: u64) -> bool {
+        incarnation == self.incarnation && self.unanswered_through < sequence
+    }
+}
+
+/// Proposals with consecutive sequence numbers.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    /// The sequence number of the first proposal in `block`.
+    first: u64,
+    /// The number of applied proposals in `block`. At least one is always unapplied.
+    applied: u32,
+    /// The proposals. The block starts at index 1 until a leader assigns its log position.
+    block: Block,
+    /// The sequence number that the leader must have accepted last, or 0. Unused while the batch
+    /// is queued.
+    previous: u64,
+}
+
+impl Batch {
+    /// Returns the sequence number of the first unapplied proposal.
+    fn oldest(&self) -> u64 {
+        self.first + u64::from(self.applied)
+    }
+
+    /// Returns the sequence number of the last proposal.
+    pub(crate) fn last(&self) -> u64 {
+        self.first + u64::from(self.block.count()) - 1
+    }
+
+    /// Returns the sequence number that precedes this batch in the leader's term, or 0.
+    pub(crate) fn previous(&self) -> u64 {
+        self.previous
+    }
+
+    pub(crate) fn block(&self) -> &Block {
+        &self.block
+    }
+
+    /// Returns a batch of the proposals with these sequence numbers.
+    fn slice(&self, sequences: Range<u64>, previous: u64) -> Self {
+        let index_of = |sequence: u64| Index::new(1).plus(sequence - self.first);
+        let block = self.block.slice(index_of(sequences.start), index_of(sequences.end));
+        let block = block.at(Index::new(1), Term::ZERO);
+        Self { first: sequences.start, applied: 0, block, previous }
+    }
+
+    /// Returns the unapplied proposals that are not in `dropped`, as a chain of batches.
+    fn without(&self, dropped: &BTreeSet<u64>) -> Vec<Self> {
+        let mut start = self.oldest();
+        let end = self.last() + 1;
+        let holes = dropped.range(start..end).copied();
+
+        let mut parts: Vec<Self> = Vec::new();
+        for hole in holes.chain([end]) {
+            if start < hole {
+                let previous = parts.last().map_or(self.previous, Self::last);
+                parts.push(self.slice(start..hole, previous));
+            }
+            start = hole + 1;
+        }
+
+        parts
+    }
+}
+
+impl OwnProposals {
+    pub(crate) fn new(incarnation: u64, limits: Limits) -> Self {
+        Self {
+            incarnation,
+            next: 1,
+            batches: VecDeque::new(),
+            open: BlockBuilder::new(),
+            sent: 0,
+            cursor: 0,
+            last_sent: (Term::ZERO, 0),
+            next_previous: 0,
+            count: 0,
+            bytes: 0,
+            abandoned: BTreeSet::new(),
+            dropped_through: 0,
+            applied_through: 0,
+            unanswered_through: 0,
+            limits,
+        }
+    }
+
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    pub(crate) fn awaited(&self) -> Awaited {
+        Awaited { incarnation: self.incarnation, unanswered_through: self.unanswered_through }
+    }
+
+    /// Returns the last term in which a batch was sent, and its highest sequence number.
+    pub(super) fn last_sent(&self) -> (Term, u64) {
+        self.last_sent
+    }
+
+    /// Returns the number of pending proposals.
+    pub(crate) fn count(&self) -> u64 {
+        self.count + u64::from(self.open.count())
+    }
+
+    /// Returns the sequence number of the oldest pending proposal, or else of the next one.
+    pub(crate) fn oldest(&self) -> u64 {
+        self.batches.front().map_or_else(|| self.open_first(), Batch::oldest)
+    }
+
+    /// Returns the sequence number at which the open batch begins.
+    fn open_first(&self) -> u64 {
+        self.next - u64::from(self.open.count())
+    }
+
+    /// Returns the payload bytes of all batches that are not fully applied.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes + self.open.bytes_len()
+    }
+
+    /// Queues proposals with consecutive sequence numbers, and returns the first number.
+    pub(crate) fn add(&mut self, commands: impl IntoIterator<Item = Bytes>) -> u64 {
+        let first = self.next;
+        let Limits { batch_entries_max, batch_bytes_max, .. } = self.limits;
+        for command in commands {
+            self.open.push(EntryKind::Command, self.incarnation, self.next, &command);
+            self.next += 1;
+            if self.open.count() >= batch_entries_max || self.open.bytes_len() >= batch_bytes_max {
+                self.close();
+            }
+        }
+        first
+    }
+
+    fn close(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+
+        let first = self.open_first();
+        let block = std::mem::take(&mut self.open).finish(Index::new(1), Term::ZERO);
+        self.push_back(Batch { first, applied: 0, block, previous: 0 });
+    }
+
+    fn push_back(&mut self, batch: Batch) {
+        self.count += u64::from(batch.block.count());
+        self.bytes += batch.block.bytes_len();
+        self.batches.push_back(batch);
+    }
+
+    /// Updates the totals for a batch that has left `batches`.
+    fn on_removed(&mut self, batch: &Batch) {
+        self.count -= u64::from(batch.block.count());
+        self.bytes -= batch.block.bytes_len();
+    }
+
+    /// Removes the oldest batch, which was applied completely.
+    fn pop_applied(&mut self) {
+        assert!(self.sent > 0, "an unsent proposal was applied");
+
+        let front = self.batches.pop_front().expect("a batch is in flight");
+        self.on_removed(&front);
+        self.sent -= 1;
+        self.cursor = self.cursor.saturating_sub(1);
+    }
+
+    /// Records that the caller of a proposal has left. See [`Self::drop_abandoned`].
+    pub(crate) fn abandon(&mut self, sequence: u64) {
+        if (self.oldest()..self.next).contains(&sequence) {
+            self.abandoned.insert(sequence);
+        }
+    }
+
+    /// Drops the abandoned proposals that would be sent next. Call this before each send.
+    ///
+    /// Those before the cursor stay until they are applied or due for a resend. They still count
+    /// towards the limits, so a caller gains no capacity by leaving.
+    pub(crate) fn drop_abandoned(&mut self) {
+        let kept_through = self.cursor.checked_sub(1).map_or(0, |last| self.batches[last].last());
+        let Some(&newest) = self.abandoned.last().filter(|newest| kept_through < **newest) else {
+            return;
+        };
+        let dropped = self.abandoned.split_off(&(kept_through + 1));
+        if self.open_first() <= newest {
+            self.close();
+        }
+
+        let mut in_flight = self.batches.split_off(self.cursor);
+        let queued = in_flight.split_off(self.sent - self.cursor);
+        if let Some(newest_sent) = in_flight.back()
+            && let Some(&sequence) = dropped.range(..=newest_sent.last()).next_back()
+        {
+            self.dropped_through = self.dropped_through.max(sequence);
+        }
+
+        self.put_back(in_flight, &dropped);
+        self.sent = self.batches.len();
+        self.put_back(queued, &dropped);
+    }
+
+    /// Returns batches to the end of `batches`, without the `dropped` proposals.
+    fn put_back(&mut self, batches: VecDeque<Batch>, dropped: &BTreeSet<u64>) {
+        for batch in batches {
+            if dropped.range(batch.oldest()..=batch.last()).next().is_none() {
+                self.batches.push_back(batch);
+                continue;
+            }
+
+            self.on_removed(&batch);
+            for part in batch.without(dropped) {
+                self.push_back(part);
+            }
+        }
+    }
+
+    /// Returns the next batch to send or resend in `term`, and marks it as sent. Returns `None` if
+    /// there is none, or if a batch of another term is in flight.
+    pub(crate) fn next_to_send(&mut self, term: Term) -> Option<&Batch> {
+        if self.cursor < self.sent && self.last_sent.0 == term {
+            self.cursor += 1;
+            return self.batches.get(self.cursor - 1);
+        }
+        if self.sent > 0 && self.last_sent.0 != term {
+            return None;
+        }
+
+        if self.sent == self.batches.len() {
+            self.close();
+        }
+
+        let batch = self.batches.get_mut(self.sent)?;
+        batch.previous = if self.last_sent.0 == term { self.next_previous } else { 0 };
+        self.last_sent = (term, batch.last());
+        self.next_previous = batch.last();
+        self.sent += 1;
+        self.cursor = self.sent;
+        Some(batch)
+    }
+
+    /// Schedules a resend of all batches in flight.
+    pub(crate) fn rewind(&mut self) {
+        self.cursor = 0;
+    }
+
+    /// Schedules a resend after the leader of `term` has reported `through` as its last proposal.
+    ///
+    /// The leader may lack dropped proposals, which are never resent. The remaining batches
+    /// therefore form a new chain that begins at `through`.
+    pub(crate) fn on_gap(&mut self, term: Term, through: u64) {
+        // A late report would name a predecessor that the leader has passed. A report of 0 may be
+        // right, because the applied proposals may belong to earlier terms.
+        let is_late = through < self.applied_through && (0 < through || self.sent == 0);
+        // A report does not name its incarnation, so it may concern the one before a restart.
+        let is_foreign = self.last_sent.1 < through;
+        if self.last_sent.0 != term || is_late || is_foreign {
+            return;
+        }
+
+        let accepted = self.batches.range(..self.sent).take_while(|batch| batch.first <= through);
+        self.cursor = accepted.count();
+
+        let mut previous = through;
+        for batch in self.batches.range_mut(self.cursor..self.sent) {
+            batch.previous = previous;
+            previous = batch.last();
+        }
+        self.next_previous = previous;
+    }
+
+    /// Returns the number of batches in flight that are not due for a resend.
+    pub(crate) fn sent_count(&self) -> usize {
+        self.cursor
+    }
+
+    /// Returns the sequence number of the oldest proposal in flight.
+    pub(crate) fn oldest_sent(&self) -> Option<u64> {
+        (self.sent > 0).then(|| self.oldest())
+    }
+
+    /// Returns false for a proposal of this incarnation that is repeated, out of order or unsent.
+    pub(crate) fn can_apply(&self, incarnation: u64, sequence: u64) -> bool {
+        !self.awaited().contains(incarnation, sequence)
+            || self.oldest_sent() == Some(sequence)
+            || self.may_be_late_copy(sequence)
+    }
+
+    /// Returns whether a proposal may have been dropped while it was in flight, and can be next.
+    fn may_be_late_copy(&self, sequence: u64) -> bool {
+        self.applied_through < sequence
+            && sequence <= self.dropped_through
+            && sequence < self.oldest()
+    }
+
+    /// Returns false if a snapshot contains a proposal after those in flight.
+    pub(crate) fn can_have_outcome(&self, outcome: ProposalOutcome) -> bool {
+        match outcome {
+            ProposalOutcome::AppliedThrough(sequence) => {
+                self.sent == 0 || sequence <= self.last_sent.1
+            }
+            ProposalOutcome::Unknown => true,
+        }
+    }
+
+    /// Records an applied entry. Returns whether the state machine has produced a reply for it.
+    ///
+    /// # Panics
+    /// Panics if a proposal is applied twice or out of order, which is a safety violation.
+    pub(crate) fn on_applied(&mut self, incarnation: u64, sequence: u64) -> bool {
+        if !self.awaited().contains(incarnation, sequence) {
+            return false;
+        }
+
+        let is_late_copy = self.may_be_late_copy(sequence);
+        self.applied_through = sequence;
+        if is_late_copy {
+            return true;
+        }
+
+        let front = self.batches.front_mut().expect("an unknown proposal was applied");
+        assert_eq!(sequence, front.oldest(), "a proposal was applied twice or out of order");
+        assert!(self.sent > 0, "an unsent proposal was applied");
+
+        front.applied += 1;
+        if front.applied == front.block.count() {
+            self.pop_applied();
+        }
+
+        self.abandoned.remove(&sequence);
+        true
+    }
+
+    /// Gives up on the proposals that an installed snapshot may contain. `term` is the term of its
+    /// last entry. Returns the highest sequence number that gets no reply, if any.
+    pub(crate) fn on_snapshot(&mut self, outcome: ProposalOutcome, term: Term) -> Option<u64> {
+        let oldest = self.oldest_sent()?;
+        let through = match outcome {
+            ProposalOutcome::AppliedThrough(sequence) => sequence,
+            // The sent proposals may have been applied, so they must not be resent.
+            ProposalOutcome::Unknown => self.last_sent.1,
+        };
+        self.unanswered_through = self.unanswered_through.max(through);
+        self.abandoned.retain(|sequence| through < *sequence);
+
+        while self.batches.front().is_some_and(|front| front.last() <= through) {
+            self.pop_applied();
+        }
+
+        if let Some(front) = self.batches.front_mut()
+            && front.first <= through
+        {
+            let applied = u32::try_from(through - front.first + 1).expect("less than a batch");
+            front.applied = front.applied.max(applied);
+        }
+
+        self.on_term_applied(term);
+        (oldest <= through).then_some(through)
+    }
+
+    /// Requeues the unapplied proposals that were sent in a term before `term`. Once an entry of
+    /// `term` is applied, the copies sent in those terms can never be applied.
+    pub(crate) fn on_term_applied(&mut self, term: Term) {
+        if self.sent == 0 || term <= self.last_sent.0 {
+            return;
+        }
+        self.sent = 0;
+        self.cursor = 0;
+
+        let Some(front) = self.batches.pop_front_if(|front| front.applied > 0) else { return };
+        let rest = front.slice(front.oldest()..front.last() + 1, 0);
+        self.count -= u64::from(front.applied);
+        self.bytes -= front.block.bytes_len() - rest.block.bytes_len();
+        self.batches.push_front(rest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proposals::dedup;
+
+    fn commands(count: u8) -> Vec<Bytes> {
+        (0..count).map(|i| Bytes::from(vec![i])).collect()
+    }
+
+    fn proposals() -> OwnProposals {
+        OwnProposals::new(9, Limits::default())
+    }
+
+    #[test]
+    fn proposals_go_out_once_in_a_term_and_are_chained() {
+        let mut own = proposals();
+        let term = Term::new(3);
+        assert_eq!(own.add(commands(2)), 1);
+        assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((0, 2)));
+        assert!(own.next_to_send(term).is_none());
+
+        assert!(own.on_applied(9, 1));
+        assert!(own.on_applied(9, 2));
+        assert_eq!(own.count(), 0);
+
+        assert_eq!(own.add(commands(3)), 3);
+        // The first batch has been applied and dropped, but the second batch still names it as its
+        // predecessor.
+        assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((2, 5)));
+    }
+
+    #[test]
+    fn an_unsent_or_reordered_proposal_is_detected() {
+        let mut own = proposals();
+        own.add(commands(2));
+        assert!(!own.can_apply(9, 1) && own.can_apply(8, 1));
+
+        own.next_to_send(Term::new(1));
+        own.add(commands(1));
+        assert!(own.can_apply(9, 1) && !own.can_apply(9, 2));
+        assert!(own.can_have_outcome(ProposalOutcome::AppliedThrough(2)));
+        assert!(!own.can_have_outcome(ProposalOutcome::AppliedThrough(3)));
+    }
+
+    #[test]
+    fn entries_of_an_earlier_incarnation_are_ignored() {
+        let mut own = proposals();
+        own.add(commands(1));
+        own.next_to_send(Term::new(1));
+        assert!(!own.on_applied(8, 1));
+        assert_eq!(own.count(), 1);
+    }
+
+    #[test]
+    fn a_batch_in_flight_from_an_older_term_blocks_later_batches() {
+        let mut own = proposals();
+        own.add(commands(1));
+        own.next_to_send(Term::new(1));
+        own.add(commands(1));
+        assert!(own.next_to_send(Term::new(2)).is_none(), "batch 1 may still be applied");
+
+        own.on_term_applied(Term::new(2));
+        let again = own.next_to_send(Term::new(2)).map(|b| (b.previous(), b.last()));
+        assert_eq!(again, Some((0, 1)), "batch 1 is lost for good and goes first");
+        assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(2));
+    }
+
+    #[test]
+    fn queued_proposals_are_sent_in_one_batch() {
+        let mut own = proposals();
+        for _ in 0..5 {
+            own.add(commands(1));
+        }
+
+        assert_eq!((own.count(), own.oldest_sent()), (5, None));
+        assert_eq!(own.next_to_send(Term::new(1)).map(Batch::last), Some(5));
+        assert_eq!((own.sent_count(), own.oldest_sent()), (1, Some(1)));
+        assert!(own.next_to_send(Term::new(1)).is_none());
+    }
+
+    #[test]
+    fn only_proposals_missing_from_a_snapshot_are_resent() {
+        let mut own = proposals();
+        own.add(commands(3));
+        own.next_to_send(Term::new(1));
+        own.add(commands(2));
+        own.next_to_send(Term::new(1));
+
+        assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(0), Term::new(1)), None);
+        assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(2), Term::new(2)), Some(2));
+        assert!(!own.on_applied(9, 2), "nobody waits for it");
+
+        let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
+        assert_eq!((batch.previous(), batch.last(), batch.block().count()), (0, 3, 1));
+        assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(5));
+        assert!(own.on_applied(9, 3));
+    }
+
+    #[test]
+    fn proposals_with_an_unknown_outcome_are_not_resent() {
+        let mut own = proposals();
+        own.add(commands(3));
+        own.next_to_send(Term::new(1));
+        own.add(commands(1));
+
+        assert_eq!(own.on_snapshot(ProposalOutcome::Unknown, Term::new(2)), Some(3));
+        assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(4));
+        assert!(!own.on_applied(9, 3), "an unanswered proposal may follow the snapshot");
+        assert!(own.on_applied(9, 4));
+        assert_eq!((own.count(), own.bytes()), (0, 0));
+    }
+
+    /// Sends all due batches. Returns the predecessor, the first and the last number of each.
+    fn send(own: &mut OwnProposals, term: Term) -> Vec<[u64; 3]> {
+        own.drop_abandoned();
+        let next =
+            || own.next_to_send(term).map(|batch| [batch.previous(), batch.first, batch.last()]);
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn unanswered_proposals_that_the_leader_lacks_do_not_block_later_ones() {
+        let mut own = proposals();
+        let term = Term::new(1);
+        own.add(commands(3));
+        send(&mut own, term);
+        own.on_snapshot(ProposalOutcome::Unknown, term);
+        own.add(commands(1));
+        assert_eq!(send(&mut own, term), [[3, 4, 4]]);
+
+        own.on_gap(term, 0);
+        assert_eq!(send(&mut own, term), [[0, 4, 4]]);
+    }
+
+    #[test]
+    fn an_abandoned_proposal_is_never_sent() {
+        let mut own = proposals();
+        own.add(commands(6));
+        for sequence in [1, 3, 4, 6] {
+            own.abandon(sequence);
+        }
+
+        own.drop_abandoned();
+        assert_eq!((own.count(), own.oldest()), (2, 2));
+        assert_eq!(send(&mut own, Term::new(1)), [[0, 2, 2], [2, 5, 5]]);
+
+        assert!(!own.can_apply(9, 1) && !own.can_apply(9, 5));
+        assert!(own.on_applied(9, 2) && own.on_applied(9, 5));
+        assert_eq!((own.count(), own.bytes(), own.oldest()), (0, 0, 7));
+    }
+
+    #[test]
+    fn an_abandoned_proposal_in_flight_counts_until_its_resend() {
+        let mut own = proposals();
+        let term = Term::new(1);
+        own.add(commands(3));
+        send(&mut own, term);
+        own.abandon(2);
+        assert_eq!((send(&mut own, term), own.count()), (vec![], 3));
+
+        own.rewind();
+        assert_eq!(send(&mut own, term), [[0, 1, 1], [1, 3, 3]]);
+
+        // The first copy has arrived after all.
+        for sequence in 1..=3 {
+            assert!(own.can_apply(9, sequence) && own.on_applied(9, sequence));
+            assert!(!own.can_apply(9, sequence), "it must not be applied twice");
+        }
+        assert_eq!((own.count(), own.bytes()), (0, 0));
+    }
+
+    #[test]
+    fn an_abandoned_proposal_is_not_sent_to_the_next_leader() {
+        let mut own = proposals();
+        own.add(commands(2));
+        send(&mut own, Term::new(1));
+
+        own.abandon(1);
+        own.on_term_applied(Term::new(2));
+        assert_eq!(send(&mut own, Term::new(2)), [[0, 2, 2]]);
+    }
+
+    /// Runs a proposer against a leader, over a network that loses, repeats and reorders.
+    #[test]
+    fn dropping_never_blocks_repeats_or_reorders_another_proposal() {
+        const FOLLOWER: quorate_raft::NodeId = quorate_raft::NodeId::new(2);
+        const STEPS: u64 = 200;
+
+        for seed in 0..300_u64 {
+            let mut own = proposals();
+            let term = Term::new(1);
+            let mut leader = dedup::ForwardDedup::default();
+            let mut network = Vec::<[u64; 3]>::new();
+            let mut gaps = Vec::new();
+            let mut abandoned = BTreeSet::new();
+            let mut applied = BTreeSet::new();
+
+            for step in 0..2 * STEPS {
+                let draw =
+                    quorate_codec::fnv1a([seed, step].into_iter().flat_map(u64::to_be_bytes));
+                let pick = |count: usize| usize::try_from(draw >> 40).unwrap() % count;
+                let is_healed = STEPS <= step;
+                let mut arrived = Vec::new();
+                match (draw >> 20) % 6 {
+                    _ if is_healed => {
+                        own.rewind();
+                        gaps.pop().into_iter().for_each(|through| own.on_gap(term, through));
+                        network.clear();
+                        gaps.clear();
+                    }
+                    0 => _ = own.add(commands(3)),
+                    1 => {
+                        let sequence = own.oldest() + pick(5) as u64;
+                        own.abandon(sequence);
+                        abandoned.extend((sequence < own.next).then_some(sequence));
+                    }
+                    2 => own.rewind(),
+                    3 if !gaps.is_empty() => own.on_gap(term, gaps[pick(gaps.len())]),
+                    _ if !network.is_empty() => arrived.push(network[pick(network.len())]),
+                    3.. => {}
+                }
+
+                for batch @ [_, first, last] in send(&mut own, term) {
+                    assert_eq!(abandoned.range(first..=last).next(), None, "seed {seed}");
+                    if is_healed { &mut arrived } else { &mut network }.push(batch);
+                }
+
+                for [previous, first, last] in arrived {
+                    match leader.classify(term, FOLLOWER, 9, previous, last) {
+                        dedup::BatchOrder::New => leader.accept(FOLLOWER, 9, last),
+                        dedup::BatchOrder::Gap { through } => {
+                            gaps.push(through);
+                            continue;
+                        }
+                        dedup::BatchOrder::Duplicate | dedup::BatchOrder::WrongSender => continue,
+                    }
+
+                    for sequence in first..=last {
+                        assert!(own.can_apply(9, sequence), "seed {seed}: {sequence}");
+                        assert!(own.on_applied(9, sequence) && applied.insert(sequence));
+                    }
+                }
+            }
+
+            let is_settled =
+                |sequence| applied.contains(&sequence) || abandoned.contains(&sequence);
+            assert!((1..own.next).all(is_settled), "seed {seed}");
+            assert_eq!((own.count(), own.bytes()), (0, 0), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn only_the_rest_of_a_half_applied_batch_is_sent_again() {
+        let mut own = proposals();
+        own.add(commands(3));
+        own.next_to_send(Term::new(1));
+        assert!(own.on_applied(9, 1));
+
+        own.on_term_applied(Term::new(2));
+        let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
+        let bodies: Vec<_> = batch.block().entries().map(|e| (e.sequence, e.body)).collect();
+        assert_eq!(bodies, [(2, Bytes::from_static(&[1])), (3, Bytes::from_static(&[2]))]);
+
+        assert!(own.on_applied(9, 2));
+        assert!(own.on_applied(9, 3));
+        assert_eq!((own.count(), own.bytes()), (0, 0));
+    }
+}

@@ -1,0 +1,272 @@
+//! The inputs of a replica: timers, peers, finished jobs, and the requests of clients.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{Disk, Synced};
+use quorate_raft::{Envelope, Input, Instant, Message, NodeId, ReadTicket, Term};
+
+use crate::consistency::Digest;
+use crate::error::EnqueueError;
+use crate::message::{Append, Body, PeerMessage, Proposals, RejectReason};
+use crate::proposals::slow_disk::maybe_report_received;
+use crate::reads::BoundedRead;
+use crate::replica::{Replica, context};
+use crate::snapshot::job::SnapshotDone;
+use crate::snapshot::serve::PartRequest;
+use crate::state_machine::RawStateMachine;
+
+/// The sender, the receiver and the term of a message.
+#[derive(Clone, Copy, Debug)]
+struct Header {
+    from: NodeId,
+    to: NodeId,
+    term: Term,
+}
+
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
+    /// Returns the time at which [`Self::timeout`] must be called.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        let deadlines = [
+            self.proposer.deadline(),
+            self.proposer.admission.deadline(self.log().disk_space()),
+            self.snapshots.deadline(self.lacks_state()),
+            self.checks.deadline(self.raft(), &self.machine.members().membership),
+            self.monitor.deadline(),
+        ];
+        deadlines.into_iter().flatten().fold(self.raft().deadline(), Instant::min)
+    }
+
+    /// Handles expired timers. Calling it before the deadline is harmless.
+    pub fn timeout(&mut self, now: Instant) {
+        self.step(now, Input::Timeout);
+        self.proposer.maybe_resend(now);
+    }
+
+    /// Handles a message from a peer.
+    pub fn receive(&mut self, now: Instant, message: PeerMessage) {
+        let PeerMessage { from, to, term, history, body } = message;
+        let header = Header { from, to, term };
+        if history == self.history() {
+            self.on_message(now, header, body);
+            return;
+        }
+
+        let is_compatible = self.contacted(now, from, history);
+        if is_compatible {
+            self.on_message(now, header, body);
+            self.consensus.maybe_follow_history(from, history, &mut self.outbox);
+        }
+    }
+
+    /// Handles a new connection to `peer`.
+    pub fn connected(&mut self, now: Instant, peer: NodeId) {
+        self.peer_directories.on_connected(peer);
+        self.step(now, Input::Connected(peer));
+
+        // The old connection may have lost the batches in flight.
+        if self.raft().leader() == Some(peer) {
+            self.proposer.own.rewind();
+        }
+    }
+
+    /// Handles the loss of the connection to `peer`.
+    pub fn disconnected(&mut self, now: Instant, peer: NodeId) {
+        self.versions.on_disconnected(now, peer);
+        self.step(now, Input::Disconnected(peer));
+    }
+
+    /// Handles the completion of [`crate::Effects::job`].
+    pub fn synced(&mut self, now: Instant, synced: Synced<D>) {
+        let durable = self.consensus.log.finish_sync(synced);
+
+        // Report a full disk before acknowledging the write, so that the leader knows of the full
+        // disk before the client's next proposal.
+        self.maybe_report_disk_full(now);
+
+        self.consensus.on_durable(now, durable);
+        self.process_ready();
+    }
+
+    /// Handles the result of a job from [`crate::Effects::snapshot_jobs`].
+    pub fn snapshot_done(&mut self, now: Instant, done: SnapshotDone<D>) {
+        let context = context(now, &self.consensus, &self.machine);
+        let admission = &self.proposer.admission;
+        let effect = self.snapshots.on_done(&context, admission, done, &mut self.outbox);
+        self.execute(effect);
+    }
+
+    /// Requests a snapshot. The request is ignored if a snapshot is being written or no entry was
+    /// applied since the last one.
+    pub fn take_snapshot(&mut self) {
+        self.snapshots.request();
+    }
+
+    /// Requests a snapshot if a restart would otherwise replay a long log. Call this before a clean
+    /// stop, and then wait for a limited time while [`Self::is_taking_snapshot`].
+    pub fn prepare_stop(&mut self) {
+        self.snapshots.prepare_stop();
+    }
+
+    /// Queues client commands, which [`Self::poll`] then proposes in order. The commands get
+    /// consecutive sequence numbers, which identify them in [`crate::Effects::replies`]. Returns the first
+    /// number.
+    ///
+    /// Commands wait while there is no leader, and are resent after a leader change. Each is
+    /// applied at most once. Unless it is [abandoned](Self::abandon) or this member stops, each
+    /// gets a reply or is covered by [`crate::Effects::unanswered`].
+    ///
+    /// # Errors
+    /// Fails if this member or the leader is overloaded, or if disk space is lacking. No command is
+    /// queued in that case.
+    pub fn enqueue(
+        &mut self,
+        now: Instant,
+        commands: impl IntoIterator<Item = Bytes>,
+    ) -> Result<u64, EnqueueError> {
+        let context = context(now, &self.consensus, &self.machine);
+        self.proposer.enqueue(&context, commands)
+    }
+
+    /// Reports that nobody wants a queued command any more, for example after a timeout.
+    ///
+    /// The command is then neither sent nor sent again. If a leader has it or is about to receive
+    /// it, it may still be applied, and then gets a reply. Unknown sequence numbers are ignored.
+    pub fn abandon(&mut self, sequence: u64) {
+        self.proposer.own.abandon(sequence);
+    }
+
+    /// Requests a linearizable read (thesis 6.4). One ticket covers all reads that are waiting now.
+    /// They may be served once [`crate::Effects::reads`] reaches the ticket.
+    ///
+    /// `now` must be read from the clock after all these reads have arrived
+    /// (docs/internals/raft.md, *Leases*).
+    pub fn read(&mut self, now: Instant) -> ReadTicket {
+        let ticket = self.consensus.raft.read(now);
+        self.reads.on_requested(ticket, now);
+        self.process_ready();
+        ticket
+    }
+
+    /// Requests a read that reflects every write acknowledged at least `staleness` before `now`.
+    /// Falls back to [`Self::read`] unless the state is known to be fresh enough. `now` must be
+    /// read from the clock after the read has arrived.
+    pub fn read_within(&mut self, now: Instant, staleness: Duration) -> BoundedRead {
+        if self.is_fresh(now, staleness) {
+            BoundedRead::Fresh
+        } else {
+            BoundedRead::Ticket(self.read(now))
+        }
+    }
+
+    /// Returns whether the state is known to reflect every write acknowledged at least `staleness`
+    /// before `now`. A driver that batches reads can use this instead of [`Self::read_within`].
+    #[must_use]
+    pub fn is_fresh(&self, now: Instant, staleness: Duration) -> bool {
+        self.reads.is_within(now, staleness)
+    }
+
+    /// Passes a message to the part that owns it.
+    fn on_message(&mut self, now: Instant, header: Header, body: Body) {
+        let Header { from, to, term } = header;
+        let is_current = term == self.raft().term();
+        if is_current {
+            self.peer_directories.on_message(from, term);
+        }
+
+        let context = context(now, &self.consensus, &self.machine);
+        match body {
+            // The leader repeats this message until its transfer times out.
+            Body::Raft(Message::TimeoutNow) if !self.monitor.can_take_over(&context, from) => {}
+            Body::Raft(message) => {
+                self.step(now, Input::Receive(Envelope { from, to, term, message }))
+            }
+            Body::Append(append) => self.on_append(now, header, append),
+            Body::Proposals(proposals) => self.on_proposals(now, header, proposals),
+            // These describe the log or the load of another term's leader.
+            Body::Received { .. } | Body::ProposalsRejected { .. } if !is_current => {}
+            Body::Received { index } => {
+                self.consensus.raft.on_received(now, from, index);
+                self.process_ready();
+            }
+            Body::ProposalsRejected { reason } => self.on_rejected(now, header, reason),
+            Body::Lag { lag, wants_reply } => {
+                if let Some(reply) = self.monitor.on_lag(&context, from, lag, wants_reply) {
+                    self.outbox.send(&context, from, reply);
+                }
+            }
+            Body::Priority(report) => {
+                if let Some(reply) = self.priorities.on_report(&context, from, term, report) {
+                    self.outbox.send(&context, from, reply);
+                }
+            }
+            Body::SnapshotRequest { last_included, delta, offset, accepts_damage } => {
+                let request = PartRequest { last_included, delta, offset, accepts_damage };
+                self.snapshots.on_request(&context, from, request, &mut self.outbox);
+            }
+            Body::SnapshotChunk(chunk) => {
+                self.snapshots.on_chunk(&context, from, chunk, &mut self.outbox)
+            }
+            Body::Digest { index, digest } => {
+                let digest = Digest { member: from, index, digest };
+                if let Some(report) =
+                    self.checks.on_digest(&context, &self.proposer.admission, digest)
+                {
+                    self.append_as_leader(now, report.to_block());
+                }
+            }
+        }
+    }
+
+    fn on_append(&mut self, now: Instant, Header { from, to, term }: Header, append: Append) {
+        // Even an append that is dropped shows how far this member lags.
+        let before = context(now, &self.consensus, &self.machine);
+        if before.is_from_leader(from, term) {
+            self.monitor.on_append(term, append.commit_index);
+        }
+
+        let can_store = self.proposer.admission.can_store(&before, &self.consensus.log, &append);
+        if !can_store {
+            return;
+        }
+
+        let Some(append) = self.consensus.receive_append(append) else { return };
+        let message = Message::Append(append);
+        self.step(now, Input::Receive(Envelope { from, to, term, message }));
+
+        let after = context(now, &self.consensus, &self.machine);
+        maybe_report_received(&after, from, self.monitor.write_time(now), &mut self.outbox);
+    }
+
+    fn on_proposals(&mut self, now: Instant, header: Header, proposals: Proposals) {
+        let context = context(now, &self.consensus, &self.machine);
+        match self.proposer.on_forwarded(&context, header.from, header.term, proposals) {
+            Ok(Some(block)) => {
+                self.append_as_leader(now, block);
+                self.consensus.raft.on_forwarded(header.from);
+                self.process_ready();
+            }
+            Ok(None) => {}
+            Err(reason) => {
+                self.outbox.send(&context, header.from, Body::ProposalsRejected { reason })
+            }
+        }
+    }
+
+    fn on_rejected(&mut self, now: Instant, header: Header, reason: RejectReason) {
+        let context = context(now, &self.consensus, &self.machine);
+        self.proposer.on_rejected(&context, header.from, reason);
+
+        // A gap is this member's own problem, which its clients would not have elsewhere.
+        let is_gap = matches!(reason, RejectReason::Gap { .. });
+        if context.is_from_leader(header.from, header.term) && !is_gap {
+            self.monitor.on_proposals_delayed();
+        }
+    }
+
+    fn step(&mut self, now: Instant, input: Input) {
+        self.consensus.raft.step(now, input);
+        self.process_ready();
+    }
+}

@@ -1,0 +1,234 @@
+//! The members of the cluster: their changes, their versions and their histories.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use quorate_log::Disk;
+use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, NodeId};
+
+use crate::error::Fatal;
+use crate::history::HistoryId;
+use crate::membership::Members;
+use crate::membership::changes::{ChangeOutcome, ChangeRejected};
+use crate::replacement::Replacement;
+use crate::replica::{Replica, context};
+use crate::state_machine::RawStateMachine;
+use crate::upgrade::{Greeting, Upgrade};
+use crate::version::{UnsupportedVersion, Version};
+
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
+    /// Returns the members currently in effect, which may be uncommitted.
+    #[must_use]
+    pub fn members(&self) -> &Members {
+        self.consensus.members()
+    }
+
+    /// Returns the members as of the last applied entry. This membership is never rolled back.
+    #[must_use]
+    pub fn members_applied(&self) -> &Members {
+        self.machine.members()
+    }
+
+    /// Returns whether the cluster lists this member as a voter, but the vote of its present data
+    /// directory does not count yet.
+    ///
+    /// The vote counts once a committed membership has that directory in each of its halves. Until
+    /// then, the failure of another voter may cost the cluster its majority.
+    #[must_use]
+    pub fn awaits_vote(&self) -> bool {
+        let own = self.raft().id();
+        let current = &self.members().membership;
+        let Membership { incoming, outgoing, .. } = &self.members_applied().membership;
+
+        let is_listed = current.incoming.iter().any(|voter| voter.value() == own.value());
+        let counts = incoming.contains(&own) && (outgoing.is_empty() || outgoing.contains(&own));
+        is_listed && !(counts && current.incoming.contains(&own))
+    }
+
+    /// Returns whether this member is a quorum by itself.
+    #[must_use]
+    pub fn is_only_voter(&self) -> bool {
+        self.consensus.is_only_voter()
+    }
+
+    /// Starts a membership change on the leader. `contexts` holds the metadata of new members and
+    /// of members whose metadata changes.
+    ///
+    /// A new voter must first pass a consistency check. The first call starts that check and
+    /// returns [`ChangeRejected::Comparing`], so repeat the call.
+    ///
+    /// The new membership takes effect immediately, and the change completes automatically. Use
+    /// [`Self::change_outcome`] to track it. See [`quorate_raft::Raft::change_membership`].
+    ///
+    /// # Errors
+    /// See [`ChangeRejected`].
+    pub fn change_membership(
+        &mut self,
+        now: Instant,
+        target: &MembershipChange,
+        contexts: BTreeMap<NodeId, Bytes>,
+    ) -> Result<EntryId, ChangeRejected> {
+        self.propose_membership(now, target, contexts, None)
+    }
+
+    /// Returns the outcome of the change that this member started with `entry`.
+    #[must_use]
+    pub fn change_outcome(&self, entry: EntryId) -> ChangeOutcome {
+        ChangeOutcome::of(entry, self.raft())
+    }
+
+    /// Returns the history of this member's data directory.
+    #[must_use]
+    pub fn history(&self) -> HistoryId {
+        self.consensus.history()
+    }
+
+    /// Returns [`crate::Setup::authenticates_peers`].
+    #[must_use]
+    pub const fn authenticates_peers(&self) -> bool {
+        self.consensus.setup.authenticates_peers
+    }
+
+    /// Handles a call from `peer`, and returns whether the two may exchange messages. The peer must
+    /// have passed this member's checks of certificates, if any, but need not be a member.
+    ///
+    /// A founded or restored peer prevents a second founding. If this member has already founded
+    /// one alone, the next [`Self::poll`] fails.
+    pub fn contacted(&mut self, now: Instant, peer: NodeId, history: HistoryId) -> bool {
+        self.consensus.contacted(now, peer, history, &mut self.outbox)
+    }
+
+    /// Handles a call from `peer`, a member of etcd with this cluster's id, and these URLs.
+    /// If this member founds or has founded its cluster alone, [`Self::poll`] fails.
+    pub fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {
+        self.consensus.contacted_by_etcd(peer, urls);
+    }
+
+    /// Compares the log with `current`, which a quorum of this history has confirmed as its
+    /// members. `since` is the index of the applied membership when they were requested.
+    ///
+    /// # Errors
+    /// If this member has been the only voter since then, no other voter can exist. If one does,
+    /// the log is an old copy, and the member must stop.
+    pub fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
+        self.consensus.check_only_voter(since, current)
+    }
+
+    /// Returns the cluster version as of the last applied entry.
+    #[must_use]
+    pub fn cluster_version(&self) -> Version {
+        self.members_applied().version
+    }
+
+    /// Returns the greeting for a peer that connects to this member.
+    #[must_use]
+    pub fn greeting(&self, now: Instant) -> Greeting {
+        self.versions.greeting(now, self.cluster_version())
+    }
+
+    /// Handles the greeting on a connection that this member has opened to `peer`. Call this before
+    /// [`Self::connected`]. If the cluster version is unsupported, the next [`Self::poll`] fails.
+    pub fn greeted(&mut self, now: Instant, peer: NodeId, greeting: Greeting) {
+        let context = context(now, &self.consensus, &self.machine);
+        self.versions.on_greeting(&context, peer, greeting);
+    }
+
+    /// Returns the state of an upgrade. Only the leader knows which members respond.
+    #[must_use]
+    pub fn upgrade(&self, now: Instant) -> Upgrade {
+        let context = context(now, &self.consensus, &self.machine);
+        self.versions.upgrade(&context)
+    }
+
+    /// Lets the next start continue the [`crate::UpgradePolicy::delay`]. Call this at a clean
+    /// stop, before the log is closed. It blocks on the disk, but only during an upgrade.
+    ///
+    /// # Errors
+    /// Fails if the disk fails. The next start then begins the delay again.
+    pub fn save_upgrade_delay(&self, now: Instant) -> io::Result<()> {
+        let context = context(now, &self.consensus, &self.machine);
+        self.versions.save_delay(&context, &self.consensus.setup.disk)
+    }
+
+    /// Raises the cluster version to the highest one that all members support, without a delay.
+    /// Returns the entry for [`Self::change_outcome`], or `None` if no upgrade is pending.
+    ///
+    /// # Errors
+    /// Fails like [`Self::change_membership`], and with [`ChangeRejected::NotUpgraded`].
+    pub fn finalize_upgrade(&mut self, now: Instant) -> Result<Option<EntryId>, ChangeRejected> {
+        let Membership { incoming: voters, learners, .. } = self.members().membership.clone();
+        let unchanged = MembershipChange { voters, learners, expected: None };
+        self.consensus.raft.can_change_membership(now, &unchanged)?;
+
+        match self.upgrade(now) {
+            Upgrade::None => Ok(None),
+            Upgrade::Waiting { target, members } => {
+                Err(ChangeRejected::NotUpgraded { member: members[0], target })
+            }
+            Upgrade::Ready { target, .. } => {
+                self.propose_membership(now, &unchanged, BTreeMap::new(), Some(target)).map(Some)
+            }
+        }
+    }
+
+    /// Fails once an unsupported version is committed, before this member acts on that commit. As
+    /// a leader, it might otherwise write a membership without the later release's fields.
+    pub(super) fn check_version(&self) -> Result<(), UnsupportedVersion> {
+        self.versions.check(self.consensus.memberships.version_at(self.raft().commit_index()))
+    }
+
+    /// Raises the cluster version if this member is the leader, and all delays have ended.
+    pub(super) fn maybe_finalize_upgrade(&mut self, now: Instant) {
+        let context = context(now, &self.consensus, &self.machine);
+        let is_due = self.versions.poll(&context);
+        if is_due {
+            // A rejected change is retried later.
+            self.finalize_upgrade(now).ok();
+        }
+    }
+
+    /// Starts or completes the replacement of a lost data directory, if this member is the leader.
+    pub(super) fn maybe_replace(&mut self, now: Instant) {
+        let context = context(now, &self.consensus, &self.machine);
+        for Replacement { change, notice } in self.peer_directories.poll(&context) {
+            // If the directory has not caught up or too few voters are reachable, the change is
+            // retried later.
+            let proposed = self.change_membership(now, &change, BTreeMap::new());
+            if proposed.is_ok() {
+                self.outbox.notices.extend(notice);
+                return;
+            }
+        }
+    }
+
+    /// Appends a membership entry, which raises the cluster `version` if one is given.
+    fn propose_membership(
+        &mut self,
+        now: Instant,
+        target: &MembershipChange,
+        contexts: BTreeMap<NodeId, Bytes>,
+        version: Option<Version>,
+    ) -> Result<EntryId, ChangeRejected> {
+        self.consensus.memberships.check(target, &contexts)?;
+
+        // A follower gets the core's error below, which sends its caller to the leader.
+        if self.raft().is_leader() {
+            let context = context(now, &self.consensus, &self.machine);
+            let has_space = self.proposer.admission.request_space(&context);
+            if !has_space {
+                return Err(ChangeRejected::DiskFull);
+            }
+        }
+
+        // The comparison of states appends entries, so it begins only for an acceptable change.
+        self.consensus.raft.can_change_membership(now, target)?;
+        let context = context(now, &self.consensus, &self.machine);
+        self.checks.check_new_voters(&context, &target.voters)?;
+
+        let proposed = self.consensus.raft.change_membership(now, target)?;
+        self.consensus.memberships.prepare(contexts, version);
+        self.process_ready();
+        Ok(proposed.first)
+    }
+}
