@@ -1,5 +1,5 @@
-//! The check that each folder of the server uses only the rows below it. No two folders can then
-//! import each other.
+//! The check that each folder of the server and of the replica uses only the rows below it. No two
+//! folders can then import each other.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -8,69 +8,99 @@ use super::Finding;
 use super::source::{is_test_file, product_lines};
 use super::tree::Tree;
 
-/// The folder whose entries are the layers.
-const SERVER: &str = "crates/server/src";
+/// The rows of one crate. A file beside the folders counts as a folder. Tests may use any folder.
+struct Layers {
+    /// The folder of the crate's sources.
+    root: &'static str,
+    /// The folders from top to bottom.
+    rows: &'static [&'static [&'static str]],
+}
 
-/// The server's folders from top to bottom. Tests may use any folder.
-const ROWS: [&[&str]; 9] = [
-    &["server"],
-    &["router"],
-    &["status"],
-    &["grpc", "rest", "gateway"],
-    &["api", "tasks"],
-    &["member"],
-    &["limits"],
-    &["metrics"],
-    &["common"],
-];
+const SERVER: Layers = Layers {
+    root: "crates/server/src",
+    rows: &[
+        &["server"],
+        &["router"],
+        &["status"],
+        &["grpc", "rest", "gateway"],
+        &["api", "tasks"],
+        &["member"],
+        &["limits"],
+        &["metrics"],
+        &["common"],
+    ],
+};
+
+const REPLICA: Layers = Layers {
+    root: "crates/replica/src",
+    rows: &[
+        &["replica"],
+        &["startup", "effects"],
+        &["machine", "config"],
+        &["consensus", "snapshot", "consistency", "availability"],
+        &["proposals", "reads", "upgrade", "replacement"],
+        &["context", "marker", "typed"],
+        &["message", "notice", "error", "sessions"],
+        &["membership", "state_machine"],
+        &["history", "version", "limits", "retry"],
+    ],
+};
 
 /// The path of this file, for messages.
 const HERE: &str = "xtask/src/tidy/layers.rs";
 
 /// Finds uses of a folder in the same row or a higher one, and folders without a row.
 pub(super) fn upward(tree: &Tree) -> Vec<Finding> {
-    let exports = exports(tree.text(&format!("{SERVER}/lib.rs")).unwrap_or_default());
-    let mut findings = Vec::new();
-    for (path, text) in tree.ending(".rs").filter(|(path, _)| !is_test_file(path)) {
-        let Some(module) = module_of(path).filter(|module| module != &["lib"]) else { continue };
-        let folder = module[0];
-        let Some(row) = row_of(folder) else {
-            let fix = format!("move the file, or add {folder} to the rows in {HERE}");
-            findings.push(Finding::new(path, 0, format!("{folder} is in no layer"), fix));
-            continue;
-        };
-        for (line, name) in root_names(text, module.len()) {
-            let used = exports.get(name).copied().unwrap_or(name);
-            if matches!(name, "*" | "self") {
-                let cause = "the import of the crate's root hides which folders are used";
-                findings.push(Finding::new(path, line, cause, "import each item by name"));
-            } else if used != folder && row_of(used).is_some_and(|other| other <= row) {
-                let cause = format!("{folder} uses {used}, which is not below it");
-                let fix = "pass the value as an argument, or move the item to a lower folder";
-                findings.push(Finding::new(path, line, cause, fix));
+    [SERVER, REPLICA].iter().flat_map(|layers| layers.upward(tree)).collect()
+}
+
+impl Layers {
+    fn upward(&self, tree: &Tree) -> Vec<Finding> {
+        let exports = self.exports(tree.text(&format!("{}/lib.rs", self.root)).unwrap_or_default());
+        let mut findings = Vec::new();
+        for (path, text) in tree.ending(".rs").filter(|(path, _)| !is_test_file(path)) {
+            let Some(module) = self.module_of(path).filter(|module| module != &["lib"]) else {
+                continue;
+            };
+            let folder = module[0];
+            let Some(row) = self.row_of(folder) else {
+                let fix = format!("move the file, or add {folder} to the rows in {HERE}");
+                findings.push(Finding::new(path, 0, format!("{folder} is in no layer"), fix));
+                continue;
+            };
+            for (line, name) in root_names(text, module.len()) {
+                let used = exports.get(name).copied().unwrap_or(name);
+                if matches!(name, "*" | "self") {
+                    let cause = "the import of the crate's root hides which folders are used";
+                    findings.push(Finding::new(path, line, cause, "import each item by name"));
+                } else if used != folder && self.row_of(used).is_some_and(|other| other <= row) {
+                    let cause = format!("{folder} uses {used}, which is not below it");
+                    let fix = "pass the value as an argument, or move the item to a lower folder";
+                    findings.push(Finding::new(path, line, cause, fix));
+                }
             }
         }
+        findings
     }
-    findings
-}
 
-fn row_of(folder: &str) -> Option<usize> {
-    ROWS.iter().position(|row| row.contains(&folder))
-}
+    fn row_of(&self, folder: &str) -> Option<usize> {
+        self.rows.iter().position(|row| row.contains(&folder))
+    }
 
-/// Returns the module path of a file of the server.
-fn module_of(path: &str) -> Option<Vec<&str>> {
-    let file = path.strip_prefix(SERVER)?.strip_prefix('/')?.strip_suffix(".rs")?;
-    Some(file.strip_suffix("/mod").unwrap_or(file).split('/').collect())
-}
+    /// Returns the module path of a file of this crate.
+    fn module_of<'a>(&self, path: &'a str) -> Option<Vec<&'a str>> {
+        let file = path.strip_prefix(self.root)?.strip_prefix('/')?.strip_suffix(".rs")?;
+        Some(file.strip_suffix("/mod").unwrap_or(file).split('/').collect())
+    }
 
-/// Returns the folder of each name that `lib.rs` imports or re-exports.
-fn exports(lib: &str) -> BTreeMap<&str, &str> {
-    let named = paths(lib, 0).into_iter().filter_map(|Path { segments, alias, .. }| {
-        let folder = segments.iter().find(|name| !matches!(**name, "crate" | "self"))?;
-        Some((alias.or(segments.last().copied())?, *folder))
-    });
-    named.filter(|(_, folder)| row_of(folder).is_some()).collect()
+    /// Returns the folder of each name that `lib.rs` imports or re-exports.
+    fn exports<'a>(&self, lib: &'a str) -> BTreeMap<&'a str, &'a str> {
+        let named = paths(lib, 0).into_iter().filter_map(|Path { segments, alias, .. }| {
+            let folder = segments.iter().find(|name| !matches!(**name, "crate" | "self"))?;
+            Some((alias.or(segments.last().copied())?, *folder))
+        });
+        named.filter(|(_, folder)| self.row_of(folder).is_some()).collect()
+    }
 }
 
 /// Returns each name that a file takes from the crate's root, with its line. `depth` is the number
@@ -182,7 +212,8 @@ mod tests {
 
     /// Returns the line and the cause of each finding in one file of the server.
     fn found(file: &str, text: &str) -> Vec<String> {
-        let (lib, path) = (format!("{SERVER}/lib.rs"), format!("{SERVER}/{file}"));
+        let lib = format!("{}/lib.rs", SERVER.root);
+        let path = format!("{}/{file}", SERVER.root);
         let findings = upward(&Tree::sample([(lib.as_str(), LIB), (path.as_str(), text)]));
         findings.iter().map(|finding| format!("{}: {}", finding.line, finding.cause)).collect()
     }
@@ -245,6 +276,16 @@ mod tests {
         let text = "//! [`crate::router`]\n#[cfg(test)]\nmod tests {\n    use crate::router;\n}\n";
         assert_eq!(found("api/kv.rs", text), [""; 0]);
         assert_eq!(found("api/tests.rs", "use crate::router;"), [""; 0]);
+    }
+
+    #[test]
+    fn no_part_of_the_replica_may_name_the_replica() {
+        let lib = ("crates/replica/src/lib.rs", "pub use replica::Replica;");
+        for part in REPLICA.rows[1..].concat() {
+            let path = format!("{}/{part}/mod.rs", REPLICA.root);
+            let tree = Tree::sample([lib, (path.as_str(), "use crate::Replica;")]);
+            assert_eq!(upward(&tree).len(), 1, "{part}");
+        }
     }
 
     #[test]
