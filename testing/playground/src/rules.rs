@@ -81,7 +81,7 @@ rules! {
     "Figure 2, Leaders: the leader appends a client's command to its log, and sends it to the \
      followers. The client gets its answer after the entry is applied."
 
-    Forward "thesis 6.2" "crates/replica/src/proposals/forward.rs" "send_proposals"
+    Forward "thesis 6.2" "crates/replica/src/proposals/mod.rs" "forward"
     "Only the leader appends new entries. Another member forwards its client's command, or holds \
      it until there is a leader."
 
@@ -144,7 +144,7 @@ rules! {
     "Each command has an id. The state machine saves its reply, and answers a repetition with that \
      reply instead of executing it again."
 
-    Compact "§7" "crates/replica/src/snapshot/mod.rs" "compact"
+    Compact "§7" "crates/replica/src/consensus/mod.rs" "compact"
     "A snapshot has the state after some entries, so the member can delete those entries. \
      quorate keeps two snapshots, and deletes only entries that both cover."
 
@@ -160,7 +160,7 @@ rules! {
     "A membership is a log entry, and takes effect as soon as it is appended. The voters change in \
      two steps. In between, each decision needs majorities of both the old and the new voters."
 
-    LostDisk "thesis 3.8" "crates/replica/src/membership/replace.rs" "maybe_replace"
+    LostDisk "thesis 3.8" "crates/replica/src/replacement.rs" "next_step"
     "A member without its disk has forgotten its vote and its entries, so it must not vote. The \
      leader adds it as a new learner, and then swaps it for the lost voter."
 

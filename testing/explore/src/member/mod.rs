@@ -228,7 +228,7 @@ impl Member {
             Action::Transfer(to) => _ = self.raft.transfer(now, Some(*to)),
             Action::Change(roles) => self.change(bounds::membership(*roles)),
             Action::Replace(id) => {
-                // These are the two steps of `replica/src/membership/replace.rs`.
+                // These are the two steps of `replica/src/replacement.rs`.
                 let mut target = self.raft.membership().clone();
                 if target.learners.remove(id) {
                     target.incoming.retain(|voter| voter.value() != id.value());
