@@ -7,9 +7,11 @@
 //! **Invariant.** Nothing is repaired or moved. The damaged segment stays until it is compacted,
 //! and each start until then finds an anchor again. A crash therefore cannot make things worse.
 
+use std::ops::ControlFlow;
+
 use quorate_raft::{EntryId, Index, Term};
 
-use super::{Recovery, Window, for_each_header, open_segment};
+use super::{Recovery, Window, check_owner, for_each_header, open_segment};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
@@ -18,10 +20,12 @@ use crate::recovery::open::io_error;
 use crate::segments::index::Records;
 
 /// The result of reading all valid record headers, whatever lies between them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Survey {
-    /// The header of the anchor, with the highest term that was seen up to it.
-    anchor: Option<(RecordHeader, Term)>,
+    /// The last entry of the snapshot.
+    covered: EntryId,
+    /// The latest block that qualifies as the anchor.
+    anchor: Option<Anchor>,
     /// The last entry of the last block that has a valid header.
     pub(super) last_index: Index,
     /// The highest term so far.
@@ -30,38 +34,50 @@ pub(super) struct Survey {
     incarnation: u32,
 }
 
+/// The block at which recovery begins.
+#[derive(Clone, Copy, Debug)]
+struct Anchor {
+    header: RecordHeader,
+    /// The highest term that was seen up to this block.
+    term: Term,
+}
+
 impl Survey {
     /// Searches the segments for the anchor of a snapshot that ends at `covered`.
     pub(super) fn run<D: Disk>(
         disk: &D,
         identity: Identity,
         segments: &[u32],
-        covered: Index,
+        covered: EntryId,
     ) -> Result<Self, OpenError> {
+        // A later block replaces an earlier one, so the order matters. No log has a segment 0.
         let mut numbers = segments.to_vec();
         numbers.retain(|number| 0 < *number);
         numbers.sort_unstable();
 
-        let mut survey = Self::default();
+        let mut survey = Self {
+            covered,
+            anchor: None,
+            last_index: Index::ZERO,
+            term: Term::ZERO,
+            incarnation: 0,
+        };
         for number in numbers {
             let name = segment_name(number);
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
+
+            // The header may have the only intact copy of the term. If it is damaged, the records
+            // after it can still be valid.
             let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
             if let Ok(header) = SegmentHeader::decode(bytes, number) {
-                if header.identity != identity {
-                    return Err(OpenError::Foreign {
-                        file: disk.path_of(&name),
-                        found: header.identity,
-                        expected: identity,
-                    });
-                }
+                check_owner(disk, &header, identity)?;
                 survey.term = survey.term.max(header.hard_state.term);
             }
 
             let visit = |header| {
-                survey.on_record(header, covered);
-                true
+                survey.on_record(header);
+                ControlFlow::Continue(())
             };
             for_each_header(&mut window, number, 0, visit).map_err(io_error(disk, &name))?;
         }
@@ -69,7 +85,7 @@ impl Survey {
         Ok(survey)
     }
 
-    fn on_record(&mut self, header: RecordHeader, covered: Index) {
+    fn on_record(&mut self, header: RecordHeader) {
         if header.incarnation < self.incarnation {
             return;
         }
@@ -79,8 +95,8 @@ impl Survey {
 
         if header.kind == RecordKind::Block && 0 < header.first && 0 < header.count {
             self.last_index = last_of(&header).index;
-            if Index::new(header.first) <= covered.next() {
-                self.anchor = Some((header, self.term));
+            if Index::new(header.first) <= self.covered.index.next() {
+                self.anchor = Some(Anchor { header, term: self.term });
             }
         }
     }
@@ -94,36 +110,46 @@ impl Recovery {
         disk: &D,
         identity: Identity,
         segments: &[u32],
-        (survey, covered): (&Survey, EntryId),
+        survey: &Survey,
     ) -> Result<bool, OpenError> {
-        let Some((anchor, term)) = survey.anchor else { return Ok(false) };
+        let Some(anchor) = survey.anchor else { return Ok(false) };
+        self.skip_to(anchor, survey.covered);
 
-        // If the snapshot covers the whole anchor, even its body may be damaged.
-        let (base, tail) = match last_of(&anchor) {
-            last if last.index <= covered.index => (last, anchor.position.plus(anchor.bytes())),
-            _ => (covered, anchor.position),
-        };
+        // The header of the anchor's segment may be damaged, so only its records are read.
+        let file = open_segment(disk, self.tail.segment())?;
+        let reason = self.read_records(disk, &mut Window::new(&file))?;
+        self.ends.push(self.tail.offset());
+
+        self.read_segments(disk, identity, segments, reason)?;
+        Ok(true)
+    }
+
+    /// Moves the tail to the anchor, without reading the records before it.
+    fn skip_to(&mut self, anchor: Anchor, covered: EntryId) {
+        let Anchor { header, term } = anchor;
+        let first_segment = self.records.first_segment();
+
+        // If the snapshot covers the whole anchor, even its body may be damaged, so it is skipped.
+        let last = last_of(&header);
+        if last.index <= covered.index {
+            self.records = Records::new(first_segment, last);
+            self.tail = header.position.plus(header.bytes());
+        } else {
+            self.records = Records::new(first_segment, covered);
+            self.tail = header.position;
+        }
 
         // The skipped segments remain part of the log, so that a compaction removes them.
-        let first = self.records.first_segment();
-        let number = anchor.position.segment();
-        self.records = Records::new(first, base);
-        for skipped in first..number {
+        for skipped in first_segment..header.position.segment() {
             self.records.begin_segment(skipped + 1);
             self.ends.push(0);
         }
 
-        self.tail = tail;
-        self.incarnation = anchor.incarnation;
-        self.synced = self.synced.max(anchor.synced);
+        // The skipped records would have set these fields, against which later ones are checked.
+        self.incarnation = header.incarnation;
+        self.synced = self.synced.max(header.synced);
         self.hard_state.term = term;
         self.has_skipped = true;
-
-        let file = open_segment(disk, number)?;
-        let reason = self.read_records(disk, &mut Window::new(&file))?;
-        self.ends.push(self.tail.offset());
-        self.read_segments(disk, identity, segments, reason)?;
-        Ok(true)
     }
 }
 

@@ -11,6 +11,7 @@ mod quarantine;
 pub(crate) mod salvage;
 
 use std::io;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, HardState, Index, NUMBER_MAX, Term};
@@ -56,6 +57,27 @@ enum EndReason {
     Marker,
 }
 
+impl EndReason {
+    /// Returns true if nothing indicates that a further record was begun.
+    fn is_clean(&self) -> bool {
+        matches!(self, Self::Marker | Self::End(FormatError::Blank | FormatError::Stale))
+    }
+}
+
+/// The relation of a segment to the log before it.
+enum NextSegment {
+    /// The log continues in the segment, which has this header.
+    Continues(SegmentHeader),
+    /// The log ends before the segment, for this reason.
+    Detached(FormatError),
+}
+
+/// The location that recovery reports if the log does not end cleanly.
+struct Suspect {
+    position: Position,
+    what: FormatError,
+}
+
 /// The result of scanning past the tail of the log.
 #[derive(Default)]
 struct TailEvidence {
@@ -86,7 +108,7 @@ impl Recovery {
     fn begin<D: Disk>(disk: &D, segments: &[u32]) -> Result<Self, OpenError> {
         let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
         if let Some(&number) = segments.iter().find(|&&number| SEGMENT_NUMBER_MAX < number) {
-            return Err(out_of_range(disk, Position::new(number, 0)));
+            return Err(damaged(disk, Position::new(number, 0), FormatError::OutOfRange));
         }
 
         let mut recovery = Self::new(first);
@@ -103,19 +125,17 @@ impl Recovery {
         segments: &[u32],
         mut reason: EndReason,
     ) -> Result<(), OpenError> {
-        let mut next = FormatError::Missing;
-        for number in (self.records.first_segment()..=u32::MAX).skip(self.ends.len()) {
-            if !segments.contains(&number) {
-                next = FormatError::Missing;
-                break;
-            }
+        let mut next_error = FormatError::Missing;
 
+        // A recovery from an anchor has already passed some segments.
+        let unread = (self.records.first_segment()..=u32::MAX).skip(self.ends.len());
+        for number in unread.take_while(|number| segments.contains(number)) {
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
             match self.read_header(disk, identity, number, &mut window)? {
-                Ok(()) => {}
-                Err(what) => {
-                    next = what;
+                NextSegment::Continues(header) => self.enter_segment(disk, &header)?,
+                NextSegment::Detached(what) => {
+                    next_error = what;
                     break;
                 }
             }
@@ -124,8 +144,13 @@ impl Recovery {
             self.ends.push(self.tail.offset());
         }
 
+        // If even the first header is unusable, no record was read that could explain the end.
+        if self.ends.is_empty() {
+            reason = EndReason::End(next_error);
+        }
+
         self.check_numbers(disk)?;
-        self.classify_end(disk, identity, segments, &reason, next)
+        self.classify_end(disk, identity, segments, &reason, next_error)
     }
 
     /// Rejects numbers that no member writes, and that would overflow later.
@@ -133,8 +158,8 @@ impl Recovery {
         let base = self.records.base();
         let is_valid = self.records.last().index.value() <= NUMBER_MAX
             && (base.index == Index::ZERO) == (base.term == Term::ZERO)
-            && self.incarnation.max(self.incarnation_min) < u32::MAX;
-        if is_valid { Ok(()) } else { Err(out_of_range(disk, self.tail)) }
+            && self.latest_incarnation() < u32::MAX;
+        if is_valid { Ok(()) } else { Err(damaged(disk, self.tail, FormatError::OutOfRange)) }
     }
 
     fn new(first: u32) -> Self {
@@ -152,9 +177,13 @@ impl Recovery {
         }
     }
 
+    /// Returns the highest incarnation of the records and segment headers that were read.
+    fn latest_incarnation(&self) -> u32 {
+        self.incarnation.max(self.incarnation_min)
+    }
+
     fn next_incarnation(&self) -> u32 {
-        let latest = self.incarnation.max(self.incarnation_min);
-        latest.checked_add(1).expect("fewer than 2^32 incarnations")
+        self.latest_incarnation().checked_add(1).expect("fewer than 2^32 incarnations")
     }
 
     /// Rewrites and syncs the records that are not proven durable. If a sync failed in an earlier
@@ -189,6 +218,7 @@ impl Recovery {
     /// Persists the marker that ends the segment before the last one. An earlier process may have
     /// stopped before that step, and nothing else would reveal a later loss of the last segment.
     fn mark_finished_segment<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+        // The end of a skipped segment is unknown. A marker at offset 0 would destroy its header.
         let [.., end @ 1..=u64::MAX, _] = self.ends[..] else { return Ok(()) };
         let position = Position::new(self.tail.segment() - 1, 0).plus(end);
         let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1);
@@ -200,59 +230,73 @@ impl Recovery {
         written.map_err(io_error(disk, &name))
     }
 
-    /// Reads a segment header. Returns `Ok(Err(_))` if the log does not continue in this segment.
+    /// Reads a segment's header, and decides whether the log continues in that segment.
     fn read_header<D: Disk>(
         &mut self,
         disk: &D,
         identity: Identity,
         number: u32,
         window: &mut Window<'_, D::File>,
-    ) -> Result<Result<(), FormatError>, OpenError> {
+    ) -> Result<NextSegment, OpenError> {
         let name = segment_name(number);
         let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
         let header = match SegmentHeader::decode(bytes, number) {
             Ok(header) => header,
+            // If another version's segment counted as a torn write, it would be overwritten.
             Err(FormatError::Version(found)) => {
                 return Err(OpenError::of_version(disk.path_of(&name), found, VERSION));
             }
-            Err(what) => return Ok(Err(what)),
+            // A preallocated or torn segment has no valid header, so this alone is no damage.
+            Err(what) => return Ok(NextSegment::Detached(what)),
         };
+        check_owner(disk, &header, identity)?;
 
-        if header.identity != identity {
-            return Err(OpenError::Foreign {
-                file: disk.path_of(&name),
-                found: header.identity,
-                expected: identity,
-            });
-        }
-
+        // After a compaction, only the first header knows the state of the removed segments.
         if self.ends.is_empty() && number > 1 {
             self.adopt_base(&header);
         }
 
-        if header.incarnation < self.incarnation.max(self.incarnation_min) {
-            return Ok(Err(FormatError::Stale));
-        }
-        if header.previous_end != self.tail {
-            return Ok(Err(FormatError::OutOfOrder));
+        // An earlier recovery has dropped this segment, and its records must not return.
+        if header.incarnation < self.latest_incarnation() {
+            return Ok(NextSegment::Detached(FormatError::Stale));
         }
 
-        if std::mem::take(&mut self.has_skipped) && self.hard_state.term <= header.hard_state.term {
+        // A crash may keep this header but lose records before it, which would leave a gap.
+        if header.previous_end != self.tail {
+            return Ok(NextSegment::Detached(FormatError::OutOfOrder));
+        }
+
+        Ok(NextSegment::Continues(header))
+    }
+
+    /// Moves the tail into the next segment. Fails if its header contradicts the earlier records.
+    fn enter_segment<D: Disk>(
+        &mut self,
+        disk: &D,
+        header: &SegmentHeader,
+    ) -> Result<(), OpenError> {
+        // Skipped records may hold a vote or a later term. The header's writer knew all records, so
+        // its copy is the complete one. A lower term is still damage, because terms never fall.
+        if self.has_skipped && self.hard_state.term <= header.hard_state.term {
             self.hard_state = header.hard_state;
         }
+        self.has_skipped = false;
+
+        // After a compaction, the header replaces the earlier records. If it disagreed with them,
+        // the next recovery would find another base or vote.
+        let start = Position::new(header.number, 0);
         let is_consistent = header.last == self.records.last()
             && header.hard_state == self.hard_state
-            && header.synced <= Position::new(number, 0);
+            && header.synced <= start;
         if !is_consistent {
-            let what = FormatError::OutOfOrder;
-            return Err(OpenError::Damaged { file: disk.path_of(&name), offset: 0, what });
+            return Err(damaged(disk, start, FormatError::OutOfOrder));
         }
 
         self.incarnation_min = header.incarnation;
         self.synced = self.synced.max(header.synced);
-        self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
-        self.records.begin_segment(number);
-        Ok(Ok(()))
+        self.tail = Position::new(header.number, field(SEGMENT_HEADER_BYTES));
+        self.records.begin_segment(header.number);
+        Ok(())
     }
 
     /// Adopts the base and hard state from the first segment of a compacted log. Does nothing
@@ -275,27 +319,23 @@ impl Recovery {
         window: &mut Window<'_, D::File>,
     ) -> Result<EndReason, OpenError> {
         let name = segment_name(self.tail.segment());
-        let error_at = |offset, what| match (disk.path_of(&name), what == FormatError::Kind) {
-            (file, true) => OpenError::Incompatible { file, offset, what },
-            (file, false) => OpenError::Damaged { file, offset, what },
-        };
 
         loop {
             let offset = self.tail.offset();
-            let header = {
-                let bytes =
-                    window.bytes(offset, RECORD_HEADER_BYTES).map_err(io_error(disk, &name))?;
-                RecordHeader::decode(bytes, self.tail)
-            };
-            let header = match header {
+            let bytes = window.bytes(offset, RECORD_HEADER_BYTES).map_err(io_error(disk, &name))?;
+            let header = match RecordHeader::decode(bytes, self.tail) {
                 Ok(header) => header,
-                Err(what @ FormatError::Kind) => return Err(error_at(offset, what)),
+                // A later version wrote this intact record. Ending the log here would drop it.
+                Err(what @ FormatError::Kind) => return Err(self.record_error(disk, what)),
                 Err(what) => return Ok(EndReason::End(what)),
             };
+
+            // New records overwrite a dropped write, and may end exactly where an old one begins.
             if self.is_stale(&header) {
                 return Ok(EndReason::End(FormatError::Stale));
             }
 
+            // Sectors reach the disk in any order, so a valid header may have a torn body.
             let length = RECORD_HEADER_BYTES + narrow(u64::from(header.body_bytes));
             let record = window.bytes(offset, length).map_err(io_error(disk, &name))?;
             let body = record.get(RECORD_HEADER_BYTES..).unwrap_or_default();
@@ -303,9 +343,10 @@ impl Recovery {
                 return Ok(EndReason::End(FormatError::Checksum));
             }
 
-            self.apply_record(&header, body).map_err(|what| error_at(offset, what))?;
+            self.apply_record(&header, body).map_err(|what| self.record_error(disk, what))?;
             self.synced = self.synced.max(header.synced);
 
+            // The tail stays before a marker, because the next record must overwrite it.
             if header.kind == RecordKind::Marker {
                 return Ok(EndReason::Marker);
             }
@@ -313,18 +354,33 @@ impl Recovery {
         }
     }
 
+    /// Returns the error for a record at the tail that has valid checksums but is unacceptable.
+    fn record_error<D: Disk>(&self, disk: &D, what: FormatError) -> OpenError {
+        // An unknown kind is no damage. Otherwise a downgrade could quarantine an intact log.
+        if what == FormatError::Kind {
+            let file = disk.path_of(&segment_name(self.tail.segment()));
+            return OpenError::Incompatible { file, offset: self.tail.offset(), what };
+        }
+
+        damaged(disk, self.tail, what)
+    }
+
     /// Returns true if a record is left over from an earlier incarnation.
     fn is_stale(&self, header: &RecordHeader) -> bool {
         let is_repeated =
             header.kind == RecordKind::Opened && header.incarnation <= self.incarnation;
-        header.incarnation < self.incarnation.max(self.incarnation_min) || is_repeated
+        header.incarnation < self.latest_incarnation() || is_repeated
     }
 
     /// Applies a record with valid checksums. Fails if the record contradicts the earlier ones.
     fn apply_record(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
+        // The marker of a finished segment is written after the next segment, perhaps by a later
+        // incarnation. It would fail the checks below.
         if header.kind == RecordKind::Marker {
             return Ok(());
         }
+
+        // A record cannot have been durable before it was written.
         if header.synced > header.position {
             return Err(FormatError::OutOfOrder);
         }
@@ -338,38 +394,46 @@ impl Recovery {
             // Compaction removed the `Opened` record of the incarnation that started this segment.
             self.incarnation = self.incarnation_min;
         }
+
+        // Each incarnation begins with a durable `Opened` record, so a mismatch means it was lost.
         if header.incarnation != self.incarnation {
             return Err(FormatError::OutOfOrder);
         }
 
         match header.kind {
-            RecordKind::HardState => {
-                let state = header.hard_state(body)?;
-                if state.term < self.hard_state.term {
-                    return Err(FormatError::OutOfOrder);
-                }
-                self.hard_state = state;
-                Ok(())
-            }
+            RecordKind::HardState => self.apply_hard_state(header.hard_state(body)?),
             RecordKind::Block => self.apply_block(header, body),
             RecordKind::Base => self.apply_base(header),
             RecordKind::Opened | RecordKind::Marker | RecordKind::Padding => Ok(()),
         }
     }
 
+    fn apply_hard_state(&mut self, state: HardState) -> Result<(), FormatError> {
+        // A member that returned to an earlier term could vote twice in it.
+        if state.term < self.hard_state.term {
+            return Err(FormatError::OutOfOrder);
+        }
+
+        self.hard_state = state;
+        Ok(())
+    }
+
+    /// Adds a block, which replaces all entries at or after its first index.
     fn apply_block(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
         let first = Index::new(header.first);
         let term = Term::new(header.term);
 
+        // Later reads verify only the checksum, so a malformed entry must be rejected here.
         let mut memberships = Vec::new();
         let walked = Block::walk(first, header.count, body, |index, kind, body| {
             if kind == EntryKind::Membership {
                 memberships.push((index, body));
             }
         });
-        if let Err(error) = walked {
-            let is_unknown = matches!(error, Malformed::UnknownKind { .. });
-            return Err(if is_unknown { FormatError::Kind } else { FormatError::Entries });
+        match walked {
+            Ok(()) => {}
+            Err(Malformed::UnknownKind { .. }) => return Err(FormatError::Kind),
+            Err(_) => return Err(FormatError::Entries),
         }
 
         let record = Record {
@@ -383,19 +447,25 @@ impl Recovery {
         if self.records.accepts(first, term) {
             self.records.push(record);
         } else if self.records.may_replace_base(first) {
+            // A new leader replaced the base entry after the first segment had named it.
             self.records.push_over_base(record);
         } else {
             return Err(FormatError::OutOfOrder);
         }
 
-        let base = self.records.base().index;
+        // A replaced membership must not stay in effect. Those up to the base are in the snapshot.
         self.memberships.retain(|&(index, _)| index < first);
-        let later = memberships.into_iter().filter(|&(index, _)| index > base);
-        self.memberships.extend(later.map(|(index, body)| (index, Bytes::copy_from_slice(body))));
+        for (index, body) in memberships {
+            if index > self.records.base().index {
+                self.memberships.push((index, Bytes::copy_from_slice(body)));
+            }
+        }
+
         Ok(())
     }
 
     fn apply_base(&mut self, header: &RecordHeader) -> Result<(), FormatError> {
+        // A reset follows a snapshot, which covers at least one entry.
         if header.first == 0 {
             return Err(FormatError::OutOfOrder);
         }
@@ -406,50 +476,55 @@ impl Recovery {
         Ok(())
     }
 
-    /// Decides whether the log ends cleanly, with a torn write, or with damage.
+    /// Decides whether the log ends cleanly, with a torn write, or with damage. `next_error` is the
+    /// reason why the log does not continue in the next segment.
     fn classify_end<D: Disk>(
         &mut self,
         disk: &D,
         identity: Identity,
         segments: &[u32],
         reason: &EndReason,
-        next: FormatError,
+        next_error: FormatError,
     ) -> Result<(), OpenError> {
-        let here = match *reason {
-            EndReason::End(_) if self.ends.is_empty() => Some(next),
-            EndReason::End(what) => Some(what),
-            EndReason::Marker => None,
-        };
-        let has_next = segments.contains(&(self.tail.segment() + 1));
-        let is_next_bad = has_next && next != FormatError::Blank && next != FormatError::Stale;
+        let Suspect { position, what } = self.suspect(segments, reason, next_error);
+        let evidence = self.scan_past_tail(disk, identity, segments)?;
 
-        // Report the location that is more likely to be damaged: the tail, or the header of the
-        // next segment.
-        let is_end_here = matches!(here, None | Some(FormatError::Blank | FormatError::Stale));
-        let (position, what) = if is_end_here && is_next_bad && next != FormatError::OutOfOrder {
-            (Position::new(self.tail.segment() + 1, 0), next)
-        } else {
-            (self.tail, here.unwrap_or(next))
-        };
-        let name = segment_name(position.segment());
+        // Durable records may have been acknowledged, so they must never be dropped.
+        if evidence.was_durable || self.synced > self.tail {
+            return Err(damaged(disk, position, what));
+        }
 
         // A new log persists its `Opened` record before its identity file. A log without any
         // incarnation is therefore damaged.
-        let is_created = self.incarnation > 0;
-        let evidence = self.scan_past_tail(disk, identity, segments)?;
-        if evidence.was_durable || self.synced > self.tail || !is_created {
-            let file = disk.path_of(&name);
-            let offset = position.offset();
-            return Err(OpenError::Damaged { file, offset, what });
+        if self.incarnation == 0 {
+            return Err(damaged(disk, position, what));
         }
 
-        if !is_end_here || evidence.has_records {
-            let file = disk.path_of(&name);
-            let offset = position.offset();
-            self.notes.push(Note::TornTail { file, offset, what });
+        // A torn write may have lost only its first sectors, so a clean end does not rule it out.
+        if !reason.is_clean() || evidence.has_records {
+            let file = disk.path_of(&segment_name(position.segment()));
+            self.notes.push(Note::TornTail { file, offset: position.offset(), what });
         }
 
         Ok(())
+    }
+
+    /// Returns the more likely location of damage: the tail, or the next segment's header.
+    fn suspect(&self, segments: &[u32], reason: &EndReason, next_error: FormatError) -> Suspect {
+        // A blank or stale header is normal. One that is out of order is intact, and indicates that
+        // records are missing at the tail.
+        let next = self.tail.segment() + 1;
+        let is_header_plausible =
+            matches!(next_error, FormatError::Blank | FormatError::Stale | FormatError::OutOfOrder);
+        if reason.is_clean() && segments.contains(&next) && !is_header_plausible {
+            return Suspect { position: Position::new(next, 0), what: next_error };
+        }
+
+        let what = match *reason {
+            EndReason::End(what) => what,
+            EndReason::Marker => next_error,
+        };
+        Suspect { position: self.tail, what }
     }
 
     /// Scans everything past the tail for valid headers. Such a header may prove that the durable
@@ -466,6 +541,7 @@ impl Recovery {
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
 
+            // If a later segment has lost its records, its header may be the only evidence.
             let is_tail = number == self.tail.segment();
             if !is_tail {
                 let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
@@ -478,13 +554,8 @@ impl Recovery {
             }
 
             let start = if is_tail { self.tail.offset() } else { 0 };
-            for_each_header(&mut window, number, start, |header| {
-                evidence.was_durable |= header.synced > self.tail;
-                let is_marker = header.kind == RecordKind::Marker;
-                evidence.has_records |= !is_marker && header.incarnation >= self.incarnation;
-                !evidence.was_durable
-            })
-            .map_err(io_error(disk, &name))?;
+            let visit = |header| self.examine_past_tail(&header, &mut evidence);
+            for_each_header(&mut window, number, start, visit).map_err(io_error(disk, &name))?;
 
             if evidence.was_durable {
                 break;
@@ -492,6 +563,22 @@ impl Recovery {
         }
 
         Ok(evidence)
+    }
+
+    /// Adds a record past the tail to the evidence. Breaks once damage is proven.
+    fn examine_past_tail(
+        &self,
+        header: &RecordHeader,
+        evidence: &mut TailEvidence,
+    ) -> ControlFlow<()> {
+        // A healthy log is also followed by a marker, and by writes that were dropped long ago.
+        if header.kind != RecordKind::Marker && header.incarnation >= self.incarnation {
+            evidence.has_records = true;
+        }
+
+        // A torn write cannot cause a false alarm, because its `synced` is its own start.
+        evidence.was_durable |= header.synced > self.tail;
+        if evidence.was_durable { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
 
@@ -512,10 +599,22 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
 
-fn out_of_range<D: Disk>(disk: &D, position: Position) -> OpenError {
+/// Rejects a segment of another member, cluster or data directory, whose votes are not ours.
+fn check_owner<D: Disk>(
+    disk: &D,
+    header: &SegmentHeader,
+    expected: Identity,
+) -> Result<(), OpenError> {
+    if header.identity != expected {
+        let file = disk.path_of(&segment_name(header.number));
+        return Err(OpenError::Foreign { file, found: header.identity, expected });
+    }
+    Ok(())
+}
+
+fn damaged<D: Disk>(disk: &D, position: Position, what: FormatError) -> OpenError {
     let file = disk.path_of(&segment_name(position.segment()));
-    let offset = position.offset();
-    OpenError::Damaged { file, offset, what: FormatError::OutOfRange }
+    OpenError::Damaged { file, offset: position.offset(), what }
 }
 
 fn open_segment<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
@@ -530,45 +629,53 @@ fn has_been_used<F: DiskFile>(file: &F) -> io::Result<bool> {
         found |=
             matches!(header.kind, RecordKind::HardState | RecordKind::Block | RecordKind::Base);
         found |= header.incarnation > 1;
-        !found
+        if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     Ok(found)
 }
 
 /// Calls `visit` for each valid record header at or after `start`, skipping any bytes in between.
-/// Stops when `visit` returns false.
+/// Stops when `visit` breaks.
 fn for_each_header<F: DiskFile>(
     window: &mut Window<'_, F>,
     number: u32,
     start: u64,
-    mut visit: impl FnMut(RecordHeader) -> bool,
+    mut visit: impl FnMut(RecordHeader) -> ControlFlow<()>,
 ) -> io::Result<()> {
+    // A position has only 32 bits for its offset, so a longer file would overflow it.
     let end = window.file.length()?.min(u64::from(u32::MAX));
+
     let mut offset = start;
     while offset + wide(RECORD_HEADER_BYTES) <= end {
         let bytes = window.bytes(offset, WINDOW_BYTES)?;
+        if bytes.len() < RECORD_HEADER_BYTES {
+            // The read ended before the file's length. Repeating it would never make progress.
+            break;
+        }
 
-        let step = narrow(ALIGNMENT);
-        let mut at = 0;
-        while at + RECORD_HEADER_BYTES <= bytes.len() {
-            if RecordHeader::may_begin(&bytes[at..]) {
-                let position = Position::new(number, 0).plus(offset + wide(at));
-                if let Ok(header) = RecordHeader::decode(&bytes[at..], position)
-                    && !visit(header)
-                {
+        // Damage hides the boundaries of the records, so each aligned offset is a candidate. The
+        // next read begins at the first candidate that does not fit into this one.
+        for candidate in bytes.windows(RECORD_HEADER_BYTES).step_by(narrow(ALIGNMENT)) {
+            if let Some(header) = header_at(candidate, number, offset) {
+                let flow = visit(header);
+                if flow.is_break() {
                     return Ok(());
                 }
             }
-            at += step;
+            offset += ALIGNMENT;
         }
-
-        if at == 0 {
-            break;
-        }
-        offset += wide(at);
     }
 
     Ok(())
+}
+
+/// Decodes `bytes` if they are a valid record header for this offset of segment `number`.
+#[inline]
+fn header_at(bytes: &[u8], number: u32, offset: u64) -> Option<RecordHeader> {
+    if !RecordHeader::may_begin(bytes) {
+        return None;
+    }
+    RecordHeader::decode(bytes, Position::new(number, 0).plus(offset)).ok()
 }
 
 /// A buffer for reading a file sequentially in large pieces, each byte only once.

@@ -87,22 +87,22 @@ impl<D: Disk> Log<D> {
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         let writer = Writer::new(disk.clone(), lock, options);
 
+        // The identity file is created last, so it proves that a complete log existed.
         if names.iter().any(|name| name == IDENTITY_FILE) {
             check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, &segments)?;
-            recovery.rewrite_tail(&disk)?;
-            recovery.mark_finished_segment(&disk)?;
-            Self::resume(identity, options, recovery, writer)
-        } else {
-            check_empty(&disk, &names, &segments)?;
-
-            // The seal of a deleted log would make the new log look truncated after a crash.
-            if names.iter().any(|name| name == SEAL_FILE) {
-                disk.remove(SEAL_FILE).map_err(io_error(&disk, SEAL_FILE))?;
-                disk.sync_dir().map_err(io_error(&disk, ""))?;
-            }
-            Self::create(&disk, identity, options, writer)
+            return Self::resume(identity, options, recovery, writer);
         }
+
+        // If only that file was lost, a new log would make the member forget its vote and entries.
+        check_empty(&disk, &names, &segments)?;
+
+        // The seal of a deleted log would make the new log look truncated after a crash.
+        if names.iter().any(|name| name == SEAL_FILE) {
+            remove_durably(&disk, SEAL_FILE)?;
+        }
+
+        Self::create(&disk, identity, options, writer)
     }
 
     /// Opens a log that [`Self::open`] found damaged, if the snapshot that ends at `covered`
@@ -124,22 +124,24 @@ impl<D: Disk> Log<D> {
 
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
+
+        // No snapshot can replace a lost identity file, because the log's owner is then unknown.
         if !names.iter().any(|name| name == IDENTITY_FILE) {
             return Ok(None);
         }
         check_identity(&disk, IDENTITY_FILE, identity)?;
 
-        let survey = Survey::run(&disk, identity, &segments, covered.index)?;
+        let survey = Survey::run(&disk, identity, &segments, covered)?;
         let mut recovery = Recovery::begin(&disk, &segments)?;
-        match recovery.read_from_anchor(&disk, identity, &segments, (&survey, covered)) {
+        match recovery.read_from_anchor(&disk, identity, &segments, &survey) {
             Ok(true) => {}
+            // Without an anchor, or with damage after it, entries beyond the snapshot may be lost.
             Ok(false) | Err(OpenError::Damaged { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }
 
-        recovery.rewrite_tail(&disk)?;
-        recovery.mark_finished_segment(&disk)?;
-        Self::resume(identity, options, recovery, Writer::new(disk, lock, options)).map(Some)
+        let writer = Writer::new(disk, lock, options);
+        Self::resume(identity, options, recovery, writer).map(Some)
     }
 
     /// Creates an empty log. The identity file is written last.
@@ -157,6 +159,7 @@ impl<D: Disk> Log<D> {
             tail: Position::new(1, 0),
         };
 
+        // The segment is synced first. An identity file without one would look like a lost log.
         let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
         write_identity(disk, identity)?;
@@ -173,12 +176,18 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
+    /// Makes a recovered log durable, and starts its next incarnation.
     fn resume(
         identity: Identity,
         options: Options,
         recovery: Recovery,
         writer: Writer<D>,
     ) -> Result<(Self, Recovered), OpenError> {
+        // The next record declares everything before it durable, so that must be true first.
+        recovery.rewrite_tail(writer.disk())?;
+        recovery.mark_finished_segment(writer.disk())?;
+
+        // The new incarnation distinguishes its records from the remains of a dropped write.
         let incarnation = recovery.next_incarnation();
         let recovered = Recovered {
             hard_state: recovery.hard_state,
@@ -240,21 +249,28 @@ pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     }
 
     let (log, recovered) = Log::open(disk.clone(), identity, Options::default())?;
-    let founding = recovered.memberships.first().map_or(Index::ZERO, |(index, _)| *index);
-    let is_blank = log.last().index <= founding.min(Index::new(1));
+    let last = log.last().index;
     drop(log);
 
-    if is_blank {
-        // Durably remove the identity file first. After a crash, the remaining files then look like
-        // a log whose creation was interrupted.
-        names.insert(0, IDENTITY_FILE.to_owned());
-        for name in names {
-            disk.remove(&name).map_err(io_error(disk, &name))?;
-            disk.sync_dir().map_err(io_error(disk, ""))?;
-        }
+    // Any entry other than the founding membership may be data that the cluster relies on.
+    let first_membership = recovered.memberships.first().map_or(Index::ZERO, |(index, _)| *index);
+    let is_blank = last <= first_membership.min(Index::new(1));
+    if !is_blank {
+        return Ok(false);
     }
 
-    Ok(is_blank)
+    // The identity file marks a complete log, so it must not outlive the other files.
+    remove_durably(disk, IDENTITY_FILE)?;
+    for name in &names {
+        remove_durably(disk, name)?;
+    }
+
+    Ok(true)
+}
+
+fn remove_durably<D: Disk>(disk: &D, name: &str) -> Result<(), OpenError> {
+    disk.remove(name).map_err(io_error(disk, name))?;
+    disk.sync_dir().map_err(io_error(disk, ""))
 }
 
 pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {

@@ -47,22 +47,12 @@ impl<D: Disk> Salvage<D> {
         }
 
         let names = disk.list().map_err(io_error(disk, ""))?;
-        for name in &names {
-            let Some(number) = segment_number(name) else { continue };
-            let mut bytes = [0; SEGMENT_HEADER_BYTES];
-            let read = open_segment(disk, number)?.read_at(&mut bytes, 0);
-            let read = read.map_err(io_error(disk, name))?;
-            match SegmentHeader::decode(&bytes[..read], number) {
-                Ok(header) => return Ok(Some(header.identity)),
-                // The checkpoints of another version would otherwise be skipped as damaged.
-                Err(FormatError::Version(found)) => {
-                    return Err(OpenError::of_version(disk.path_of(name), found, VERSION));
-                }
-                Err(_) => {}
-            }
+        if let Some(identity) = identity_in_segments(disk, &names)? {
+            return Ok(Some(identity));
         }
 
-        match names.iter().rev().find_map(|name| SnapshotFile::open_any(disk, name).ok()) {
+        let snapshot = names.iter().rev().find_map(|name| SnapshotFile::open_any(disk, name).ok());
+        match snapshot {
             Some(file) => Ok(Some(Identity { cluster: file.cluster(), member: 0, directory: 0 })),
             None => from_file,
         }
@@ -81,11 +71,11 @@ impl<D: Disk> Salvage<D> {
         let mut damage = only_damage(recovery.read_all(&disk, identity, &segments))?;
         let mut last_index = recovery.records.last().index;
         if damage.is_some() {
-            let survey = Survey::run(&disk, identity, &segments, covered.index)?;
+            let survey = Survey::run(&disk, identity, &segments, covered)?;
             last_index = last_index.max(survey.last_index);
 
             let mut anchored = Recovery::begin(&disk, &segments)?;
-            match anchored.read_from_anchor(&disk, identity, &segments, (&survey, covered)) {
+            match anchored.read_from_anchor(&disk, identity, &segments, &survey) {
                 Ok(false) => {}
                 read => {
                     damage = only_damage(read.map(drop))?;
@@ -114,6 +104,30 @@ impl<D: Disk> Salvage<D> {
             .iter()
             .map(move |record| ReadJob::of_record(self.disk.clone(), *record, first).run())
     }
+}
+
+/// Returns the identity in the first intact segment header among the files `names`.
+fn identity_in_segments<D: Disk>(
+    disk: &D,
+    names: &[String],
+) -> Result<Option<Identity>, OpenError> {
+    for name in names {
+        let Some(number) = segment_number(name) else { continue };
+        let file = open_segment(disk, number)?;
+        let mut bytes = [0; SEGMENT_HEADER_BYTES];
+        let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;
+
+        match SegmentHeader::decode(&bytes[..read], number) {
+            Ok(header) => return Ok(Some(header.identity)),
+            // The checkpoints of another version would otherwise be skipped as damaged.
+            Err(FormatError::Version(found)) => {
+                return Err(OpenError::of_version(disk.path_of(name), found, VERSION));
+            }
+            Err(_) => {}
+        }
+    }
+
+    Ok(None)
 }
 
 /// Separates damage from the other errors.
